@@ -29,8 +29,9 @@ use api::skein_v1::{
 };
 use api::typed::PersistentVolume;
 use control::directory::{is_moving, volume_node};
+use control::features;
 use futures_util::future::join_all;
-use raft_store::{View, version};
+use raft_store::View;
 use runtime::Runtime;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -38,8 +39,8 @@ use serde_json::json;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::roster::Member;
+use crate::images::Images;
 use crate::keyring::data_keys::DataKeyError;
-use crate::node::images::Images;
 use crate::objects::{Freshness, Objects, write_error};
 use crate::store::TransactionBuilder;
 use catalog::{Manifest, Removal, Snapshot};
@@ -254,7 +255,7 @@ impl Backups {
     /// Changes the settings. A new repository is opened or created first.
     pub async fn configure(&self, change: BackupChange) -> Result<BackupStatus, BackupError> {
         let view = self.view().await?;
-        if view.version() < version::BACKUPS {
+        if view.version() < features::BACKUPS {
             return Err(BackupError::Older);
         }
         let (BackupChange { repository, node, every, keep }, old) = (change, Settings::of(&view).ok());

@@ -25,11 +25,11 @@ use serde::{Deserialize, Serialize};
 use crate::clock::blocking;
 use crate::cluster::Cluster;
 use crate::identity::roster::Member;
+use crate::images::copies::report::ImageHealth;
 use crate::members::lifecycle::Lifecycle;
 use crate::members::{address, advertised, removal, timeout_factor};
 use crate::mesh::wire::{Request, Response};
-use crate::node::fabric::{FabricHandle, draining};
-use crate::node::images::copies::report::ImageHealth;
+use crate::network::{FabricHandle, draining};
 use layout::Layout;
 pub use peer::{Overlay, Peer};
 pub(crate) use test_pods::serve as serve_test_pods;
@@ -105,7 +105,7 @@ pub(crate) async fn check_cluster(
             Ok(Response::Findings(found)) => serde_json::from_slice(&found).unwrap_or_default(),
             _ if has_joined => Vec::new(),
             // If such a node is down, the checks of the paths to it say so.
-            _ if member.supported().newest < raft_store::version::KERNEL_PROBES => {
+            _ if member.supported().newest < control::features::KERNEL_PROBES => {
                 vec![Finding::note("agent", "not checked: it runs an older version of skein".into())]
             }
             _ => vec![Finding::of(
@@ -149,7 +149,7 @@ async fn wait_for_overlay(cluster: &Cluster, fabric: &FabricHandle) {
             None => tokio::time::sleep(crate::timing::RETRY_PAUSE).await,
         }
     };
-    if view.version() >= raft_store::version::KERNEL_PROBES {
+    if view.version() >= control::features::KERNEL_PROBES {
         let follows = |member: Member| draining::follows(cluster, fabric, member.node_id(), view.revision());
         join_all(members(cluster, true).map(follows)).await;
     }

@@ -15,10 +15,10 @@ use crate::mesh::wire::{
     self, Datagram, ExecFrame, FileAction, FileStat, Forwarded, JoinAnswer, JoinRequest, LogSelection,
     Request, Response, SessionMode, Settled, Supports,
 };
-use crate::node::moves::tree::{Message, Meta};
 use crate::server::pod_streams::multiplex::Event;
 use crate::server::pod_streams::spdy;
 use crate::server::store_stream::protocol::{self, Answer, Ask, Held, Question, Read, Reply};
+use crate::volume_moves::tree::{Message, Meta};
 
 /// A name, the seed inputs, and the check, which returns whether the input was accepted or what went wrong.
 pub type Target = (&'static str, fn() -> Vec<Vec<u8>>, fn(&[u8]) -> Result<bool, String>);

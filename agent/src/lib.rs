@@ -2,15 +2,17 @@
 //! ties the other crates together.
 //!
 //! Decisions are made in synchronous cores ([`members::membership`], [`members::liveness`],
-//! [`node::worker::plan`]), and the drivers around them do the I/O. The modules are layered, as listed in
+//! [`pods::plan`]), and the drivers around them do the I/O. The modules are layered, as listed in
 //! ARCHITECTURE.md.
 
 mod access;
 mod backups;
+mod builds;
 pub mod clock;
 mod cluster;
 pub mod config;
 mod controllers;
+mod disks;
 pub mod docker;
 pub mod doctor;
 pub mod drills;
@@ -18,13 +20,17 @@ mod events;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod identity;
+mod images;
+mod ingress;
 pub mod keyring;
 pub mod members;
 pub mod mesh;
 mod metrics;
 mod monitor;
+mod network;
 mod node;
 mod objects;
+mod pods;
 pub mod recovery;
 mod restart;
 pub mod server;
@@ -33,11 +39,13 @@ mod store;
 #[cfg(test)]
 mod testing;
 pub mod timing;
+mod volume_moves;
+mod volumes;
 mod webhooks;
 
 pub use config::Config;
-pub use control::directory as volumes;
-pub use node::images::copies::report as copies;
+pub use control::directory as volume_directory;
+pub use images::copies::report as copies;
 pub use start::{RunError, run};
 
 /// The oldest and the newest cluster version that this binary supports.

@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use api::errors::ApiError;
+use control::features;
 use futures_util::StreamExt;
-use raft_store::version;
 use runtime::Runtime;
 
 use crate::cluster::Cluster;
@@ -112,7 +112,7 @@ impl Monitor {
             return Ok(self.report(report).await);
         }
         let unavailable = |why: &str| ApiError::Unavailable(format!("{node} did not report: {why}"));
-        if self.cluster.store.view().version() < version::MONITORING {
+        if self.cluster.store.view().version() < features::MONITORING {
             return Err(unavailable("metrics of other nodes are available once every node is upgraded"));
         }
         if self.cluster.suspects.borrow().contains(&id) {

@@ -2,21 +2,8 @@
 //!
 //! It is written only when something changes. There is no heartbeat.
 
-pub(crate) mod build;
-pub(crate) mod deleted_logs;
-pub(crate) mod disks;
-pub(crate) mod dns;
-pub(crate) mod fabric;
-pub(crate) mod fencing;
-pub(crate) mod images;
-pub(crate) mod ingress;
-pub(crate) mod moves;
-pub(crate) mod processes;
-mod resolv_conf;
 mod rule_failures;
 pub(crate) mod shutdown;
-pub(crate) mod volumes;
-pub(crate) mod worker;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -24,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::network::PUBLISHED_ON;
-use api::typed::{ConditionStatus, Node, NodeCondition, Pod, PodPhase};
+use api::typed::{ConditionStatus, Node, NodeCondition};
 use api::{Object, keys};
 use netfabric::Condition;
 use nix::sys::statvfs::statvfs;
@@ -37,18 +24,19 @@ use crate::clock;
 use crate::clock::comparison::Suspicion;
 use crate::cluster::Cluster;
 use crate::config::PublishAddresses;
+use crate::disks;
 use crate::identity::roster;
 use crate::members::clock_check::CLOCK_SUSPECT;
 use crate::members::join;
 use crate::members::lifecycle::{Lifecycle, Stage};
 use crate::members::node_settings::MEASURED_RESOURCES;
-use crate::node::fabric::FabricHandle;
-use crate::node::fabric::paths::Paths;
-use crate::node::ingress::ports::{IngressState, Listening};
+use crate::network::FabricHandle;
+use crate::network::ingress_state::{IngressState, Listening};
+use crate::network::paths::Paths;
+use crate::network::paths::tracker;
 use crate::store::full_disks::{DISK_PRESSURE, STORE_FULL};
 use crate::store::{TransactError, TransactionBuilder, decode_object};
 use control::health::{self, Health};
-use fabric::paths::tracker;
 
 /// The condition of a node whose network another program's rules drop.
 pub const NETWORK_BLOCKED: &str = "NetworkBlocked";
@@ -312,10 +300,6 @@ fn has_condition(node: &Object, name: &str) -> bool {
 
 fn conditions(node: &Object) -> impl Iterator<Item = NodeCondition<'_>> {
     Node::of(node).status().conditions()
-}
-
-fn has_ended(pod: Pod<'_>) -> bool {
-    matches!(pod.status().phase(), PodPhase::Succeeded | PodPhase::Failed)
 }
 
 /// Reports network failures, and foreign firewalls that drop pod traffic.

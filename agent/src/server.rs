@@ -44,14 +44,14 @@ use hyper::{Method, Request};
 pub use crate::access::User;
 use crate::access::tokens::Tokens;
 use crate::access::{AUTHENTICATED, Attributes, Authorizer, Caller};
+use crate::builds::Builder;
 use crate::cluster::Cluster;
+use crate::images::Images;
 use crate::keyring::data_keys::KeyAccess;
 use crate::members::lifecycle::Lifecycle;
 use crate::members::removal;
 use crate::metrics::METRICS;
-use crate::node::build::Builder;
-use crate::node::fabric::FabricHandle;
-use crate::node::images::Images;
+use crate::network::FabricHandle;
 use crate::objects::{Freshness, Objects};
 use crate::recovery::Recovery;
 use crate::server::passwords::Passwords;
@@ -71,7 +71,7 @@ pub(crate) struct ApiServer {
     pub images: Arc<Images>,
     pub access: Arc<PodAccess>,
     pub backups: Arc<crate::backups::Backups>,
-    pub mover: Arc<crate::node::moves::Mover>,
+    pub mover: Arc<crate::volume_moves::Mover>,
     pub events: skein_api::containers::events::ContainerEvents,
     pub builder: Arc<Builder>,
     pub fabric: FabricHandle,

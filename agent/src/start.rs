@@ -31,13 +31,12 @@ use crate::clock;
 use crate::config::Config;
 use crate::identity::pki::{self, Token};
 use crate::identity::{self, Identity};
+use crate::images::copies::report::ImageHealth;
 use crate::keyring;
 use crate::keyring::seal::SealKey;
 use crate::members::{address, advertised, duplicate_members, timeout_factor};
 use crate::mesh::wire::{JoinAnswer, JoinRequest};
 use crate::mesh::{check_port, join};
-use crate::node::images::copies::report::ImageHealth;
-use crate::node::{volumes, worker};
 use crate::recovery::{order, rebuild};
 use crate::restart;
 use crate::server;
@@ -46,6 +45,7 @@ use crate::server::listen::{self, Handler};
 use crate::server::skein_api::Upload;
 use crate::server::{ApiServer, docker_api};
 use crate::store::{self, OpenMode};
+use crate::{pods, volumes};
 
 /// The agent cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +71,7 @@ pub enum RunError {
     #[error(transparent)]
     UserNamespace(#[from] runtime::InUserNamespace),
     #[error(transparent)]
-    Addresses(#[from] worker::addresses::AddressError),
+    Addresses(#[from] pods::addresses::AddressError),
     #[error(transparent)]
     Advertised(#[from] advertised::AddressError),
     #[error("the cluster encrypts pod traffic, but {0}")]
@@ -526,7 +526,7 @@ async fn join_cluster(
         ca_certificate,
         known: serde_json::from_str(&members).map_err(invalid)?,
     };
-    crate::node::fabric::encryption::prepare_join(&config.data)?;
+    crate::network::encryption::prepare_join(&config.data)?;
     identity.save(&config.data)?;
     timeout_factor::apply(&config.data, greeting.timeout_factor.unwrap_or(1));
     let server = start(config, identity, OpenMode::Joining).await?;

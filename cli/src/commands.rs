@@ -1,64 +1,22 @@
 //! The list of all commands, and the dispatch to the module that implements each.
 
-mod address_pool;
-mod agent;
-mod apply;
-mod auth;
-mod backup;
-mod build;
-mod change;
-mod chaos;
 mod cluster;
 pub mod completion;
-mod compose;
 mod console;
-mod containers;
-mod cp;
-mod create;
-mod credentials;
-mod delete;
-mod describe;
-mod diff;
-mod discovery;
-mod doctor;
+mod docker;
 mod durations;
 mod error;
 mod events;
 mod exec;
-mod explain;
-mod expose;
-mod files;
-mod get;
 mod help;
 mod hints;
-mod image;
-mod images;
-mod info;
-mod jsonpath;
-mod kubeconfig;
+mod kubernetes;
 mod logs;
-mod lookup;
 mod manual;
-mod network;
-mod operations;
 pub mod parser;
 mod pods;
-mod port_forward;
-mod rebalance;
-mod recovery;
-mod resources;
-mod rollout;
-mod run;
-mod set;
-mod snapshot;
-mod stack;
-mod taint;
 mod target;
-mod template;
 mod top;
-mod upgrade;
-mod users;
-mod volume;
 mod wait;
 
 use std::process::ExitCode;
@@ -67,9 +25,9 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::client::Client;
 use crate::output::Format;
+pub use docker::run::NOTHING_RAN;
 pub use error::CommandError;
 use error::if_allowed;
-pub use run::NOTHING_RAN;
 
 /// skein: a container cluster for Linux machines, with no control plane to operate.
 #[derive(Debug, Parser)]
@@ -92,15 +50,15 @@ pub struct Scope {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run the node agent in the foreground.
-    Agent(agent::Agent),
+    Agent(cluster::agent::Agent),
     /// Create a cluster with this machine as its first node.
     Init(cluster::Init),
     /// Join this machine to a cluster.
     Join(cluster::Join),
     /// Check this machine, or all nodes and the connectivity between them.
-    Doctor(doctor::Doctor),
+    Doctor(cluster::doctor::Doctor),
     /// Upgrade all nodes, one at a time, while containers keep running.
-    Upgrade(upgrade::Upgrade),
+    Upgrade(cluster::upgrade::Upgrade),
     /// Manage join tokens.
     #[command(subcommand)]
     Token(cluster::Token),
@@ -109,13 +67,13 @@ enum Command {
     Cluster(cluster::Cluster),
     /// Rehearse node failures on this cluster.
     #[command(subcommand)]
-    Chaos(chaos::Chaos),
+    Chaos(cluster::chaos::Chaos),
     /// Back up the cluster state, images and volumes to a directory or S3, and restore them.
     #[command(subcommand)]
-    Backup(backup::Backup),
+    Backup(cluster::backup::Backup),
     /// Save only the cluster state to a file, and restore it.
     #[command(subcommand)]
-    Snapshot(snapshot::Snapshot),
+    Snapshot(cluster::snapshot::Snapshot),
     /// Show a summary of the cluster's nodes, pods and images.
     Info,
     /// Open the web console, served on this machine with your own rights.
@@ -124,30 +82,30 @@ enum Command {
     #[command(subcommand)]
     Node(cluster::Node),
     /// Print a kubeconfig with a new credential, for an administrator or a user.
-    Kubeconfig(kubeconfig::Kubeconfig),
+    Kubeconfig(cluster::kubeconfig::Kubeconfig),
     /// List and revoke the credentials of kubeconfigs.
     #[command(subcommand)]
-    Credential(credentials::Credential),
+    Credential(cluster::credentials::Credential),
     /// Create or update resources from manifests.
-    Apply(apply::Apply),
+    Apply(kubernetes::apply::Apply),
     /// List a container's changed files, or with -f show what 'skein apply' would change.
     ///
     /// With -f, the exit code is 0 if there are no differences, 1 if there are, and 2 on an error.
-    Diff(diff::Diff),
+    Diff(kubernetes::diff::Diff),
     /// Show the fields of a resource kind, with their types and defaults.
-    Explain(explain::Explain),
+    Explain(kubernetes::explain::Explain),
     /// Create a resource from arguments or manifests, or a container from an image.
     ///
     /// 'skein create IMAGE' is short for 'skein container create'.
-    Create(create::Create),
+    Create(kubernetes::create::Create),
     /// Create a Service for a workload or pod.
-    Expose(expose::Expose),
+    Expose(kubernetes::expose::Expose),
     /// Delete resources.
-    Delete(delete::Delete),
+    Delete(kubernetes::delete::Delete),
     /// List resources.
-    Get(get::Get),
+    Get(kubernetes::get::Get),
     /// Show the details and events of a resource.
-    Describe(describe::Describe),
+    Describe(kubernetes::describe::Describe),
     /// List recent events, or follow the events of containers.
     Events(events::Events),
     /// Print the logs of a container.
@@ -157,27 +115,27 @@ enum Command {
     /// Attach to the main process of a running container.
     Attach(exec::Attach),
     /// Copy files to and from containers.
-    Cp(cp::Cp),
+    Cp(docker::cp::Cp),
     /// Forward local ports to a pod.
-    PortForward(port_forward::PortForward),
+    PortForward(kubernetes::port_forward::PortForward),
     /// Set the number of replicas of a workload.
-    Scale(rollout::Scale),
+    Scale(kubernetes::rollout::Scale),
     /// Manage the rollout of a workload.
     #[command(subcommand)]
-    Rollout(rollout::Rollout),
+    Rollout(kubernetes::rollout::Rollout),
     /// Spread the replicas of Deployments over the nodes again.
-    Rebalance(rebalance::Rebalance),
+    Rebalance(cluster::rebalance::Rebalance),
     /// Set or remove labels on a resource.
-    Label(change::MetadataEdit),
+    Label(kubernetes::change::MetadataEdit),
     /// Set or remove annotations on a resource.
-    Annotate(change::MetadataEdit),
+    Annotate(kubernetes::change::MetadataEdit),
     /// Update fields of a resource.
-    Patch(change::Patch),
+    Patch(kubernetes::change::Patch),
     /// Edit a resource in your editor.
-    Edit(change::Edit),
+    Edit(kubernetes::change::Edit),
     /// Set the images or environment variables of a workload.
     #[command(subcommand)]
-    Set(set::Set),
+    Set(kubernetes::set::Set),
     /// Mark nodes as unschedulable.
     Cordon(cluster::NodeNames),
     /// Mark nodes as schedulable.
@@ -185,101 +143,101 @@ enum Command {
     /// Drain nodes for maintenance, like 'skein node drain'.
     Drain(cluster::Drain),
     /// Set or remove taints on a node.
-    Taint(taint::Taint),
+    Taint(kubernetes::taint::Taint),
     /// Show your identity and permissions.
     #[command(subcommand)]
-    Auth(auth::Auth),
+    Auth(kubernetes::auth::Auth),
     /// Create and run a container from an image.
-    Run(Box<run::Run>),
+    Run(Box<docker::run::Run>),
     /// Run Docker Compose against this node.
-    Compose(compose::Compose),
+    Compose(docker::compose::Compose),
     /// Run a Compose file across the cluster.
     #[command(subcommand)]
-    Stack(stack::Stack),
+    Stack(docker::stack::Stack),
     /// Rename a container.
-    Rename(containers::Rename),
+    Rename(docker::containers::Rename),
     /// List containers.
-    Ps(containers::Ps),
+    Ps(docker::containers::Ps),
     /// Stop running containers.
-    Stop(containers::Stop),
+    Stop(docker::containers::Stop),
     /// Start stopped containers.
-    Start(containers::Start),
+    Start(docker::containers::Start),
     /// Restart containers.
-    Restart(containers::Stop),
+    Restart(docker::containers::Stop),
     /// Send a signal to containers.
-    Kill(containers::Kill),
+    Kill(docker::containers::Kill),
     /// Freeze all processes of containers.
-    Pause(containers::Named),
+    Pause(docker::containers::Named),
     /// Resume paused containers.
-    Unpause(containers::Named),
+    Unpause(docker::containers::Named),
     /// Remove containers.
-    Rm(containers::Rm),
+    Rm(docker::containers::Rm),
     /// Wait for containers to exit, or with --for, for a condition on resources.
     Wait(wait::Wait),
     /// List the published ports of a container.
-    Port(containers::Named),
+    Port(docker::containers::Named),
     /// Show details of containers, images or volumes.
-    Inspect(containers::Inspect),
+    Inspect(docker::containers::Inspect),
     /// Show the CPU and memory usage of nodes or pods, or a container's processes.
     Top(top::Top),
     /// Show the live CPU and memory usage of containers.
-    Stats(containers::Stats),
+    Stats(docker::containers::Stats),
     /// Manage containers.
     #[command(subcommand)]
-    Container(containers::Container),
+    Container(docker::containers::Container),
     /// Remove all stopped containers.
-    Prune(containers::Prune),
+    Prune(docker::containers::Prune),
     /// Remove unused containers, images and volumes.
     #[command(subcommand)]
-    System(containers::System),
+    System(docker::containers::System),
     /// Manage volumes.
     #[command(subcommand)]
-    Volume(volume::Volume),
+    Volume(docker::volume::Volume),
     /// Manage isolated container networks.
     #[command(subcommand, visible_alias = "net")]
-    Network(network::Network),
+    Network(docker::network::Network),
     /// Manage address pools for LoadBalancer Services.
     #[command(subcommand)]
-    AddressPool(address_pool::AddressPool),
+    AddressPool(cluster::address_pool::AddressPool),
     /// Manage images.
     #[command(subcommand)]
-    Image(image::Image),
+    Image(docker::image::Image),
     /// Build an image from a Dockerfile.
-    Build(Box<build::Build>),
+    Build(Box<docker::build::Build>),
     /// Manage builds and the build cache.
     #[command(subcommand, alias = "buildx")]
-    Builder(build::Builder),
+    Builder(docker::build::Builder),
     /// Create an image from a container's changes.
-    Commit(containers::Commit),
+    Commit(docker::containers::Commit),
     /// Pull images from a registry.
-    Pull(images::Pull),
+    Pull(docker::images::Pull),
     /// Push an image to a registry.
-    Push(images::Push),
+    Push(docker::images::Push),
     /// Log in to a registry.
-    Login(images::Login),
+    Login(docker::images::Login),
     /// Log out from a registry.
-    Logout(images::Logout),
+    Logout(docker::images::Logout),
     /// Load images into the cluster from a tar archive.
-    Load(images::Load),
+    Load(docker::images::Load),
     /// Save images to a tar archive.
-    Save(images::Save),
+    Save(docker::images::Save),
     /// Show the history of an image.
-    History(images::History),
+    History(docker::images::History),
     /// List images.
-    Images(images::Images),
+    Images(docker::images::Images),
     /// Add a tag to an image.
-    Tag(images::Tag),
+    Tag(docker::images::Tag),
     /// Remove images.
-    Rmi(images::Rmi),
+    Rmi(docker::images::Rmi),
     /// Manage users of the API and the built-in registry.
     #[command(subcommand)]
-    User(users::User),
+    User(cluster::users::User),
     /// Manage access to repositories in the built-in registry.
     #[command(subcommand, visible_alias = "repo")]
-    Repository(users::Repository),
+    Repository(cluster::users::Repository),
     /// Configure clients to trust the built-in registry.
     #[command(subcommand)]
-    Registry(users::Registry),
+    Registry(cluster::users::Registry),
     /// Print a shell completion script.
     Completion(completion::Completion),
     /// Generate the man pages.
@@ -325,7 +283,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Apply(apply) => apply.run(&client).await?,
         Command::Diff(diff) => return Ok(diff.run(&client).await),
         Command::Explain(explain) => explain.run(&client).await?,
-        Command::Info => info::run(&client).await?,
+        Command::Info => docker::info::run(&client).await?,
         Command::Console(console) => console.run(&client).await?,
         Command::Taint(taint) => taint.run(&client).await?,
         Command::Auth(auth) => return auth.run(&client).await,
@@ -394,7 +352,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Completion(completion) => completion.run()?,
         Command::Man(man) => man.run()?,
         Command::Version { format: None } => println!("{}", version()),
-        Command::Version { format: Some(format) } => info::print_versions(&client, &format).await?,
+        Command::Version { format: Some(format) } => docker::info::print_versions(&client, &format).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

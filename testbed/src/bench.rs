@@ -165,9 +165,7 @@ impl Cluster {
         prepare: impl Fn(&Host) -> Result<(), BenchError>,
     ) -> Result<Cluster, BenchError> {
         // Traces need a log line for each planning round and each step of a pod.
-        settings
-            .env
-            .push(("SKEIN_LOG".into(), "info,agent::controllers=debug,agent::node::worker=debug".into()));
+        settings.env.push(("SKEIN_LOG".into(), "info,agent::controllers=debug,agent::pods=debug".into()));
         Cluster::form_untraced(settings, prepare)
     }
 

@@ -5,8 +5,9 @@ use api::kinds::Kind;
 use api::skein_v1::AccessStatus;
 use api::typed::{ClusterRole, ClusterRoleBinding, LimitRange, Namespace, ResourceQuota, RoleBinding};
 use api::{Object, keys};
+use control::features;
 use jiff::Timestamp;
-use raft_store::{View, version};
+use raft_store::View;
 
 use super::default_roles::{self, is_default};
 use crate::clock;
@@ -67,7 +68,7 @@ fn names<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<String> {
 pub fn status(view: &View, now: Timestamp) -> Option<AccessStatus> {
     let status = match view.get(KEY.as_bytes()) {
         Some(entry) => serde_json::from_slice(entry.value()).ok()?,
-        None if view.version() < version::ACCESS_CONTROL => survey(view),
+        None if view.version() < features::ACCESS_CONTROL => survey(view),
         None => return None,
     };
     let is_recent = status.since.is_none_or(|since| now.as_second() - since.as_second() < SHOWN_S);

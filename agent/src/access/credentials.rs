@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use api::skein_v1::{CredentialInfo, LEGACY_CREDENTIALS};
 use api::{keys, typed};
-use raft_store::{Entry, View, version};
+use control::features;
+use raft_store::{Entry, View};
 use serde::{Deserialize, Serialize};
 
 use super::{MASTERS, User};
@@ -104,7 +105,7 @@ pub async fn revoke(store: &Store, id: &str) -> Result<(), TransactError> {
 /// Records that a new CA has signed no legacy certificate. If this fails, they are merely listed as accepted.
 pub async fn begin(store: &Store) {
     let mut changes = store.subscribe().membership();
-    let raised = changes.wait_for(|view| view.version() >= version::ACCESS_CONTROL);
+    let raised = changes.wait_for(|view| view.version() >= features::ACCESS_CONTROL);
     if tokio::time::timeout(timing::REQUEST_DEADLINE.get(), raised).await.is_ok() {
         let _ = revoke(store, LEGACY_CREDENTIALS).await;
     }

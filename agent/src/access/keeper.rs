@@ -6,7 +6,8 @@ use api::kinds::Kind;
 use api::selector::LabelSelector;
 use api::typed::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use api::{Object, duration, keys};
-use raft_store::{View, version};
+use control::features;
+use raft_store::View;
 use serde_json::json;
 use tracing::warn;
 
@@ -25,7 +26,7 @@ pub async fn run(cluster: &Cluster) {
     loop {
         let view = changes.view();
         let mut is_done = true;
-        if view.version() >= version::ACCESS_CONTROL {
+        if view.version() >= features::ACCESS_CONTROL {
             is_done = super::activation::record(cluster, &view).await;
             // One transaction for each, so that a role that is too large does not hold up the others.
             let writes = plan(&view).into_iter().map(|(key, object)| write(cluster, &view, key, object));

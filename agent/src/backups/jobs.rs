@@ -31,7 +31,7 @@ use crate::clock;
 use crate::events::Report;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, Request, Response};
-use crate::node::worker::probing;
+use crate::pods::probing;
 use crate::store::decode_object;
 
 /// A node is given up once it has been suspected for this long.

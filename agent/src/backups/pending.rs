@@ -20,10 +20,10 @@ use tracing::{info, warn};
 use super::volume_jobs::{CreateStaging, Publish};
 use super::{BackupError, Backups, at, selection};
 use crate::events::Report;
-use crate::node::volumes::jobs::{Remove, SyncFileSystem};
-use crate::node::volumes::run_job;
 use crate::objects::{Target, WriteOptions};
 use crate::store::shared_object;
+use crate::volumes::jobs::{Remove, SyncFileSystem};
+use crate::volumes::run_job;
 
 const RETRY: Duration = Duration::from_secs(15);
 /// The longest name of a directory before the suffixes of this module.

@@ -21,8 +21,8 @@ use super::catalog::{OURS, Snapshot};
 use super::directory::Tunnel;
 use super::volume_jobs::CONFINED_RESTIC;
 use super::{BackupError, at, from_json, sys};
-use crate::node::volumes;
-use crate::node::volumes::jobs::Resolve;
+use crate::volumes;
+use crate::volumes::jobs::Resolve;
 
 /// The directory of restic's cache and temporary files, below the data directory.
 pub const DIRECTORY: &str = "restic";

@@ -1,6 +1,6 @@
 //! Restores single volumes into a running cluster.
 //!
-//! A claim that has a volume gets its data replaced by a move ([`crate::node::moves`]), which keeps the current data
+//! A claim that has a volume gets its data replaced by a move ([`crate::volume_moves`]), which keeps the current data
 //! until the copy is complete. Any other claim gets a new volume that waits for its data ([`super::pending`]).
 
 use std::collections::BTreeMap;
@@ -19,11 +19,11 @@ use super::restic::Restic;
 use super::volume_jobs::Publish;
 use super::{BackupError, Backups, at, pending, selection};
 use crate::clock;
-use crate::node::moves::{Fill, Filling, Mover};
-use crate::node::volumes;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Target, WriteOptions};
 use crate::recovery::AUDIT;
+use crate::volume_moves::{Fill, Filling, Mover};
+use crate::volumes;
 
 /// A volume in a backup, with its PersistentVolume and claim as they were.
 struct Source {

@@ -24,7 +24,7 @@ use super::selection::{self, Group};
 use super::settings::{self, HISTORY, History, REQUEST, SETTINGS, Settings};
 use super::{BackupError, Backups};
 use crate::clock;
-use crate::node::images::digests;
+use crate::images::digests;
 use crate::objects::holds;
 use crate::recovery::backup;
 use crate::store::TransactionBuilder;

@@ -13,7 +13,7 @@ use runtime::helper::Job;
 use serde::{Deserialize, Serialize};
 
 use super::pending::beside;
-use crate::node::volumes::jobs::{SyncFileSystem, create_private};
+use crate::volumes::jobs::{SyncFileSystem, create_private};
 
 /// `skein volume-helper confined-restic DIRECTORY ARGUMENT…`
 pub const CONFINED_RESTIC: &str = "confined-restic";

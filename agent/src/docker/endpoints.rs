@@ -11,7 +11,7 @@ use api::{Object, containers};
 use raft_store::View;
 use serde_json::Value;
 
-use crate::node::fabric::{fixed, networks};
+use crate::network::{fixed, networks};
 use crate::objects::{Freshness, Objects, Target, WriteOptions};
 use crate::store::shared_object;
 

@@ -16,8 +16,9 @@ use serde_json::{Map, Value};
 
 use super::{Context, Pruned, stored};
 use crate::clock;
-use crate::node::disks::pinned;
-use crate::node::images::{self, ImageError, Images};
+use crate::disks::pinned;
+use crate::images;
+use crate::images::{ImageError, Images};
 use crate::objects::references::{self, Reference};
 use crate::objects::{Freshness, Objects, Target, holds, state_conflict, write_error};
 use crate::store::{TransactError, TransactionBuilder, all};

@@ -15,7 +15,7 @@ use runtime::CgroupVersion;
 use super::Finding;
 use crate::clock::{self, blocking};
 use crate::config::Config;
-use crate::node::disks;
+use crate::disks;
 use crate::objects::guards::all;
 
 /// The OCI runtime calls mount_setattr(2).

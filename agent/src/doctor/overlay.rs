@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use raft_store::version::KERNEL_PROBES;
+use control::features::KERNEL_PROBES;
 
 use super::encryption;
 use crate::cluster::Cluster;
 use crate::identity::roster::Member;
-use crate::node::fabric::{FabricHandle, draining};
+use crate::network::{FabricHandle, draining};
 
 /// With the other checks of a path, this must fit into the time that a member has for its findings.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,8 +14,8 @@ use tokio::time::timeout;
 
 use super::Finding;
 use crate::clock;
-use crate::node::fabric::paths::echo::Echo;
-use crate::node::worker::probing::tls;
+use crate::network::paths::echo::Echo;
+use crate::pods::probing::tls;
 
 /// The timeout of each attempt of a probe.
 const ATTEMPT_TIMEOUTS_MS: [u64; 4] = [100, 400, 1000, 1500];

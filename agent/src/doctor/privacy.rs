@@ -7,9 +7,9 @@ use futures_util::future::join_all;
 use super::Finding;
 use crate::clock::blocking;
 use crate::cluster::Cluster;
-use crate::node::volumes::privacy::jobs::{CountExposed, is_exposed};
-use crate::node::volumes::privacy::{DATA_DIRECTORIES, Volumes};
-use crate::node::volumes::{by_parent, query};
+use crate::volumes::privacy::jobs::{CountExposed, is_exposed};
+use crate::volumes::privacy::{DATA_DIRECTORIES, Volumes};
+use crate::volumes::{by_parent, query};
 
 pub(super) async fn examine(cluster: &Cluster) -> Vec<Finding> {
     let mut findings = Vec::new();

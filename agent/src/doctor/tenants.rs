@@ -6,7 +6,8 @@ use api::kinds::Kind;
 use api::pod_security::{self, ENFORCE, Level};
 use api::typed::{ClusterRoleBinding, Namespace, RoleBinding};
 use api::{Object, keys};
-use raft_store::{View, version};
+use control::features;
+use raft_store::View;
 
 use super::Finding;
 use crate::access::policy::{Binding, Policy};
@@ -32,7 +33,7 @@ struct Grant {
 }
 
 pub fn examine(view: &View) -> Vec<Finding> {
-    if view.version() < version::ACCESS_CONTROL {
+    if view.version() < features::ACCESS_CONTROL {
         return Vec::new();
     }
     findings(view)

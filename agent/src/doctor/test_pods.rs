@@ -25,7 +25,7 @@ use super::layout::Layout;
 use crate::clock::{blocking, spawn};
 use crate::cluster::Cluster;
 use crate::mesh::wire::{self, Response};
-use crate::node::fabric::{BUILD_STEP, FabricError, FabricHandle};
+use crate::network::{BUILD_STEP, FabricError, FabricHandle};
 
 /// How long to wait until the pods are attached.
 pub const START_TIMEOUT: Duration = Duration::from_secs(8);

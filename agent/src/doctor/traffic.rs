@@ -23,8 +23,8 @@ use crate::cluster::Cluster;
 use crate::identity::roster::Member;
 use crate::mesh::Class;
 use crate::mesh::wire::{self, Request, Response};
-use crate::node::fabric::FabricHandle;
-use crate::node::fabric::paths::echo::Echo;
+use crate::network::FabricHandle;
+use crate::network::paths::echo::Echo;
 use diagnosis::{DnsFailure, Failure, Measured, Remote};
 pub use diagnosis::{KnownFaults, diagnose};
 

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use api::errors::ApiError;
 use api::skein_v1::{DrillKind, DrillRequest, MAX_DRILL_SECONDS};
+use control::features;
 use control::fencing::LEASE_SECONDS;
-use raft_store::{View, version};
+use raft_store::View;
 use serde::{Deserialize, Serialize};
 
 use super::records;
@@ -61,7 +62,7 @@ pub fn check_duration(request: &DrillRequest) -> Result<(), DrillError> {
 }
 
 pub fn check_version(view: &View) -> Result<(), DrillError> {
-    (view.version() >= version::HEALING).then_some(()).ok_or(DrillError::OldCluster)
+    (view.version() >= features::HEALING).then_some(()).ok_or(DrillError::OldCluster)
 }
 
 /// Checks everything but the quorum, and returns the drill's node.

@@ -22,7 +22,7 @@ use super::{Drills, Order, local};
 use crate::cluster::Cluster;
 use crate::members::fitness::unable_to_write;
 use crate::mesh::wire::Response;
-use crate::node::processes;
+use crate::pods::processes;
 use crate::store::TransactError;
 use crate::{clock, restart, timing};
 

@@ -10,7 +10,8 @@ use api::keys;
 use api::kinds::Kind;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use raft_store::{NodeId, View, version};
+use control::features;
+use raft_store::{NodeId, View};
 
 use super::seal::SealKey;
 use super::secrets::generation_of;
@@ -69,7 +70,7 @@ impl KeyAccess {
 
     pub async fn data_keys(&self) -> Result<DataKeys, DataKeyError> {
         let view = self.cluster.store.view();
-        if view.version() < version::SECRETS {
+        if view.version() < features::SECRETS {
             return Err(DataKeyError::Older);
         }
         let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use raft_store::{Epoch, Millis, NodeId, View, version};
+use control::features;
+use raft_store::{Epoch, Millis, NodeId, View};
 use tracing::{info, warn};
 
 use super::holders::{Holders, Inputs, Keys, Step, may_vote};
@@ -107,7 +108,7 @@ impl Keeper {
         let (keys, held) = (self.cache.keys.clone(), ring.held());
         let inputs = Inputs { voters: &voters, promoting, keys: &keys, held: &held };
         let Step::Seal { to, new_data_key } = self.core.next(Millis(clock::millis()), &inputs) else {
-            if view.version() >= version::ACCESS_CONTROL && ring.token_key().is_none() {
+            if view.version() >= features::ACCESS_CONTROL && ring.token_key().is_none() {
                 let mut secrets = keyring.open(ring)?;
                 secrets.ensure_token_key();
                 write(&keyring.cluster, epoch, Some(view), &secrets, &held, ring.recovery()).await?;

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use control::features;
 use futures_util::future::join_all;
-use raft_store::{Input, NodeId, version};
+use raft_store::{Input, NodeId};
 use tracing::{info, warn};
 
 use super::voters;
@@ -86,7 +87,7 @@ fn is_same_kind(verdict: Verdict, other: Verdict) -> bool {
 
 fn follow_voters(cluster: &Cluster) {
     let view = cluster.store.view();
-    let is_supported = view.version() >= version::CLOCK_CHECKS;
+    let is_supported = view.version() >= features::CLOCK_CHECKS;
     let voters = if is_supported { view.members().voters.clone() } else { Vec::new() };
 
     clock::compare(|comparison, _| comparison.set_voters(voters));
@@ -95,7 +96,7 @@ fn follow_voters(cluster: &Cluster) {
 async fn read_clocks(cluster: &Cluster) {
     let view = cluster.store.view();
     let voters = view.members().voters.clone();
-    if view.version() < version::CLOCK_CHECKS {
+    if view.version() < features::CLOCK_CHECKS {
         return;
     }
     drop(view);

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use api::typed::Node;
 use api::{Object, keys};
-use raft_store::{Epoch, NodeId, version};
+use control::features;
+use raft_store::{Epoch, NodeId};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{info, warn};
@@ -155,7 +156,7 @@ fn spawn_probe(
 /// alive.
 async fn probe(cluster: &Cluster, pings: &Pings, voter: NodeId, node: NodeId) -> Option<Found> {
     let alive_or_dead = |alive| if alive { Found::Agent } else { Found::Nothing };
-    let probes_kernels = cluster.store.view().version() >= version::KERNEL_PROBES;
+    let probes_kernels = cluster.store.view().version() >= features::KERNEL_PROBES;
     if voter == cluster.me() {
         let found = pings.find(&cluster.mesh, &cluster.roster.get(node)?).await;
         return Some(if probes_kernels { found } else { alive_or_dead(found != Found::Nothing) });

@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::fitness::{self, Cause};
 use api::typed::{ConditionStatus, Node};
 use api::{Object, keys};
+use control::features;
 use control::health::{self, Health, nodes_with_health};
-use raft_store::{Epoch, NodeId, View, version};
+use raft_store::{Epoch, NodeId, View};
 use tracing::{debug, info};
 
 use crate::cluster::Cluster;
@@ -77,7 +78,7 @@ pub async fn lead(cluster: &Cluster, epoch: Epoch) {
     loop {
         tokio::time::sleep(timing::FITNESS_ROUND).await;
         let view = cluster.store.view();
-        if view.version() < version::FITNESS {
+        if view.version() < features::FITNESS {
             continue;
         }
 

@@ -305,7 +305,7 @@ pub fn joining(member: &Member, network: &ClusterNetwork, view: &View) -> Transa
             settings.apply(&mut node);
         }
         // Older agents run only on amd64 and do not label their nodes.
-        if view.version() < raft_store::version::PLATFORMS {
+        if view.version() < control::features::PLATFORMS {
             ARCHITECTURE_LABELS.iter().for_each(|label| node.set_label(label, "amd64"));
         }
         node

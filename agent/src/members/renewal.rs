@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use api::api_address::Setting;
 use control::api_service::setting;
-use raft_store::version;
+use control::features;
 use tracing::{info, warn};
 
 use crate::clock;
@@ -95,7 +95,7 @@ fn covers(credential: &Credential, setting: &Setting) -> bool {
 fn covers_this_node(cluster: &Cluster, credential: &Credential) -> bool {
     let der = pki::certificate_der(&credential.certificate());
     // An older leader would leave the registry out again.
-    let all_are_registries = cluster.store.view().version() >= version::REGISTRY;
+    let all_are_registries = cluster.store.view().version() >= features::REGISTRY;
     der.is_ok_and(|der| {
         pki::names_address(&der, cluster.identity.member.address.ip())
             && (!all_are_registries || pki::names_registry(&der))

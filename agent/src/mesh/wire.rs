@@ -78,7 +78,7 @@ pub enum Request {
     /// Probe a member's agent and kernel for a while. Answered by `Found`. From cluster version 4 on.
     Find { node: u64 },
     /// Respond once the receiver's network has caught up with this revision
-    /// (`crate::node::fabric::draining`). From cluster version 4 on.
+    /// (`crate::network::draining`). From cluster version 4 on.
     NetworkFollows { revision: u64 },
     /// Exec in or attach to a container on the receiver. `ExecFrame`s follow in both directions. From cluster
     /// version 4 on.

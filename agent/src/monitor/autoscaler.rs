@@ -8,7 +8,8 @@ use api::selector::LabelSelector;
 use api::typed::{HorizontalPodAutoscaler, Pod, Workload};
 use api::{Kind, Object, keys};
 use control::autoscaler::{Autoscaler, Measured, target_kind};
-use raft_store::{View, version};
+use control::features;
+use raft_store::View;
 
 use super::Monitor;
 use super::usage::NodeUsage;
@@ -32,7 +33,7 @@ pub async fn run(monitor: &Monitor, objects: &Objects) {
     let mut changes = objects.store.subscribe().kinds(&[HorizontalPodAutoscaler::KIND]).membership();
     let mut states: BTreeMap<String, Autoscaler> = BTreeMap::new();
     let specs = |view: &View| -> Vec<(String, String)> {
-        let is_enabled = |_: &Object| view.version() >= version::MONITORING;
+        let is_enabled = |_: &Object| view.version() >= features::MONITORING;
         let found = all(view, HorizontalPodAutoscaler::KIND, None).into_iter().filter(is_enabled);
         found
             .map(|one| (one.uid().into(), HorizontalPodAutoscaler::of(&one).spec().json().to_string()))

@@ -16,11 +16,11 @@ use tokio::sync::{Semaphore, oneshot};
 use crate::backups::settings::Settings;
 use crate::clock;
 use crate::identity::roster::{self, Member};
+use crate::images::Images;
+use crate::images::copies::report::LastCopies;
+use crate::images::copies::survey::Survey;
 use crate::members::eviction_pause;
 use crate::members::fitness::unable_to_write;
-use crate::node::images::Images;
-use crate::node::images::copies::report::LastCopies;
-use crate::node::images::copies::survey::Survey;
 
 /// A check takes a core and a copy of the state.
 static RUNNING: Semaphore = Semaphore::const_new(1);

@@ -10,9 +10,10 @@ use api::fitness::Cause;
 use api::keys;
 use api::skein_v1::HistoryEntry;
 use api::typed::Node;
+use control::features;
 use control::health::Health;
 use jiff::Timestamp;
-use raft_store::{Epoch, View, version};
+use raft_store::{Epoch, View};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -152,7 +153,7 @@ pub async fn run(cluster: &Cluster, epoch: Epoch) {
     loop {
         let view = updates.view();
         nodes.follow(&view, |_, _, _| {});
-        if view.version() >= version::MONITORING && !record(cluster, epoch, &view, &nodes).await {
+        if view.version() >= features::MONITORING && !record(cluster, epoch, &view, &nodes).await {
             // After a conflict with `append`, the retry must not miss a short-lived state.
             if let Ok(Err(_)) = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), updates.changed()).await
             {
@@ -190,7 +191,7 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
         for _ in 0..5 {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let Some(view) = cluster.store.linearizable().await else { continue };
-            if view.version() >= version::MONITORING && is_unreported(&entries(&view), ended) {
+            if view.version() >= features::MONITORING && is_unreported(&entries(&view), ended) {
                 let plan = append(TransactionBuilder::new(), &view, "QuorumLost", cluster.name(), &detail);
                 let _ = cluster.store.transact(plan.build(), None).await;
             }

@@ -17,11 +17,11 @@ use super::page::{Labels, Page, labels};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::identity::{pki, roster};
+use crate::images::copies::report::ImageHealth;
 use crate::metrics::METRICS;
-use crate::node::images::copies::report::ImageHealth;
-use crate::node::volumes;
-use crate::node::volumes::jobs::{MeasureSpace, Space};
 use crate::store::object_cache::ObjectCache;
+use crate::volumes;
+use crate::volumes::jobs::{MeasureSpace, Space};
 
 const POD_STATES: [&str; 6] = ["unscheduled", "pending", "unready", "ready", "succeeded", "failed"];
 

@@ -24,10 +24,11 @@ use tracing::{info, warn};
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::members::lifecycle::Stage;
-use crate::node::worker::PodHost;
-use crate::node::{fencing, has_ended, is_true};
+use crate::node::is_true;
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Objects, Target};
+use crate::pods::PodHost;
+use crate::pods::fencing;
 use crate::store::{Store, decode_object};
 
 /// How long to wait for the cluster to record the shutdown, and the end of the last pod.
@@ -160,7 +161,7 @@ fn list(view: &View, kind: &Kind) -> Vec<Object> {
 }
 
 fn runs_on(pod: &Object, node: &str) -> bool {
-    Pod::of(pod).spec().node_name() == node && !has_ended(Pod::of(pod))
+    Pod::of(pod).spec().node_name() == node && !Pod::of(pod).has_ended()
 }
 
 /// Whether a controller replaces the pod. All other pods restart with the node.

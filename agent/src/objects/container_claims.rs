@@ -10,8 +10,9 @@ use api::containers::{self, CONTAINER, NAME, names};
 use api::errors::ApiError;
 use api::keys;
 use api::typed::Pod;
+use control::features;
 use docker_compat::ports::{self, OpenPorts};
-use raft_store::{View, version};
+use raft_store::View;
 
 use super::guards::all;
 use crate::store::TransactionBuilder;
@@ -30,7 +31,7 @@ impl Locks {
     }
 
     pub(super) fn take(self, view: &View, plan: TransactionBuilder) -> TransactionBuilder {
-        let numbers = self.0.into_iter().filter(|_| view.version() >= version::CONTAINERS);
+        let numbers = self.0.into_iter().filter(|_| view.version() >= features::CONTAINERS);
         numbers.fold(plan, |plan, number| {
             let key = format!("a/containers/{number}");
             // The store skips a write of the same value.

@@ -8,8 +8,8 @@ use api::containers::process::Process;
 use api::containers::{self, ATTACHED, GRACE, RUN, STOPPED, names};
 use api::errors::ApiError;
 use api::typed::{Pod, PodPhase};
+use control::features;
 use nix::sys::signal::Signal;
-use raft_store::version;
 use serde_json::json;
 
 use super::guards::pod_security;
@@ -66,7 +66,7 @@ pub async fn submit(
                 )));
             }
             Action::Start { .. } | Action::Restart { .. } => pod_security::check_start(&view, &pod)?,
-            Action::Pause if view.version() < version::CONTAINERS => {
+            Action::Pause if view.version() < features::CONTAINERS => {
                 return Err(ApiError::BadRequest(
                     "pausing needs skein 0.2.0 or later on every node: run 'skein upgrade'".into(),
                 ));

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use api::errors::{ApiError, Cause};
 use api::typed::{Namespace, Service, ServiceType};
 use api::{Object, dns};
-use raft_store::{View, version};
+use control::features;
+use raft_store::View;
 use serde_json::json;
 
 use crate::identity::stored_network;
@@ -14,7 +15,7 @@ pub fn check(old: Option<&Object>, namespace: &Object, view: &View) -> Result<()
     if !dns::is_changed(old, namespace) {
         return Ok(());
     }
-    if view.version() < version::K3S_COMPATIBILITY {
+    if view.version() < features::K3S_COMPATIBILITY {
         let why = "DNS settings require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }

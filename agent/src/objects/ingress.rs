@@ -6,8 +6,9 @@ use api::errors::ApiError;
 use api::ingress::{self, REPLACES_TRAEFIK, TRAEFIK};
 use api::typed::{Certificate, Ingress, IngressClass, Issuer, Service};
 use api::{Kind, Object, keys};
+use control::features;
 use control::ingress_hosts::{self, LOCK};
-use raft_store::{View, version};
+use raft_store::View;
 
 use crate::store::{TransactionBuilder, all, shared_object};
 
@@ -97,7 +98,7 @@ fn mark_traefik(old: Option<&Object>, new: &mut Object, view: &View) {
         return;
     }
     let is_replaced = || {
-        view.version() >= version::K3S_COMPATIBILITY
+        view.version() >= features::K3S_COMPATIBILITY
             && !all(view, IngressClass::KIND, None).iter().any(|class| ingress::is_traefik(class))
     };
     let mark = match old.filter(|old| ingress::class(old) == TRAEFIK) {
@@ -140,7 +141,7 @@ pub fn certificate_warnings(certificate: &Object, view: &View) -> Vec<String> {
 }
 
 pub fn check_issuer_version(issuer: &Object, view: &View) -> Result<(), ApiError> {
-    if Issuer::of(issuer).spec().acme().exists() || view.version() >= version::K3S_COMPATIBILITY {
+    if Issuer::of(issuer).spec().acme().exists() || view.version() >= features::K3S_COMPATIBILITY {
         return Ok(());
     }
     let why = "self-signed and CA issuers require all nodes to be upgraded: 'skein cluster status' shows which are not";

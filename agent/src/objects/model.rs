@@ -13,8 +13,9 @@ use api::kinds::Kind;
 use api::managed::Topology;
 use api::typed::{CustomResourceDefinition, CustomResourceDefinitionVersion};
 use api::{Object, canonical, defaults, tables, validate};
+use control::features;
 use jiff::Timestamp;
-use raft_store::{View, version};
+use raft_store::View;
 use serde_json::{Value, json};
 
 use super::catalog::{self, Definition, Version, Versions};
@@ -43,7 +44,7 @@ impl Objects {
     pub async fn model(&self, kind: &'static Kind) -> Result<Model, ApiError> {
         if !kind.is_custom() {
             return Ok(Model {
-                is_legacy: self.store.view().version() < version::EXTENSIONS,
+                is_legacy: self.store.view().version() < features::EXTENSIONS,
                 ..Model::builtin(kind)
             });
         }

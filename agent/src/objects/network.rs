@@ -11,7 +11,8 @@ use api::kinds::Kind;
 use api::network::{self, DEFAULT, DEFAULT_VNI, Network};
 use api::prefix::Ipv4Net;
 use api::{Object, keys, typed};
-use raft_store::{View, version};
+use control::features;
+use raft_store::View;
 use serde_json::json;
 
 use crate::identity::{roster, stored_network};
@@ -38,7 +39,7 @@ pub fn allocate(
 ) -> Result<TransactionBuilder, ApiError> {
     let plan = lock_ranges(view)?;
     let has_gateway = !object.text("/spec/gateway").is_empty();
-    if (has_gateway || object.0["spec"]["internal"] == true) && view.version() < version::CONTAINERS {
+    if (has_gateway || object.0["spec"]["internal"] == true) && view.version() < features::CONTAINERS {
         let why = "--internal and --gateway require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }
@@ -219,7 +220,7 @@ pub fn own_subnets() -> Vec<(String, Ipv4Net)> {
 }
 
 fn lock_ranges(view: &View) -> Result<TransactionBuilder, ApiError> {
-    if view.version() < version::NETWORKS {
+    if view.version() < features::NETWORKS {
         let why = "networks and address pools require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }

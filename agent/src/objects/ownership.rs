@@ -7,7 +7,7 @@ use api::errors::ApiError;
 use api::kinds::Kind;
 use api::managed::{self, Scope, Topology, Writer};
 use api::{Object, idle};
-use raft_store::version;
+use control::features;
 use serde_json::{Map, Value};
 
 use super::model::Model;
@@ -39,7 +39,7 @@ impl Objects {
 
     /// Older nodes would drop the managed fields.
     fn is_tracking(&self) -> bool {
-        self.store.view().version() >= version::EXTENSIONS
+        self.store.view().version() >= features::EXTENSIONS
     }
 
     fn require_tracking(&self) -> Result<(), ApiError> {

@@ -3,8 +3,9 @@
 
 use api::typed::ServiceAccount;
 use api::{Object, duration, first_status, keys, service_accounts};
+use control::features;
 use jiff::Timestamp;
-use raft_store::{View, version};
+use raft_store::View;
 use serde_json::{Value, json};
 
 use super::delete::DeleteOptions;
@@ -21,7 +22,7 @@ pub fn admit_account(
     view: &View,
     random: u64,
 ) -> TransactionBuilder {
-    if view.version() < version::ACCESS_CONTROL {
+    if view.version() < features::ACCESS_CONTROL {
         return plan;
     }
     let key = keys::object(ServiceAccount::KIND, pod.namespace(), service_accounts::requested_by(pod));

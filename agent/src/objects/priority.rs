@@ -7,7 +7,8 @@ use std::sync::Arc;
 use api::errors::ApiError;
 use api::typed::{Pod, PreemptionPolicy, PriorityClass};
 use api::{Kind, Object, keys, priority};
-use raft_store::{View, version};
+use control::features;
+use raft_store::View;
 
 use crate::store::{TransactionBuilder, shared_object};
 
@@ -34,7 +35,7 @@ pub fn admit_pod(
     pod: &mut Object,
     view: &View,
 ) -> Result<TransactionBuilder, ApiError> {
-    if view.version() < version::HEALING {
+    if view.version() < features::HEALING {
         return Ok(plan);
     }
     let spec = Pod::of(pod).spec();

@@ -7,8 +7,9 @@ use api::errors::ApiError;
 use api::kinds::Kind;
 use api::typed::{LimitRange, ResourceQuota};
 use api::{Object, keys};
+use control::features;
 use control::quota::{self, Census, Transition};
-use raft_store::{Revision, View, version};
+use raft_store::{Revision, View};
 use tokio::sync::Mutex;
 
 use super::{Freshness, Objects};
@@ -25,11 +26,11 @@ type Charge = (String, u64, Object);
 /// Warns about a quota or LimitRange that older nodes would not enforce.
 pub fn warnings(object: &Object, _namespace: &str, view: &View) -> Vec<String> {
     let why = "has no effect until all nodes are upgraded: see 'skein cluster status'";
-    Vec::from_iter((view.version() < version::EXTENSIONS).then(|| format!("{} {why}", object.kind())))
+    Vec::from_iter((view.version() < features::EXTENSIONS).then(|| format!("{} {why}", object.kind())))
 }
 
 fn charges(view: &View, write: Transition<'_>) -> Result<Vec<Charge>, ApiError> {
-    let Some(new) = write.new.filter(|_| write.kind.namespaced && view.version() >= version::EXTENSIONS)
+    let Some(new) = write.new.filter(|_| write.kind.namespaced && view.version() >= features::EXTENSIONS)
     else {
         return Ok(Vec::new());
     };

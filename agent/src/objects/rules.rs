@@ -7,8 +7,9 @@ use api::errors::ApiError;
 use api::ingress::proxies;
 use api::kinds::{GroupKind, Kind};
 use api::{Object, defaults, duration, typed};
+use control::features;
 use jiff::Timestamp;
-use raft_store::{View, version};
+use raft_store::View;
 use serde_json::json;
 
 use super::delete::DeleteOptions;
@@ -318,7 +319,7 @@ fn after_upgrade(
     view: &View,
     _: &dyn Fn() -> u64,
 ) -> Result<TransactionBuilder, ApiError> {
-    if view.version() >= version::EXTENSIONS {
+    if view.version() >= features::EXTENSIONS {
         return Ok(TransactionBuilder::new());
     }
     let why = "requires all nodes to be upgraded: 'skein cluster status' shows which are not";

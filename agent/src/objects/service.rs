@@ -7,7 +7,8 @@ use api::balancer::HOLDER;
 use api::balancer::request::{self, Request};
 use api::errors::{ApiError, Cause};
 use api::validate::service::NODE_PORTS;
-use raft_store::{View, version};
+use control::features;
+use raft_store::View;
 use serde_json::{Value, json};
 
 use crate::identity::stored_network;
@@ -68,7 +69,7 @@ pub fn warnings(service: &Object, _namespace: &str, view: &View) -> Vec<String> 
             "{source}: skein gets no addresses by DHCP. Remove it to get one from an address pool"
         ));
     }
-    if view.version() < version::SHARED_ADDRESSES && Request::of(service) != Request::of_spec(service) {
+    if view.version() < features::SHARED_ADDRESSES && Request::of(service) != Request::of_spec(service) {
         let why = "load balancer annotations have no effect until all nodes are upgraded: see 'skein cluster status'";
         warnings.push(why.into());
     }

@@ -11,7 +11,8 @@ use api::typed::{Secret, ServiceAccount};
 use api::{Object, keys};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use raft_store::{Entry, Revision, View, version};
+use control::features;
+use raft_store::{Entry, Revision, View};
 use tracing::debug;
 
 use super::delete::DeleteOptions;
@@ -99,7 +100,7 @@ async fn lead(objects: &Objects) {
         let (view, mut has_failed) = (changes.view(), false);
         secrets.follow(&view, |key, _, _| drop(done.remove(key)));
         done.retain(|_, seen| revision(&view, &seen.account_key) == seen.account_revision);
-        for (key, _) in secrets.entries().filter(|_| view.version() >= version::ACCESS_CONTROL) {
+        for (key, _) in secrets.entries().filter(|_| view.version() >= features::ACCESS_CONTROL) {
             let Some(entry) = view.get(key).filter(|_| !done.contains_key(key)) else { continue };
             match reconcile(objects, &view, entry).await {
                 Ok(seen) => drop(done.insert(key.clone(), seen)),

@@ -15,8 +15,9 @@ use api::kinds::Kind;
 use api::typed::{LimitRange, MutatingWebhookConfiguration, Pod, Secret, ValidatingWebhookConfiguration};
 use api::webhooks::{self, Action, Operation, Webhook};
 use api::{Object, limit_range};
+use control::features;
 use control::quota::Transition;
-use raft_store::{Revision, View, version};
+use raft_store::{Revision, View};
 use serde_json::{Value, json};
 
 use super::guards::{self, pod_security::warn};
@@ -195,7 +196,7 @@ impl Admission<'_> {
             return Ok(self.objects.check_conditions(plan.build()).await.map(|()| None));
         }
         let write = Transition { kind: self.model.kind, old, new };
-        if view.version() >= version::EXTENSIONS {
+        if view.version() >= features::EXTENSIONS {
             // Later attempts have read the newest state since the request began.
             if attempt == 0 {
                 plan = plan.expect_unchanged(POLICY_KEY, view.get(POLICY_KEY.as_bytes()));
@@ -212,7 +213,7 @@ impl Admission<'_> {
     }
 
     fn limit_ranges(&self, view: &View) -> Vec<Arc<Object>> {
-        if view.version() < version::EXTENSIONS {
+        if view.version() < features::EXTENSIONS {
             return Vec::new();
         }
         guards::all(view, LimitRange::KIND, Some(self.namespace))

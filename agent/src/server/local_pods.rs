@@ -11,9 +11,9 @@ use super::path::{Query, Resource};
 use super::pod_streams::PodAccess;
 use super::resources;
 use crate::clock;
-use crate::node::worker::status::unreported;
 use crate::objects::Freshness;
 use crate::objects::list::PageReader;
+use crate::pods::status::unreported;
 
 const PARAMETER: &str = "local";
 

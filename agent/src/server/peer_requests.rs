@@ -11,10 +11,12 @@ use tokio::sync::{mpsc, oneshot};
 use tracing::debug;
 
 use crate::access::tokens::issue;
+use crate::builds::commit;
 use crate::clock::spawn;
 use crate::cluster::Cluster;
 use crate::identity::roster;
 use crate::identity::roster::Member;
+use crate::images::{Images, parse_digest};
 use crate::keyring::data_keys::KeyAccess;
 use crate::members::gossip::GossipRequest;
 use crate::members::incarnations::Incarnations;
@@ -22,9 +24,7 @@ use crate::members::probe::Pings;
 use crate::members::{duplicate_members, leader_requests, membership};
 use crate::mesh::wire::{self, Forwarded, Found, Request, Response, SessionMode, Settled};
 use crate::mesh::{Class, Incoming};
-use crate::node::build::commit;
-use crate::node::fabric::{FabricHandle, draining};
-use crate::node::images::{Images, parse_digest};
+use crate::network::{FabricHandle, draining};
 use crate::recovery::rebuild::admission::{self, RejoinRequest};
 use crate::recovery::{Recovery, consistency};
 use crate::server::pod_streams::{self, PodAccess, Source, ports, sessions};
@@ -45,7 +45,7 @@ pub struct PeerServer {
     pub fabric: FabricHandle,
     pub backups: Arc<crate::backups::Backups>,
     pub drills: Arc<crate::drills::Drills>,
-    pub mover: Arc<crate::node::moves::Mover>,
+    pub mover: Arc<crate::volume_moves::Mover>,
     pub monitor: Arc<crate::monitor::Monitor>,
 }
 
@@ -164,11 +164,11 @@ async fn answer(
                 .unwrap_or_default(),
         ),
         Request::RunTestPods => return crate::doctor::serve_test_pods(cluster, &peers.fabric, send).await,
-        Request::ConfirmLeases => crate::node::fencing::confirm(cluster, from).await,
+        Request::ConfirmLeases => crate::pods::fencing::confirm(cluster, from).await,
         Request::StartDrill(bytes) => peers.drills.handle_start(&bytes).await,
         Request::StopDrill { id } => peers.drills.handle_stop(&id).await,
         Request::CopyVolume { id, volume } => {
-            return crate::node::moves::serve(&peers.mover, from, &id, &volume, send, receive).await;
+            return crate::volume_moves::serve(&peers.mover, from, &id, &volume, send, receive).await;
         }
         Request::MoveProgress { id } => peers.mover.progress(&id),
         Request::Backup(job) => return peers.backups.serve_job(&job, send).await,

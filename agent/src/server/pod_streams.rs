@@ -26,8 +26,8 @@ use runtime::Runtime;
 use crate::cluster::Cluster;
 use crate::identity::roster::Roster;
 use crate::mesh::wire::{self, Response};
-use crate::node::worker::pods;
 use crate::objects::{Freshness, Objects, Target};
+use crate::pods::pods;
 
 pub use ending::splice;
 pub(crate) use exec::exec_or_attach;

@@ -21,8 +21,8 @@ use tokio::net::TcpStream;
 use super::http::{self, Reply};
 use super::path::Resource;
 use crate::clock::spawn;
-use crate::node::worker::probing::tls;
 use crate::objects::{Freshness, Objects, Target};
+use crate::pods::probing::tls;
 use crate::timing::DIAL_TIMEOUT;
 use links::Links;
 

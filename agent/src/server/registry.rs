@@ -2,7 +2,7 @@
 //! buildah.
 //!
 //! [`super::passwords`] controls access. The registry logic is in [`images::distribution`] and
-//! [`crate::node::images`].
+//! [`crate::images`].
 
 mod blobs;
 
@@ -33,8 +33,8 @@ use super::path::{Query, unescape};
 use super::skein_api::users;
 use crate::access::Attributes;
 use crate::identity::credential::Credential;
+use crate::images::Images;
 use crate::members::lifecycle::Lifecycle;
-use crate::node::images::Images;
 use crate::objects::Freshness;
 use crate::server::passwords::Passwords;
 

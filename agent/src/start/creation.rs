@@ -22,13 +22,13 @@ use crate::config::Config;
 use crate::identity::pki::{self, Authority};
 use crate::identity::roster::{Member, id_of_key};
 use crate::identity::{self, Identity, roster};
+use crate::images::copies::repair;
+use crate::images::copies::report::ImageHealth;
 use crate::keyring::seal::SealKey;
 use crate::keyring::{self, Ring, Secrets, holders, signing};
 use crate::members;
 use crate::members::encryption::{self, phases::Setting};
 use crate::mesh::wire::JoinRequest;
-use crate::node::images::copies::repair;
-use crate::node::images::copies::report::ImageHealth;
 use crate::server::ApiServer;
 use crate::server::skein_api::Upload;
 use crate::store::{OpenMode, TransactionBuilder};
@@ -142,8 +142,7 @@ async fn check_encryption(config: &Config, network: &ClusterNetwork) -> Result<(
 /// Turns encryption on before any token exists, and after the version that keeps older agents out.
 async fn write_encryption(cluster: &Cluster) -> Result<(), RunError> {
     let mut views = cluster.store.views();
-    let raised =
-        async { drop(views.wait_for(|view| view.version() >= raft_store::version::ENCRYPTION).await) };
+    let raised = async { drop(views.wait_for(|view| view.version() >= control::features::ENCRYPTION).await) };
     tokio::time::timeout(timing::LEADER_REQUEST, raised).await.map_err(|_| RunError::NoLeader)?;
     let transaction = encryption::replacement(&cluster.store.view(), &Setting::encrypted());
     cluster.store.transact(transaction, None).await.map(drop).map_err(RunError::First)

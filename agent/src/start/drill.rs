@@ -15,7 +15,7 @@ use tracing::{error, info, warn};
 use super::{reset, wiring};
 use crate::config::Config;
 use crate::drills::local::{self, LocalDrill};
-use crate::node::processes;
+use crate::pods::processes;
 use crate::timing;
 
 /// Returns when the agent may start. It must hold the agent's lock, and must not have opened anything else.

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use crate::backups::{self, Backups};
 use crate::identity::credential::Credential;
+use crate::images;
+use crate::images::Images;
 use crate::keyring::data_keys::KeyAccess;
 use crate::members::failure_detector::lead;
 use crate::members::probe::Pings;
 use crate::members::{clock_check, fitness, reach, versions, voters};
 use crate::monitor::{Monitor, autoscaler, history};
-use crate::node::images;
-use crate::node::images::Images;
 use crate::recovery::{announcement, consistency};
 use crate::store::sessions;
 

@@ -16,7 +16,8 @@ use runtime::Runtime;
 use crate::config::Config;
 use crate::identity;
 use crate::identity::stores::Stores;
-use crate::node::processes::{self, PodProcess};
+use crate::pods::processes;
+use crate::pods::processes::PodProcess;
 use crate::server::listen::{self, ListenError};
 use crate::{clock, timing};
 
@@ -77,7 +78,7 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
         "blobs",
         "layers",
         "staging",
-        crate::node::build::cache::DIRECTORIES,
+        crate::images::build_cache::DIRECTORIES,
         "pods",
         "uploads",
         crate::backups::restic::DIRECTORY,

@@ -1,7 +1,7 @@
 //! Background tasks that start when the store opens: greeting peers, opening this boot's session, and
 //! following the stored member list.
 
-use raft_store::version;
+use control::features;
 use tracing::error;
 
 use crate::clock::{blocking, spawn};
@@ -34,7 +34,7 @@ pub(super) async fn greet(store: Store, mesh: Mesh, known: Vec<Member>) {
 /// Lets the mesh release idle connections once all nodes support that. Those between voters stay, so that
 /// elections and failure detection wait for no handshake.
 pub(super) async fn keep_connections(store: Store, mesh: Mesh) {
-    let _ = store.views().wait_for(|view| view.version() >= version::ON_DEMAND).await;
+    let _ = store.views().wait_for(|view| view.version() >= features::ON_DEMAND).await;
     mesh.connect_on_demand();
     loop {
         tokio::time::sleep(timing::MESH_KEEP_OPEN).await;

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use runtime::helper::child::{self, Handler};
 
 use crate::backups::volume_jobs;
-use crate::node::moves;
-use crate::node::volumes::{jobs, privacy};
+use crate::volume_moves;
+use crate::volumes::{jobs, privacy};
 
 const JOBS: &[Handler] = &[
     Handler::of::<jobs::Prepare>(),
@@ -16,8 +16,8 @@ const JOBS: &[Handler] = &[
     Handler::of::<jobs::MeasureSpace>(),
     Handler::of::<privacy::jobs::Protect>(),
     Handler::of::<privacy::jobs::CountExposed>(),
-    Handler::of::<moves::jobs::SendVolume>(),
-    Handler::of::<moves::jobs::ReceiveVolume>(),
+    Handler::of::<volume_moves::jobs::SendVolume>(),
+    Handler::of::<volume_moves::jobs::ReceiveVolume>(),
     Handler::of::<volume_jobs::CreateStaging>(),
     Handler::of::<volume_jobs::Publish>(),
 ];

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 use crate::access::Authorizer;
 use crate::access::tokens::Tokens;
 use crate::backups::{self, Backups};
+use crate::builds::Builder;
 use crate::clock::comparison::Comparison;
 use crate::clock::{self, spawn};
 use crate::cluster::Cluster;
@@ -20,6 +21,7 @@ use crate::identity::credential::Credential;
 use crate::identity::roster::Roster;
 use crate::identity::stores::Stores;
 use crate::identity::{self, Identity};
+use crate::images::Images;
 use crate::keyring;
 use crate::keyring::data_keys::KeyAccess;
 use crate::members;
@@ -29,15 +31,15 @@ use crate::members::probe::Pings;
 use crate::members::{address, duplicate_members, feed_candidates, gossip};
 use crate::mesh::Mesh;
 use crate::monitor::Monitor;
-use crate::node::build::Builder;
-use crate::node::fabric::paths::Paths;
-use crate::node::fabric::{self, Sources};
-use crate::node::images::Images;
-use crate::node::ingress::ports::IngressState;
-use crate::node::worker::PodHost;
-use crate::node::worker::addresses::Addresses;
-use crate::node::{StatusSources, dns, shutdown, volumes, worker};
+use crate::network;
+use crate::network::Sources;
+use crate::network::dns;
+use crate::network::ingress_state::IngressState;
+use crate::network::paths::Paths;
+use crate::node::{StatusSources, shutdown};
 use crate::objects::{Objects, token_secrets};
+use crate::pods::PodHost;
+use crate::pods::addresses::Addresses;
 use crate::recovery::{Recovery, backup, rebuild};
 use crate::server::audit::AuditLog;
 use crate::server::listen::{self, Handler, ListenerOptions};
@@ -47,6 +49,7 @@ use crate::server::registry::Registry;
 use crate::server::{ApiServer, peer_requests};
 use crate::store::{self, OpenMode, Store};
 use crate::{controllers, node, server};
+use crate::{pods, volumes};
 
 use super::store_tasks::{
     follow_members, greet, keep_connections, keep_session, raft_sender, release_memory,
@@ -99,11 +102,11 @@ pub(super) async fn start(
     let Cluster { config, store, roster, suspects, .. } = &*cluster;
 
     let (pings, lifecycle) = (Arc::new(Pings::new(*cluster.network())), Lifecycle::default());
-    let paths = fabric::paths::start(&cluster, &pings);
+    let paths = network::paths::start(&cluster, &pings);
     crate::webhooks::avoid_nodes(roster.clone(), paths.avoided.clone());
     let sources = Sources {
         me,
-        settings: fabric::Settings {
+        settings: network::Settings {
             network: *cluster.network(),
             local_address: cluster.identity.local_ip(),
             publish_addresses: cluster.publish_addresses(),
@@ -113,7 +116,7 @@ pub(super) async fn start(
         store: store.clone(),
         avoided: paths.avoided.clone(),
         removed: lifecycle.removed.subscribe(),
-        tunnels: fabric::encryption::start(&cluster),
+        tunnels: network::encryption::start(&cluster),
         pods: attached(&runtime, &addresses, config).await,
     };
     let keyring = KeyAccess { cluster: cluster.clone(), seal_key };
@@ -131,7 +134,7 @@ pub(super) async fn start(
         images: Arc::new(Images::new(cluster.clone(), objects.clone(), runtime.images().clone())),
         objects,
         runtime: Arc::new(runtime),
-        fabric: fabric::start(network, sources),
+        fabric: network::start(network, sources),
         addresses: Arc::new(addresses),
         fencing: Arc::default(),
         lifecycle,
@@ -203,9 +206,9 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
     spawn(node::run(status, node::disks::watch(images.clone(), runtime.clone())));
     spawn(node::deleted_logs::run(cluster.clone(), runtime.clone()));
     spawn(node::fencing::run(cluster.clone(), runtime.clone(), fencing.clone()));
-    spawn(worker::run(host.clone(), events));
+    spawn(pods::run(host.clone(), events));
     spawn(volumes::run(cluster.clone(), objects.clone()));
-    spawn(fabric::substitute::run(cluster.clone(), ingress.clone()));
+    spawn(network::substitute::run(cluster.clone(), ingress.clone()));
     spawn(dns::run(cluster.clone(), fabric.clone()));
     spawn(node::ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone()));
     spawn(node::ingress::acme::run(cluster.clone(), objects.clone()));
@@ -323,7 +326,7 @@ async fn attached(runtime: &Runtime, addresses: &Addresses, config: &Config) -> 
     let local = known.iter().filter(|pod| pod.sandboxed && !pod.spec.host_network).flat_map(|pod| {
         let uid = pod.spec.uid.as_str();
         let netns = config.run.join("netns").join(uid);
-        fabric::local_pods(&pod.spec, &addresses.leases(uid), &netns)
+        network::local_pods(&pod.spec, &addresses.leases(uid), &netns)
     });
     local.collect()
 }

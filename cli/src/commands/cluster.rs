@@ -1,10 +1,22 @@
-//! `skein init`, `join`, `token` and `cluster`. The commands for single nodes are in [`node`] and [`drain`].
+//! `skein init`, `join`, `token` and `cluster`. The submodules hold the other commands that operate the cluster and its nodes.
 
+pub(crate) mod address_pool;
+pub(crate) mod agent;
 mod api_address;
+pub(crate) mod backup;
+pub(crate) mod chaos;
+pub(crate) mod credentials;
+pub(crate) mod doctor;
 mod drain;
 mod encryption;
 mod failover;
+pub(crate) mod kubeconfig;
 mod node;
+pub(crate) mod rebalance;
+pub(crate) mod recovery;
+pub(crate) mod snapshot;
+pub(crate) mod upgrade;
+pub(crate) mod users;
 
 use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
@@ -18,7 +30,8 @@ use api::skein_v1::{
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use super::{CommandError, recovery, snapshot};
+use super::CommandError;
+use super::cluster::{recovery, snapshot};
 use crate::client::{Client, decode};
 use crate::output;
 pub use drain::{Drain, NodeNames};
@@ -90,7 +103,7 @@ impl Init {
                 )
                 .await?,
         );
-        super::doctor::after_joining(client).await;
+        super::cluster::doctor::after_joining(client).await;
         println!("{NEXT}");
         Ok(())
     }
@@ -161,7 +174,7 @@ impl Join {
         let SetupResponse { cluster, name, warnings, .. } = client.post("/skein/v1/join", &request).await?;
         warnings.iter().for_each(|warning| output::warn(warning));
         println!("Joined cluster {cluster} as \"{name}\".");
-        super::doctor::after_joining(client).await;
+        super::cluster::doctor::after_joining(client).await;
         println!("\n{NEXT}");
         Ok(())
     }
@@ -266,7 +279,7 @@ pub enum Cluster {
     #[command(subcommand)]
     Encryption(encryption::Encryption),
     /// Show or change whether pods move to returned and new nodes automatically.
-    Rebalancing(super::rebalance::Rebalancing),
+    Rebalancing(super::cluster::rebalance::Rebalancing),
 }
 
 impl Cluster {

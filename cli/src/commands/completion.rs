@@ -17,10 +17,13 @@ use http_body_util::BodyExt;
 use hyper::Method;
 use serde_json::Value;
 
-use super::discovery::{self, Discovered};
-use super::explain::custom::Document;
+use super::docker::images;
+use super::kubernetes::discovery;
+use super::kubernetes::discovery::Discovered;
+use super::kubernetes::explain;
+use super::kubernetes::explain::custom::Document;
 use super::target::Target;
-use super::{CommandError, Skein, explain, images, parser};
+use super::{CommandError, Skein, parser};
 use crate::client::{self, Client};
 use crate::output;
 

@@ -6,10 +6,11 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use super::containers::needs_new_agent;
-use super::get::with_rows;
-use super::template::Template;
-use super::{CommandError, Scope, resources};
+use super::docker::containers::needs_new_agent;
+use super::docker::template::Template;
+use super::kubernetes::get::with_rows;
+use super::kubernetes::resources;
+use super::{CommandError, Scope};
 use crate::client::{Client, Lines, escape};
 use crate::output;
 

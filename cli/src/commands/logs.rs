@@ -11,7 +11,8 @@ use jiff::Timestamp;
 use tokio::sync::mpsc;
 
 use super::durations::seconds;
-use super::{CommandError, Scope, pods, resources};
+use super::kubernetes::resources;
+use super::{CommandError, Scope, pods};
 use crate::client::{Client, ClientError, escape, start};
 use crate::output;
 use source::{Chunk, Source};

@@ -4,7 +4,8 @@ pub use api::containers::id;
 use docker_compat::lookup::{find, is_named};
 use serde_json::Value;
 
-use super::{CommandError, lookup, resources};
+use super::CommandError;
+use super::kubernetes::{lookup, resources};
 use crate::client::{Client, ClientError, escape};
 
 /// Kinds whose pods can be selected by the workload's name alone.

@@ -12,7 +12,9 @@ use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
 
-use super::{CommandError, Scope, containers, resources};
+use super::docker::containers;
+use super::kubernetes::resources;
+use super::{CommandError, Scope};
 use crate::client::{Client, escape};
 use crate::output;
 

@@ -8,9 +8,11 @@ use api::kinds::Kind;
 use clap::Args;
 use serde_json::Value;
 
+use super::docker::containers;
 use super::durations::seconds;
-use super::jsonpath::Path;
-use super::{CommandError, containers, lookup, pods, resources};
+use super::kubernetes::jsonpath::Path;
+use super::kubernetes::{lookup, resources};
+use super::{CommandError, pods};
 use crate::client::Client;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -135,6 +135,13 @@ impl<'a> Time<'a> {
     }
 }
 
+impl Pod<'_> {
+    /// Whether the pod has succeeded or failed, so that none of its containers runs again.
+    pub fn has_ended(self) -> bool {
+        matches!(self.status().phase(), PodPhase::Succeeded | PodPhase::Failed)
+    }
+}
+
 impl<'a> PodSpec<'a> {
     /// The ports of the main containers, followed by those of the sidecars.
     pub fn ports(self) -> impl Iterator<Item = ContainerPort<'a>> {

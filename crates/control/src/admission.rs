@@ -18,9 +18,9 @@ use api::typed::{
 };
 use api::webhooks::{self, Action, Operation, Webhook};
 use api::{Object, first_status, keys, limit_range};
-use raft_store::version;
 
 use crate::cache::Cached;
+use crate::features;
 use crate::pod_security;
 use crate::quota::{self, Census, Transition};
 pub use crate::step::admission::Request;
@@ -51,7 +51,7 @@ struct Reviewed {
 }
 
 fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step) -> Option<Reviewed> {
-    if cx.version < version::EXTENSIONS {
+    if cx.version < features::EXTENSIONS {
         return Some(Reviewed { new, ticket: None });
     }
     if step.admission.is_stalled {
@@ -139,7 +139,7 @@ fn forbidden(kind: &Kind, why: &str) -> String {
 pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, step: &mut Step) -> bool {
     let namespace = object.namespace();
     let mut quotas = cx.cache.in_namespace(ResourceQuota::KIND, namespace).peekable();
-    if cx.version < version::EXTENSIONS || quotas.peek().is_none() {
+    if cx.version < features::EXTENSIONS || quotas.peek().is_none() {
         return true;
     }
     let earlier = step.writes.iter().filter_map(|(key, write)| {

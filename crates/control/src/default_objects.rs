@@ -5,12 +5,12 @@ use api::kinds::Kind;
 use api::network::{Network, SETTINGS_NAMESPACE};
 use api::typed::{self, ConfigMap, PriorityClass, Service, ServiceAccount};
 use api::{Object, dns, service_accounts};
-use raft_store::version;
 use serde_json::{Value, json};
 
 use super::key::ObjectKey;
 use super::step::{Context, Step};
 use super::template;
+use crate::features;
 
 /// The objects of every namespace, by kind and name.
 const NAMESPACE_OBJECTS: [(&Kind, &str); 2] =
@@ -43,7 +43,7 @@ pub fn of_namespace(cx: &Context<'_>, namespace: &str) -> Step {
     }
     // Earlier releases would reject the packets for its address, because it has no endpoints.
     if namespace == SETTINGS_NAMESPACE
-        && cx.version >= version::K3S_COMPATIBILITY
+        && cx.version >= features::K3S_COMPATIBILITY
         && cx.cached(&ObjectKey::new(Service::KIND, namespace, dns::SERVICE)).is_none()
     {
         create(cx, Service::KIND, namespace, dns_service(cx), &mut step);

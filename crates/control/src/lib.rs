@@ -26,6 +26,7 @@ mod disruption_budget;
 mod draft;
 mod endpoints;
 mod event_expiry;
+pub mod features;
 pub mod fencing;
 pub mod forecast;
 mod garbage;

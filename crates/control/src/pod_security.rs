@@ -4,15 +4,16 @@
 
 use api::pod_security::Policy;
 use api::typed::PodTemplateSpec;
-use raft_store::version;
 
 use super::admission;
 use super::step::{Context, namespace_key};
+use crate::features;
 
 /// Why a pod may not be created in this namespace. The text has no generated name in it, so it is the same on
 /// every attempt.
 pub fn rejection(cx: &Context<'_>, namespace: &str, pod: PodTemplateSpec<'_>) -> Option<String> {
-    let namespace = cx.cached(&namespace_key(namespace)).filter(|_| cx.version >= version::ACCESS_CONTROL)?;
+    let namespace =
+        cx.cached(&namespace_key(namespace)).filter(|_| cx.version >= features::ACCESS_CONTROL)?;
     Some(format!("pods is forbidden: violates {}", Policy::of(&namespace.object).enforce.violation(pod)?))
 }
 

@@ -5,11 +5,11 @@
 
 use api::typed::{Pod, PriorityClass};
 use api::{Object, priority};
-use raft_store::version;
 
 use super::cache::{Cache, Cached};
 use super::key::ObjectKey;
 use super::step::{Context, Step};
+use crate::features;
 
 fn default_class(cache: &Cache) -> Option<&Object> {
     priority::default_class(cache.of_kind(PriorityClass::KIND).map(|(_, class)| &class.object))
@@ -27,19 +27,19 @@ fn class_of<'a>(cache: &'a Cache, pod: &Object) -> Option<&'a Object> {
 pub fn of(cx: &Context<'_>, pod: &Cached) -> i64 {
     let unresolved = || priority::value(class_of(cx.cache, &pod.object).or_else(|| default_class(cx.cache)));
     let stored = pod.pod.as_ref().and_then(|pod| pod.priority);
-    if cx.version < version::HEALING { 0 } else { stored.unwrap_or_else(unresolved) }
+    if cx.version < features::HEALING { 0 } else { stored.unwrap_or_else(unresolved) }
 }
 
 /// Whether any pod on a node has a lower priority. If none has, the scheduler does not look for victims.
 pub fn exceeds_any(cx: &Context<'_>, value: i64) -> bool {
     let is_lower =
         |stored: Option<i64>| stored.unwrap_or_else(|| priority::value(default_class(cx.cache))) < value;
-    cx.version >= version::HEALING && cx.cache.priorities().any(is_lower)
+    cx.version >= features::HEALING && cx.cache.priorities().any(is_lower)
 }
 
 /// Sets the priority of a new pod. A value in its template is ignored, because any user can write it.
 pub fn admit(cx: &Context<'_>, pod: &mut Object) {
-    if cx.version < version::HEALING {
+    if cx.version < features::HEALING {
         return;
     }
     match class_of(cx.cache, pod) {
@@ -53,7 +53,7 @@ pub fn admit(cx: &Context<'_>, pod: &mut Object) {
 /// Resolves the priority of a pod that an earlier release stored, or whose class was missing.
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
-    if let Some(pod) = cx.cached(key).filter(|pod| cx.version >= version::HEALING && is_unresolved(pod))
+    if let Some(pod) = cx.cached(key).filter(|pod| cx.version >= features::HEALING && is_unresolved(pod))
         && let Some(class) = class_of(cx.cache, &pod.object)
     {
         let mut object = pod.object.clone();

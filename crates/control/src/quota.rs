@@ -12,9 +12,10 @@ use api::quota::{self, Meter};
 use api::typed::{PersistentVolumeClaim, Pod, ResourceQuota, Service, StorageClass};
 use api::{Object, keys};
 use jiff::Timestamp;
-use raft_store::{Change, Entry, View, version};
+use raft_store::{Change, Entry, View};
 
 use crate::cache::Cache;
+use crate::features;
 use crate::key::ObjectKey;
 use crate::step::{Context, Step};
 use crate::volumes::class;
@@ -164,7 +165,7 @@ pub(crate) fn affected_by(cache: &Cache, change: &Change) -> Option<String> {
 
 /// Rewrites the status of a namespace's quotas, one step for each.
 pub(crate) fn reconcile(cx: &Context<'_>, namespace: &str) -> Vec<Step> {
-    if cx.version < version::EXTENSIONS {
+    if cx.version < features::EXTENSIONS {
         return Vec::new();
     }
     let meter = meter(cx.view, cx.now.wall);

@@ -18,10 +18,11 @@ use api::network::ClusterNetwork;
 use api::skein_v1::{PlannedMove, RebalancePlan, RebalancingSetting, SkippedDeployment};
 use api::typed::{Node, Pod};
 use jiff::SignedDuration;
-use raft_store::{Change, View, version};
+use raft_store::{Change, View};
 
 use crate::Control;
 use crate::cache::Cached;
+use crate::features;
 use crate::key::ObjectKey;
 use crate::step::{Context, Now, Step};
 use choice::{Balance, Choice, Goal};
@@ -87,7 +88,7 @@ impl Rebalancer {
 
     pub fn reconcile(&mut self, cx: &Context<'_>) -> Step {
         let mut step = Step::default();
-        if cx.version < version::HEALING {
+        if cx.version < features::HEALING {
             return step;
         }
         self.settling.update(cx);

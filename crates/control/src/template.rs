@@ -5,13 +5,13 @@
 use api::kinds::Kind;
 use api::typed::{AnyObject, ObjectMeta, Pod, PodTemplateSpec, ServiceAccount, Workload};
 use api::{Object, defaults, first_status, names, service_accounts};
-use raft_store::version;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::cache::Cached;
 use super::key::ObjectKey;
 use super::step::Context;
+use crate::features;
 
 pub struct NewObject {
     pub key: ObjectKey,
@@ -30,7 +30,7 @@ pub fn complete(cx: &Context<'_>, kind: &'static Kind, namespace: &str, mut obje
     edit.metadata().generation().set_if_present(kind.counts_generation.then_some(1));
     // A copy of a template, as in a ReplicaSet, keeps the spelling of its original.
     match kind.id() {
-        _ if cx.version < version::EXTENSIONS => defaults::apply_legacy(kind.type_name, &mut object.0),
+        _ if cx.version < features::EXTENSIONS => defaults::apply_legacy(kind.type_name, &mut object.0),
         Pod::ID | api::typed::Job::ID => api::canonical::apply(kind.type_name, &mut object.0),
         _ => defaults::apply(kind.type_name, &mut object.0),
     }
@@ -95,7 +95,7 @@ pub fn named_pod(
     metadata.owner_references().push(controller_reference(owner));
     metadata.finalizers().set_if_present(template.metadata().finalizers());
     let mut new = complete(cx, Pod::KIND, owner.object.namespace(), object);
-    if cx.version >= version::ACCESS_CONTROL {
+    if cx.version >= features::ACCESS_CONTROL {
         let name = service_accounts::requested_by(&new.object);
         let account = cx.cached(&ObjectKey::new(ServiceAccount::KIND, owner.object.namespace(), name));
         service_accounts::admit(&mut new.object, account.map(|cached| &cached.object), cx.random.next());

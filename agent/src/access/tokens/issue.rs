@@ -8,8 +8,9 @@ use api::kinds::Kind;
 use api::service_accounts::{self, AUTOMOUNT_LIFETIME_S, LIFETIMES_S};
 use api::typed::{Node, Pod, Secret, ServiceAccount};
 use api::{Object, keys};
+use control::features;
 use jiff::Timestamp;
-use raft_store::{NodeId, Revision, View, version};
+use raft_store::{NodeId, Revision, View};
 use serde::{Deserialize, Serialize};
 
 use super::claims::{BoundClaims, Claims, ISSUER, Reference, Subject};
@@ -146,7 +147,7 @@ fn reference(object: &Object) -> Reference {
 
 /// A token for the objects in `view`.
 pub async fn issue(keyring: &KeyAccess, view: &View, spec: &TokenSpec) -> Result<String, ApiError> {
-    if view.version() < version::ACCESS_CONTROL {
+    if view.version() < features::ACCESS_CONTROL {
         let why = "service account tokens are unavailable until every node is upgraded to this release";
         return Err(ApiError::Unavailable(why.into()));
     }

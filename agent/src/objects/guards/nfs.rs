@@ -7,7 +7,7 @@ use api::errors::ApiError;
 use api::pod_security::Level;
 use api::typed::{PersistentVolume, PersistentVolumeClaim, StatefulSet};
 use api::{Object, nfs};
-use raft_store::version;
+use control::features;
 use serde_json::Value;
 
 use super::{Write, pod_security};
@@ -20,7 +20,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     if added.is_empty() {
         return Ok(());
     }
-    if write.view.version() < version::NFS {
+    if write.view.version() < features::NFS {
         let why = "NFS volumes require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }

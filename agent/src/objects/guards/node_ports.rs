@@ -7,7 +7,7 @@ use api::Object;
 use api::errors::ApiError;
 use api::network::NODE_PORTS;
 use api::typed::{Pod, Protocol, Service};
-use raft_store::version;
+use control::features;
 
 use super::{Write, all};
 use crate::access::Caller;
@@ -35,7 +35,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
                 NODE_PORTS.start(),
                 NODE_PORTS.end()
             )
-        } else if write.view.version() < version::CONTAINERS {
+        } else if write.view.version() < features::CONTAINERS {
             "that requires all nodes to be upgraded".into()
         } else if let Some(user) = user(write, number, is_udp) {
             format!("{user} uses it; choose another port")

@@ -4,7 +4,8 @@ use api::errors::ApiError;
 use api::pod_security::{self, Level, PREFIX, Policy};
 use api::typed::{ControllerRevision, Namespace, Pod, PodPhase, PodTemplateSpec};
 use api::{Object, containers, keys};
-use raft_store::{View, version};
+use control::features;
+use raft_store::View;
 
 use super::{Part, Write, namespace_in};
 use crate::access::Caller;
@@ -15,7 +16,7 @@ const MAX_CHECKED_PODS: usize = 3_000;
 
 /// The policy that is in effect in a namespace.
 pub fn policy(view: &View, namespace: &str) -> Policy {
-    let namespace = namespace_in(view, namespace).filter(|_| view.version() >= version::ACCESS_CONTROL);
+    let namespace = namespace_in(view, namespace).filter(|_| view.version() >= features::ACCESS_CONTROL);
     namespace.map(|namespace| Policy::of(&namespace)).unwrap_or_default()
 }
 
@@ -82,7 +83,7 @@ fn check_namespace(caller: &Caller, Write { view, kind, old, new, .. }: Write<'_
     let is_changed =
         |key: &&str| key.starts_with(PREFIX) && old.and_then(|old| old.label(key)) != new.label(key);
     let changed = new.meta().labels().iter().map(|(key, _)| key).filter(is_changed);
-    if view.version() < version::ACCESS_CONTROL {
+    if view.version() < features::ACCESS_CONTROL {
         let why = "has no effect until all nodes are upgraded: see 'skein cluster status'";
         warn(caller, changed.map(|key| format!("the label {key} {why}")));
         return Ok(());

@@ -3,7 +3,7 @@
 use api::errors::ApiError;
 use api::priority::{MAX_USER_VALUE, SYSTEM_PREFIX};
 use api::typed::{Pod, PodTemplateSpec, PriorityClass};
-use raft_store::version;
+use control::features;
 
 use super::{Write, may_use, pod_security};
 use crate::access::Caller;
@@ -36,7 +36,7 @@ pub(super) fn warn(caller: &Caller, write: Write<'_>) {
     let priority = |template: PodTemplateSpec<'_>| template.spec().priority().filter(|value| *value != 0);
     let adds_value = priority(new).is_some() && old.and_then(priority) != priority(new);
     let warning = match added_class(write) {
-        Some(_) if write.view.version() < version::HEALING => {
+        Some(_) if write.view.version() < features::HEALING => {
             "priorityClassName has no effect until all nodes are upgraded: see 'skein cluster status'".into()
         }
         Some(name) if class(write.view, name).is_none() => format!(

@@ -6,7 +6,7 @@ use api::errors::ApiError;
 use api::keys;
 use api::network::Network;
 use api::typed::{self, Pod, PodTemplateSpec};
-use raft_store::version;
+use control::features;
 
 use super::{Write, pod_security};
 use crate::access::Caller;
@@ -22,7 +22,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     if old.and_then(text) == text(new) {
         return Ok(());
     }
-    if write.view.version() < version::CONTAINERS && text(new).is_some() {
+    if write.view.version() < features::CONTAINERS && text(new).is_some() {
         let why = "several networks, fixed addresses and shared namespaces require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use api::typed::{APIService, ConfigMap, Namespace};
 use api::{Object, duration, keys};
-use raft_store::{View, version};
+use control::features;
+use raft_store::View;
 use serde_json::json;
 
 use super::{discovery, is_forwarded, peer};
@@ -31,7 +32,7 @@ pub async fn run(objects: &Objects, credential: &Credential) {
     let mut changes = subscription.key(&key).key(&namespace);
     loop {
         let (view, mut waits) = (changes.view(), Vec::new());
-        if view.version() >= version::EXTENSIONS && view.get(namespace.as_bytes()).is_some() {
+        if view.version() >= features::EXTENSIONS && view.get(namespace.as_bytes()).is_some() {
             waits.push(publish(objects, &view, &key).await);
             let prefix = keys::prefix(APIService::KIND, None);
             let services: Vec<Object> =

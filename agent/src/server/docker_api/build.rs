@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use super::{Call, Failure, NAMESPACE, Outcome, images, invalid, ok, unsupported};
 use crate::clock;
-use crate::node::images::find;
-use crate::node::images::pulls::PullRequest;
+use crate::images::find;
+use crate::images::pulls::PullRequest;
 use crate::server::http;
 use crate::server::skein_api::{Upload, build as own, receive};
 

@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use serde_json::{Value, json};
 
 use super::{Call, Failure, NAMESPACE, Outcome, completed, empty, images, invalid, networks, ok, target};
-use crate::node::images::find;
+use crate::images::find;
 use crate::objects::container_requests::{Action, signal, submit};
 use crate::objects::delete::DeleteOptions;
 use crate::objects::{Freshness, WriteOptions};

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use api::errors::ApiError;
 use api::skein_v1::{DeletedPod, DeletedPods};
+use control::features;
 use futures_util::future::join_all;
-use raft_store::version;
 use runtime::Runtime;
 
 use super::PodAccess;
 use super::logs::{self, Source};
 use crate::cluster::Cluster;
+use crate::disks::deleted_logs;
 use crate::identity::roster::Member;
 use crate::mesh::wire::{Request, Response};
-use crate::node::deleted_logs;
 use crate::server::http::{self, Reply};
 use crate::server::path::Query;
 
@@ -63,7 +63,7 @@ async fn namespace_uid(cluster: &Cluster, name: &str) -> Result<String, ApiError
 }
 
 fn keeps_logs(cluster: &Cluster, member: &Member) -> bool {
-    member.node_id() == cluster.me() || member.supported().newest >= version::HEALING
+    member.node_id() == cluster.me() || member.supported().newest >= features::HEALING
 }
 
 /// `None` if the node does not respond.

@@ -19,8 +19,8 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use super::sessions::{self, Far, Session};
 use super::{Place, PodAccess, choose, find};
 use crate::mesh::wire::{ExecFrame, FileAction, FileStat, SessionMode};
-use crate::node::worker::{claims, spec};
 use crate::objects::guards::pod_security;
+use crate::pods::{claims, spec};
 use crate::store::decode_object;
 
 const CHUNK: usize = 64 << 10;

@@ -1,8 +1,8 @@
 //! Opens connections to a pod's loopback interface, from any node.
 
 use api::errors::ApiError;
+use control::features;
 use quinn::{RecvStream, SendStream};
-use raft_store::version;
 use runtime::Runtime;
 use runtime::ids::PodUid;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -27,7 +27,7 @@ pub(crate) async fn dial(access: &PodAccess, place: &Place, port: u16) -> Result
         let (read, write) = stream.into_split();
         return Ok(Connection { read: Box::new(read), write: Box::new(write) });
     }
-    if cluster.store.view().version() < version::SESSIONS {
+    if cluster.store.view().version() < features::SESSIONS {
         return Err(ApiError::Unavailable(format!(
             "the pod is on {}, and not all nodes run this release of skein yet: connect to that node's agent, or upgrade the other nodes",
             place.node

@@ -3,8 +3,8 @@
 //! Independent of the client's protocol: both directions use [`ExecFrame`]s.
 
 use api::errors::ApiError;
+use control::features;
 use quinn::{RecvStream, SendStream};
-use raft_store::version;
 use runtime::ExecError;
 use runtime::ids::{ContainerName, PodUid};
 use runtime::spec::ExecSpec;
@@ -43,7 +43,7 @@ fn session() -> (Session, Far) {
 
 /// Whether the pod's node can be asked for [`SessionMode::Log`] and [`SessionMode::Files`].
 pub(super) fn has_container_modes(access: &PodAccess, place: &Place) -> bool {
-    place.node == access.cluster.name() || access.cluster.store.view().version() >= version::CONTAINERS
+    place.node == access.cluster.name() || access.cluster.store.view().version() >= features::CONTAINERS
 }
 
 /// Starts the requested session on the container's node.
@@ -59,7 +59,7 @@ pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -
     let member = node_of(&cluster.roster, &place)?;
     let Place { uid, container, node } = place;
     let is_detached = matches!(mode, SessionMode::ExecDetached { .. });
-    let needed = if is_detached { version::CONTAINERS } else { version::SESSIONS };
+    let needed = if is_detached { features::CONTAINERS } else { features::SESSIONS };
     let may_repeat = matches!(mode, SessionMode::Log(_) | SessionMode::Files { .. });
     let wanted = match mode {
         mode if cluster.store.view().version() >= needed => wire::Request::Session { uid, container, mode },

@@ -22,7 +22,7 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
 use super::{DIGEST, Outcome, Permission, RegistryRequest, empty, header};
 use crate::clock;
-use crate::node::images::manifests::disk;
+use crate::images::manifests::disk;
 use crate::server::http;
 
 /// Idle timeout of a request body.

@@ -9,9 +9,10 @@ use api::skein_v1::{ApiAddress, ApiAddressChange};
 use api::typed::{AddressPool, Service};
 use api::{balancer, keys};
 use control::api_service::setting;
+use control::features;
 use hyper::Request;
 use hyper::body::Incoming;
-use raft_store::{View, version};
+use raft_store::View;
 
 use crate::cluster::Cluster;
 use crate::objects::guards::all;
@@ -39,7 +40,7 @@ pub async fn get(cluster: &Cluster) -> Reply {
 pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
     let change: ApiAddressChange = super::read(request).await?;
     let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
-    if view.version() < version::API_ADDRESS {
+    if view.version() < features::API_ADDRESS {
         return Err(ApiError::BadRequest(
             "an API address and extra certificate names are available once all nodes are upgraded: see 'skein cluster status'".into(),
         ));

@@ -1,4 +1,4 @@
-//! API handlers that build an image from a Dockerfile or a container, using [`crate::node::build`].
+//! API handlers that build an image from a Dockerfile or a container, using [`crate::builds`].
 
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -14,12 +14,14 @@ use images::build::{LineError, Recipe};
 use serde_json::json;
 
 use super::read;
+use crate::builds;
+use crate::builds::{Builder, commit};
 use crate::clock;
 use crate::cluster::Cluster;
+use crate::disks;
+use crate::images::build_cache;
+use crate::images::named;
 use crate::mesh::wire::{Request, Response};
-use crate::node::build::{self, Builder, cache, commit};
-use crate::node::disks;
-use crate::node::images::named;
 use crate::objects::{Freshness, Target, write_error};
 use crate::server::http::{self, Reply};
 use crate::server::path::Query;
@@ -60,7 +62,7 @@ pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl 
     builder.images.objects.view(Freshness::Linearizable).await?;
     let ((lines, body), builder) = (http::chunks(LINES), builder.clone());
     clock::spawn(async move {
-        let built = build::run(builder.clone(), request, lines.clone()).await;
+        let built = builds::run(builder.clone(), request, lines.clone()).await;
         let end = json!(outcome(built.map(|id| ImageId { id: id.to_string() })));
         let _ = lines.send(format!("{end}\n").into()).await;
         let _ = clock::blocking(move || drop(context)).await;
@@ -71,7 +73,7 @@ pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl 
 pub async fn prune(builder: &Builder) -> Reply {
     let Builder { images, runtime, .. } = builder;
     let view = images.objects.view(Freshness::Linearizable).await?;
-    let steps = cache::forget(&images.cluster.store, &view).await.map_err(write_error)?;
+    let steps = build_cache::forget(&images.cluster.store, &view).await.map_err(write_error)?;
     disks::collect(runtime, images, false).await;
     http::reply(200, &PrunedCache { steps })
 }

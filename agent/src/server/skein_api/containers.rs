@@ -9,9 +9,9 @@ use runtime::Runtime;
 use serde_json::json;
 
 use crate::mesh::wire::{Request, Response};
-use crate::node::worker::pods;
 use crate::objects::Target;
 use crate::objects::container_requests::{Action, signal, submit};
+use crate::pods::pods;
 use crate::server::http::{self, Reply};
 use crate::server::path::Query;
 use crate::server::pod_streams::{PodAccess, node_of, place};

@@ -5,9 +5,10 @@ use api::skein_v1::{
     CredentialInfo, CredentialList, KUBECONFIG_EXTENSION, KubeconfigNodes, LEGACY_CREDENTIALS, NewCredential,
 };
 use base64::Engine;
+use control::features;
 use hyper::Request;
 use hyper::body::Incoming;
-use raft_store::{View, version};
+use raft_store::View;
 use serde_json::{Value, json};
 
 use super::read;
@@ -34,10 +35,10 @@ const OTHER_SERVERS: usize = 9;
 /// The newest state, if every node checks the records.
 async fn state(objects: &Objects) -> Result<View, ApiError> {
     let view = objects.view(Freshness::Linearizable).await?;
-    if view.version() < version::ACCESS_CONTROL {
+    if view.version() < features::ACCESS_CONTROL {
         return Err(ApiError::BadRequest(format!(
             "revocable credentials need cluster version {}: upgrade the nodes that 'skein cluster status' lists",
-            version::ACCESS_CONTROL
+            features::ACCESS_CONTROL
         )));
     }
     Ok(view)
@@ -46,7 +47,7 @@ async fn state(objects: &Objects) -> Result<View, ApiError> {
 /// An administrator's kubeconfig. Its certificate is a legacy one while older nodes remain.
 pub async fn for_root(server: &ApiServer, caller: &Caller) -> Reply {
     let view = server.objects.view(Freshness::Linearizable).await?;
-    if view.version() >= version::ACCESS_CONTROL {
+    if view.version() >= features::ACCESS_CONTROL {
         return issue(server, caller, None, NewCredential::default()).await;
     }
     let request = wire::Request::SignClient { user: ADMIN.into(), groups: vec![MASTERS.into()] };

@@ -7,7 +7,7 @@ use docker_compat::filters::{Filters, OF_PRUNE};
 use serde_json::{Value, json};
 
 use crate::docker::{Context, containers, endpoints, images, networks, volumes};
-use crate::node::images::Images;
+use crate::images::Images;
 use crate::objects::Target;
 use crate::server::http::{self, Reply};
 use crate::server::path::Query;

@@ -2,15 +2,15 @@
 
 use api::errors::ApiError;
 use api::skein_v1::{EncryptionAction, EncryptionRequest};
+use control::features;
 use futures_util::future::join_all;
 use hyper::Request;
 use hyper::body::Incoming;
-use raft_store::version;
 
 use crate::cluster::Cluster;
 use crate::identity::roster::{Member, in_view};
 use crate::members::encryption::{self, phases};
-use crate::node::fabric::{FabricHandle, draining};
+use crate::network::{FabricHandle, draining};
 use crate::objects::{no_leader, write_error};
 use crate::server::http::{self, Reply};
 use crate::store::TransactError;
@@ -28,7 +28,7 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
     }
     for _ in 0..8 {
         let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
-        if view.version() < version::ENCRYPTION {
+        if view.version() < features::ENCRYPTION {
             return Err(ApiError::BadRequest(
                 "encryption is available once all nodes are upgraded: see 'skein cluster status'".into(),
             ));

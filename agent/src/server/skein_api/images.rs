@@ -1,4 +1,4 @@
-//! API handlers under `/skein/v1/images`, using [`crate::node::images`].
+//! API handlers under `/skein/v1/images`, using [`crate::images`].
 
 use std::collections::BTreeMap;
 use std::io::BufReader;
@@ -25,9 +25,10 @@ use tracing::debug;
 
 use crate::clock;
 use crate::docker::images::{details, image_error, remove, tag};
-use crate::node::images::progress::Progress;
-use crate::node::images::pulls::PullRequest;
-use crate::node::images::{self, Images};
+use crate::images;
+use crate::images::Images;
+use crate::images::progress::Progress;
+use crate::images::pulls::PullRequest;
 use crate::objects::{Freshness, Objects};
 use crate::server::http::{self, Answer, Reply};
 use crate::server::passwords::Passwords;

@@ -54,7 +54,7 @@ pub async fn set_timeout_factor(store: &Store, request: Request<Incoming>) -> Re
     let factor =
         timeout_factor::check(setting.factor).map_err(|error| ApiError::BadRequest(error.to_string()))?;
     let view = store.linearizable().await.ok_or_else(crate::objects::no_leader)?;
-    if view.version() < raft_store::version::TIMEOUT_FACTOR {
+    if view.version() < control::features::TIMEOUT_FACTOR {
         return Err(ApiError::BadRequest(
             "the timeout factor is available once all nodes are upgraded: see 'skein cluster status'".into(),
         ));

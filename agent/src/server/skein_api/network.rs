@@ -10,7 +10,7 @@ use raft_store::Revision;
 use crate::cluster::Cluster;
 use crate::identity::roster::in_view;
 use crate::mesh::wire::{Request, Response};
-use crate::node::fabric::FabricHandle;
+use crate::network::FabricHandle;
 use crate::objects::network::own_subnets;
 use crate::server::http::{self, Reply};
 use crate::store::Store;

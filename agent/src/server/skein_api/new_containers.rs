@@ -13,17 +13,16 @@ use api::errors::ApiError;
 use api::patch::PatchFormat;
 use api::typed::{Namespace, Network, Node, PersistentVolumeClaim, Pod};
 use api::{Object, network};
+use control::features;
 use docker_compat::create::{self, Translation};
 use docker_compat::{inspect, lookup};
-use raft_store::{View, version};
+use raft_store::View;
 use serde_json::{Value, json};
 
 use crate::access::{Attributes, Caller};
 use crate::clock;
 use crate::docker::images::details;
 use crate::docker::{Context, Scope, stored, volumes};
-use crate::node::volumes::jobs::Resolve;
-use crate::node::volumes::query;
 use crate::objects::guards::all;
 use crate::objects::{
     Freshness, Target, WriteOptions, Written, container_claims, holds, references, state_conflict,
@@ -31,6 +30,8 @@ use crate::objects::{
 use crate::server::ApiServer;
 use crate::server::docker_api::socket::DOCKERS;
 use crate::server::path::Query;
+use crate::volumes::jobs::Resolve;
+use crate::volumes::query;
 
 const ARCHITECTURE: &str = "kubernetes.io/arch";
 /// How long an inspect response waits for the image's configuration, which another node may hold.
@@ -179,7 +180,7 @@ impl ContainerApi<'_> {
                 *path = json!(self.server.cluster.config.docker_socket());
             }
         }
-        if (new.needs_new_nodes || !options.start) && view.version() < version::CONTAINERS {
+        if (new.needs_new_nodes || !options.start) && view.version() < features::CONTAINERS {
             return Err("these options need every node to run this release: finish the upgrade ('skein cluster status')".into());
         }
         new.pod.0["spec"]["containers"][0]["imagePullPolicy"] =
@@ -327,7 +328,7 @@ impl ContainerApi<'_> {
                 format!("{name} was not created by 'skein run', and a pod cannot be renamed")
             }
             _ if names::shown(&pod.0) == new_name => format!("the container already has the name {new_name}"),
-            _ if objects.store.view().version() < version::CONTAINERS => {
+            _ if objects.store.view().version() < features::CONTAINERS => {
                 "renaming needs every node to run this release: finish the upgrade ('skein cluster status')"
                     .into()
             }

@@ -2,10 +2,11 @@
 
 use api::errors::ApiError;
 use api::skein_v1::{RebalancePlan, RebalancingSetting, RebalancingStatus};
+use control::features;
 use control::rebalance::{self, REQUEST, SETTING};
 use hyper::Request;
 use hyper::body::Incoming;
-use raft_store::{View, version};
+use raft_store::View;
 
 use crate::clock;
 use crate::cluster::Cluster;
@@ -18,7 +19,7 @@ const AFTER_SECONDS: std::ops::RangeInclusive<u64> = 1..=86_400;
 
 async fn view(cluster: &Cluster) -> Result<View, ApiError> {
     let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
-    if view.version() < version::HEALING {
+    if view.version() < features::HEALING {
         return Err(ApiError::BadRequest(
             "rebalancing is available once all nodes are upgraded: see 'skein cluster status'".into(),
         ));

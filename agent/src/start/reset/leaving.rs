@@ -18,11 +18,12 @@ use crate::clock;
 use crate::identity::credential::Credential;
 use crate::identity::roster::Roster;
 use crate::identity::{Identity, stores};
+use crate::images::copies::report::LastCopies;
+use crate::images::copies::survey;
+use crate::images::copies::survey::{Stores, Survey};
 use crate::members::duplicate_members;
 use crate::mesh::Mesh;
 use crate::mesh::wire::{self, Request, Response};
-use crate::node::images::copies::report::LastCopies;
-use crate::node::images::copies::survey::{self, Stores, Survey};
 use crate::store::TransactionBuilder;
 
 /// How long the cluster remembers a reset. The leader corrects the holder lists within seconds.

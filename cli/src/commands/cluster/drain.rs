@@ -10,8 +10,9 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::client::Client;
-use crate::commands::volume::moves;
-use crate::commands::{CommandError, durations, resources};
+use crate::commands::docker::volume::moves;
+use crate::commands::kubernetes::resources;
+use crate::commands::{CommandError, durations};
 use crate::output;
 
 /// `skein cordon`, `uncordon` and `drain`, with kubectl's words.
@@ -155,7 +156,9 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
         move_volumes(false).await?;
     }
     moves::warn_about_remaining(client, name).await;
-    crate::commands::backup::repository_warning(client, name).await.inspect(|warning| output::warn(warning));
+    crate::commands::cluster::backup::repository_warning(client, name)
+        .await
+        .inspect(|warning| output::warn(warning));
     if !options.skip_images {
         let (seconds, time) = match options.timeout {
             Some(seconds) => (seconds, left(seconds)),

@@ -156,7 +156,7 @@ async fn last_copies(client: &Client, name: &str) -> Vec<String> {
     };
     let mut warnings = data.last_copies.warnings(name);
     if data.is_current {
-        warnings.extend(crate::commands::backup::repository_warning(client, name).await);
+        warnings.extend(crate::commands::cluster::backup::repository_warning(client, name).await);
     } else {
         warnings.push("could not check recently added images and volumes: the cluster has no quorum".into());
     }

@@ -3,7 +3,7 @@
 //! A proxied pod's content must never be served from the console's origin, and a session must not be able to
 //! fetch credentials that outlive it.
 
-use crate::commands::discovery;
+use crate::commands::kubernetes::discovery;
 
 /// How a request is forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

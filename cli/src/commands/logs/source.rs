@@ -9,7 +9,8 @@ use hyper_util::rt::TokioIo;
 
 use super::Logs;
 use crate::client::{Client, escape};
-use crate::commands::{CommandError, resources};
+use crate::commands::CommandError;
+use crate::commands::kubernetes::resources;
 use crate::output;
 
 pub enum Source {

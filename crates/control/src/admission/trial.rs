@@ -4,10 +4,10 @@ use api::Object;
 use api::quantity::Quantity;
 use api::quota::Meter;
 use api::typed::{Pod, ResourceQuota};
-use raft_store::version;
 
 use super::{forbidden, review};
 use crate::cache::Cached;
+use crate::features;
 use crate::quota::{self, Census, Transition};
 use crate::step::admission::Obstacle;
 use crate::step::{Context, Step};
@@ -56,7 +56,7 @@ pub fn check(
 }
 
 fn quota_refusal(cx: &Context<'_>, old: &Object, new: &Object, timing: Timing) -> Option<String> {
-    if cx.version < version::EXTENSIONS {
+    if cx.version < features::EXTENSIONS {
         return None;
     }
 

@@ -7,9 +7,9 @@ use api::balancer::request::{self, Request};
 use api::balancer::{self, Range};
 use api::typed::{AddressPool, Node};
 use api::{Object, api_address};
-use raft_store::version;
 
 use crate::api_service;
+use crate::features;
 use crate::step::Context;
 
 /// The address of a Service.
@@ -37,7 +37,7 @@ impl<'a> Addresses<'a> {
             pools: pools.flat_map(|pool| balancer::ranges(pool).map(move |range| (range, pool))).collect(),
             owners: BTreeMap::new(),
             api: api_service::setting(cx.view).address,
-            reads_annotations: cx.version >= version::SHARED_ADDRESSES,
+            reads_annotations: cx.version >= features::SHARED_ADDRESSES,
         };
         for node in cx.cache.of_kind(Node::KIND).map(|(_, node)| &node.object) {
             let addresses = Node::of(node).status().addresses();

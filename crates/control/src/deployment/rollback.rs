@@ -8,11 +8,11 @@ use api::annotations::{ROLLBACK, ROLLED_BACK};
 use api::typed::ConditionStatus::{False, True, Unknown};
 use api::typed::{ConditionStatus, Deployment};
 use jiff::{SignedDuration, Timestamp};
-use raft_store::version;
 
 use super::{REVISION, Rollout, Set, status, template_without_hash};
 use crate::cache::PodRef;
 use crate::conditions::{self, Condition};
+use crate::features;
 use crate::pod::container_statuses;
 use crate::step::Step;
 use crate::wrong_clock;
@@ -34,7 +34,7 @@ pub fn is_target(set: &Set) -> bool {
 /// Marks the last good ReplicaSet, or removes the mark when it is no longer needed.
 pub fn track(rollout: &mut Rollout<'_>) {
     let stored = &rollout.cached.object;
-    let is_enabled = stored.annotation(ROLLBACK) == Some("true") && rollout.cx.version >= version::HEALING;
+    let is_enabled = stored.annotation(ROLLBACK) == Some("true") && rollout.cx.version >= features::HEALING;
     let has_switched = stored.annotation(REVISION) != rollout.object.annotation(REVISION);
     let marked = rollout.sets.iter().position(is_target);
     let old = || (0..rollout.sets.len()).filter(|index| Some(*index) != rollout.current);

@@ -13,10 +13,11 @@ use api::typed::{
     StatefulSet,
 };
 use api::{Object, keys};
-use raft_store::{Revision, Version, View, version};
+use raft_store::{Revision, Version, View};
 
 use super::policy::{self, Objects};
 use super::{Record, is_force_deleted};
+use crate::features;
 use crate::health::Health;
 
 /// The kinds that [`policy`] reads, apart from pods.
@@ -100,7 +101,7 @@ impl Leases {
         self.update_desired(view, can_guard);
         let is_admitted = self.desired.0.by_uid().all(|(uid, _)| self.admitted.contains(uid));
         let differs = |node: &Object| Record::of(node) != self.desired.0;
-        let is_published = view.version() < version::FENCING
+        let is_published = view.version() < features::FENCING
             || !view.object(Node::KIND, "", &self.node).as_deref().is_some_and(differs);
         !is_admitted || !is_published
     }
@@ -114,7 +115,7 @@ impl Leases {
         let mut node =
             Object::from_slice(entry.value()).ok().filter(|node| Health::of(node) == Health::Healthy)?;
         let (revision, desired) = (entry.mod_revision(), self.desired.0.clone());
-        let published = if view.version() < version::FENCING { desired.clone() } else { Record::of(&node) };
+        let published = if view.version() < features::FENCING { desired.clone() } else { Record::of(&node) };
         if self.proposed.0 != revision {
             self.proposed = (revision, Vec::new());
         }
@@ -153,7 +154,7 @@ impl Leases {
     }
 
     fn update_desired(&mut self, view: &View, can_guard: bool) {
-        let is_supported = view.version() >= version::FENCING;
+        let is_supported = view.version() >= features::FENCING;
         let is_armed = can_guard && is_supported;
         if !self.read_changes(view) && self.desired.1 == (is_armed, view.version()) {
             return;

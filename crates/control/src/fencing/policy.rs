@@ -17,11 +17,12 @@ use api::typed::{
     StatefulSet, Taint, Workload,
 };
 use api::{Object, containers, keys};
-use raft_store::{Version, View, version};
+use raft_store::{Version, View};
 use serde_json::json;
 
 use super::LEASE_SECONDS;
 use crate::cache::{Cache, Cached};
+use crate::features;
 use crate::health::UNREACHABLE;
 use crate::job::retries::would_replace;
 use crate::key::ObjectKey;
@@ -128,7 +129,7 @@ fn exclusion(state: &impl State, pod: &Object) -> Option<Exclusion> {
         return None;
     }
 
-    if state.version() >= version::CAUTIOUS_FAILOVER
+    if state.version() >= features::CAUTIOUS_FAILOVER
         && (setting == Some(true) || promises_single_writer(state, pod, &owners))
     {
         return Some(Exclusion::AnySuccessor);
@@ -160,7 +161,7 @@ pub fn needs_lease(state: &impl State, pod: &Object) -> bool {
 /// Whether an object that is about to lose `owner` must be annotated, so that it or its pods stay fenced.
 pub(crate) fn inherits_fencing(cx: &Context<'_>, dependent: &Cached, owner: &Cached) -> bool {
     let object = &dependent.object;
-    if cx.version < version::CAUTIOUS_FAILOVER
+    if cx.version < features::CAUTIOUS_FAILOVER
         || object.controller_uid() != Some(owner.object.uid())
         || object.annotation(api::FENCING).is_some()
     {
@@ -182,7 +183,7 @@ pub(crate) fn inherits_fencing(cx: &Context<'_>, dependent: &Cached, owner: &Cac
 
 /// Like [`inherits_fencing`], for a pod whose controller no longer exists.
 pub(crate) fn stays_fenced(cx: &Context<'_>, dependent: &Cached) -> bool {
-    cx.version >= version::CAUTIOUS_FAILOVER
+    cx.version >= features::CAUTIOUS_FAILOVER
         && dependent.object.annotation(api::FENCING).is_none()
         && dependent.pod.as_ref().is_some_and(|pod| !pod.is_terminated())
         && is_exclusive(cx, &dependent.object)
@@ -201,7 +202,7 @@ pub enum Delay {
 
 /// Why the pod is not replaced as soon as possible, unless a toleration sets its own time.
 pub fn delay(state: &impl State, pod: &Object) -> Option<Delay> {
-    if state.version() < version::CAUTIOUS_FAILOVER {
+    if state.version() < features::CAUTIOUS_FAILOVER {
         return None;
     }
 

@@ -7,10 +7,10 @@
 use api::Object;
 use api::typed::Node;
 use jiff::{SignedDuration, Timestamp};
-use raft_store::version;
 
 use super::grace::{self, LAST_ATTEMPT_SECONDS};
 use crate::cache::Cached;
+use crate::features;
 use crate::fencing::{self, LEASE_SECONDS, Record, policy};
 use crate::health::{self, Health};
 use crate::key::{MEMBERS, ObjectKey};
@@ -84,7 +84,7 @@ fn decide_ignoring_pause(
     if policy::needs_lease(cx, pod) {
         let record = Record::of(node);
         let never_started =
-            cx.version >= version::FENCING && !grace::has_started(pod, info) && !record.contains(pod);
+            cx.version >= features::FENCING && !grace::has_started(pod, info) && !record.contains(pod);
         return match record.lease(pod).or(never_started.then_some(LEASE_SECONDS)) {
             Some(lease) => after_lease(cx, &info.node, lease),
             None if policy::toleration(pod) == Tolerance::Forever => Decision::Stay(Reason::Toleration),

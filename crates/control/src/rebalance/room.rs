@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use api::skein_v1::RebalancePlan;
 use api::typed::ConditionStatus::False;
 use api::typed::Pod;
-use raft_store::{View, version};
+use raft_store::View;
 
 use super::choice::Choice;
 use super::eligibility::{self, Purpose};
 use super::{all_targets, planned_move, skipped_deployment};
 use crate::cache::{Cached, PodRef};
+use crate::features;
 use crate::key::ObjectKey;
 use crate::scheduler::{Clearance, clearance};
 use crate::step::{Context, Now};
@@ -33,7 +34,7 @@ pub struct Room<'a> {
 
 /// One of each group of equivalent unschedulable pods that are limited to some nodes, the most important first.
 pub fn stranded<'a>(cx: &Context<'a>) -> Vec<PodRef<'a>> {
-    if cx.version < version::CAUTIOUS_FAILOVER {
+    if cx.version < features::CAUTIOUS_FAILOVER {
         return Vec::new();
     }
 

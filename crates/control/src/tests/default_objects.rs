@@ -1,9 +1,10 @@
 //! Tests the default objects of a cluster and a namespace.
 
-use raft_store::{Command, Version, version};
+use raft_store::{Command, Version};
 use serde_json::json;
 
 use super::fixture::{CA_CERTIFICATE, Fixture};
+use crate::features;
 
 #[test]
 fn every_namespace_has_a_service_account_and_the_ca_certificate() {
@@ -39,7 +40,7 @@ fn new_pods_get_a_token_from_version_5_on_unless_their_account_opts_out() {
     };
     fixture.deployment("web", 1);
     assert_eq!(scale_and_count(&mut fixture, 1), (1, 0));
-    fixture.propose(Command::SetVersion { version: version::ACCESS_CONTROL, epoch: fixture.epoch() });
+    fixture.propose(Command::SetVersion { version: features::ACCESS_CONTROL, epoch: fixture.epoch() });
     assert_eq!(scale_and_count(&mut fixture, 2), (2, 1));
     fixture.change("ServiceAccount", "default", |account| {
         account.set(&["automountServiceAccountToken"], json!(false));

@@ -2,10 +2,11 @@
 
 use api::Object;
 use api::typed::{Pod, PreemptionPolicy};
-use raft_store::{Command, Version, version};
+use raft_store::{Command, Version};
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, deployment};
+use crate::features;
 
 /// Creates the class `pVALUE`.
 pub fn class(fixture: &mut Fixture, value: i64, policy: &str) {
@@ -77,7 +78,7 @@ fn pods_of_earlier_releases_get_their_priority_before_any_is_preempted() {
     fixture.converge();
     let apps = ["high", "missing", "plain", "waiting"];
     assert_eq!(apps.map(|app| priority(&fixture, app)), [None; 4]);
-    fixture.propose(Command::SetVersion { version: version::HEALING, epoch: fixture.epoch() });
+    fixture.propose(Command::SetVersion { version: features::HEALING, epoch: fixture.epoch() });
     fixture.converge();
     assert_eq!(apps.map(|app| priority(&fixture, app)), [Some(9), None, Some(5), Some(5)]);
     assert_eq!((fixture.event_count("Preempted"), scheduled(&fixture, "waiting")), (0, 0));

@@ -10,7 +10,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("keyring, membership and recovery", &["keyring", "members", "recovery"]),
     ("access", &["access"]),
     ("objects", &["webhooks", "objects", "controllers"]),
-    ("node", &["node", "backups", "doctor", "monitor", "drills"]),
+    ("node resources", &["volumes", "images", "disks", "network"]),
+    ("workloads", &["pods", "ingress", "builds", "volume_moves", "node"]),
+    ("operations", &["backups", "doctor", "monitor", "drills"]),
     ("server", &["docker", "server"]),
     ("start", &["start", "fuzzing"]),
 ];

@@ -3,7 +3,17 @@
 use super::{File, nothing, rust_files};
 
 /// The prefixes of the paths that are checked.
-const TYPED: &[&str] = &["crates/control/src/", "agent/src/node"];
+const TYPED: &[&str] = &[
+    "crates/control/src/",
+    "agent/src/builds",
+    "agent/src/disks",
+    "agent/src/images",
+    "agent/src/ingress",
+    "agent/src/network",
+    "agent/src/node",
+    "agent/src/pods",
+    "agent/src/volume",
+];
 
 #[test]
 fn no_field_or_kind_is_looked_up_by_a_string() {

@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use api::Object;
 use api::kinds::Kind;
 use api::typed::{ConcurrencyPolicy, CronJob, Deployment, Job, ReplicaSet, StatefulSet, StrategyType};
-use raft_store::version;
 
 use super::{Objects, State};
+use crate::features;
 
 /// The kind and name of a pod's controller, if it is a built-in one that replaces pods.
 pub(super) fn controller(pod: &Object) -> Option<(&'static Kind, &str)> {
@@ -50,7 +50,7 @@ impl<'a> Owners<'a> {
     pub fn of(state: &'a impl State, pod: &Object) -> Owners<'a> {
         let controller = owner(state, pod);
         let above = |kind: &Kind, parent: &Kind| {
-            if state.version() < version::CAUTIOUS_FAILOVER || !belongs_to(pod, kind) {
+            if state.version() < features::CAUTIOUS_FAILOVER || !belongs_to(pod, kind) {
                 return None;
             }
             controller_of_kind(state, controller.as_deref()?, parent)

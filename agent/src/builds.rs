@@ -1,0 +1,150 @@
+//! Runs `images::build` against the cluster, and names the resulting image.
+//!
+//! Like a load, a build succeeds once two nodes have the image.
+
+pub(crate) mod commit;
+mod step;
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+
+use api::skein_v1::{BuildEvent, BuildRequest};
+use bytes::Bytes;
+use images::build::{LineError, Machine, Made, Run};
+use images::{Digest, Layer, Loaded};
+use runtime::Runtime;
+use serde_json::json;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::Sender;
+
+use super::images::{ImageError, copies, find, named, platforms, pulls};
+use crate::clock;
+use crate::images::Images;
+use crate::images::build_cache;
+use crate::network::FabricHandle;
+use crate::pods::addresses::Addresses;
+
+/// The repository of untagged images.
+const UNTAGGED: &str = "localhost/untagged";
+
+/// What a build needs: the images, and a container with a network for each RUN step.
+pub struct Builder {
+    pub images: Arc<Images>,
+    pub runtime: Arc<Runtime>,
+    pub fabric: FabricHandle,
+    pub addresses: Arc<Addresses>,
+}
+
+/// Builds on this node and sends the progress to `lines`. Aborts when the receiver is dropped.
+pub async fn run(
+    builder: Arc<Builder>,
+    request: BuildRequest,
+    lines: Sender<Bytes>,
+) -> Result<Digest, LineError> {
+    let build_error = |error: &dyn std::fmt::Display| LineError { line: 0, why: error.to_string() };
+    let _building = builder.images.building.read().await;
+    // Files that are exported need no image, unless it was given a name.
+    let is_kept = request.options.export.is_none() || !request.tags.is_empty();
+    let host = Host {
+        builder: builder.clone(),
+        network: request.network,
+        hosts: request.hosts,
+        lines,
+        tasks: Handle::current(),
+    };
+    let building = clock::blocking(move || {
+        let built = images::build::build(
+            &request.options,
+            &host.builder.images.store,
+            &host.builder.images.sums,
+            &host,
+        )?;
+        if is_kept {
+            host.tell(BuildEvent::Step("replicating the image in the cluster".into()))
+                .map_err(|error| build_error(&error))?;
+        }
+        Ok(built)
+    });
+    let built = building.await.map_err(|error| build_error(&error))??;
+    if !is_kept {
+        return Ok(built.manifest);
+    }
+    record(&builder.images, &built, &request.tags).await.map_err(|error| build_error(&error))
+}
+
+async fn record(images: &Images, image: &Loaded, tags: &[String]) -> Result<Digest, ImageError> {
+    let names = tags.iter().map(|tag| Ok(named(tag)?.to_string())).collect::<Result<Vec<_>, ImageError>>()?;
+    let first = names.first().cloned().unwrap_or(format!("{UNTAGGED}@{}", image.manifest));
+    let recorded = copies::keep_and_record(images, &first, image, true).await?;
+    for name in names.iter().skip(1) {
+        copies::tag(&images.cluster.store, &recorded, name).await?;
+    }
+    Ok(image.manifest)
+}
+
+struct Host {
+    builder: Arc<Builder>,
+    network: Option<String>,
+    hosts: Vec<(String, String)>,
+    lines: Sender<Bytes>,
+    tasks: Handle,
+}
+
+impl Host {
+    async fn report(&self, progress: BuildEvent) -> io::Result<()> {
+        self.lines
+            .send(format!("{}\n", json!(progress)).into())
+            .await
+            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    /// Runs `work`, and cancels it if the client disconnects.
+    async fn until_disconnect<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        tokio::select! {
+            done = work => done,
+            () = self.lines.closed() => Err(io::ErrorKind::BrokenPipe.into()),
+        }
+    }
+}
+
+impl Machine for Host {
+    fn now(&self) -> jiff::Timestamp {
+        clock::wall()
+    }
+
+    fn image(&self, name: &str) -> io::Result<Digest> {
+        let images = &self.builder.images;
+        let fetched = async {
+            // The client has already pulled the images that it could foresee, with its credentials.
+            let request = pulls::PullRequest { reference: name.into(), typed: true, ..Default::default() };
+            let image = match find(&images.cluster.store.view(), name) {
+                Some(image) if !platforms::is_pending(&image, api::ARCHITECTURE) => image,
+                _ => images.pull(&request).await?,
+            };
+            platforms::check(&image)?;
+            images.fetch_all(&image).await
+        };
+        self.tasks.block_on(fetched).map_err(io::Error::other)
+    }
+
+    fn recall(&self, key: &Digest) -> Option<Made> {
+        self.tasks.block_on(build_cache::recall(&self.builder.images, key))
+    }
+
+    fn remember(&self, key: &Digest, made: &Made) {
+        self.tasks.block_on(build_cache::remember(&self.builder.images.cluster.store, key, *made));
+    }
+
+    fn run(&self, run: Run) -> io::Result<Option<Layer>> {
+        self.tasks.block_on(step::run(self, run))
+    }
+
+    fn download(&self, url: &str, to: &mut File) -> io::Result<()> {
+        self.tasks.block_on(self.until_disconnect(images::registry::download(url, to)))
+    }
+
+    fn tell(&self, progress: BuildEvent) -> io::Result<()> {
+        self.tasks.block_on(self.report(progress))
+    }
+}

@@ -1,0 +1,143 @@
+//! Creates an image from a container on this node, and lists the container's file changes.
+//!
+//! The image gets the container's command, working directory, user and literal environment variables. Data
+//! from Secrets, ConfigMaps and volumes is excluded.
+
+use std::io;
+
+use api::skein_v1::CommitRequest;
+use api::typed::{Container, Pod};
+use api::{Object, containers};
+use images::Digest;
+use images::build::{Draft, Made};
+use runtime::Runtime;
+use runtime::ids::{ContainerName, PodUid};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::clock;
+use crate::images::Images;
+use crate::mesh::wire::{FRAME_LIMIT, Response};
+
+/// A client's request with the pod that it names, as it is sent to the pod's node.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PodCommit {
+    pub pod: Value,
+    #[serde(flatten)]
+    pub request: CommitRequest,
+}
+
+pub async fn commit(runtime: &Runtime, images: &Images, request: &[u8]) -> Response {
+    let committed = async { create_image(runtime, images, serde_json::from_slice(request)?).await };
+    committed
+        .await
+        .map_or_else(|error| Response::Refused(error.to_string()), |id| Response::Committed(id.to_string()))
+}
+
+pub async fn changes(runtime: &Runtime, uid: &str, container: &str) -> Response {
+    let listed = async {
+        let (uid, name) = names(uid, container)?;
+        runtime.changes(&uid, &name, false, |_, changes| Ok(changes.lines().collect::<Vec<_>>())).await
+    };
+    match listed.await {
+        Ok(lines)
+            if lines.iter().map(|line| line.len() + size_of::<String>()).sum::<usize>() < FRAME_LIMIT =>
+        {
+            Response::Differences(lines)
+        }
+        Ok(lines) => Response::Refused(format!(
+            "too many changes to list ({}); 'skein commit' includes them all",
+            lines.len()
+        )),
+        Err(error) => Response::Refused(error.to_string()),
+    }
+}
+
+fn names(uid: &str, container: &str) -> io::Result<(PodUid, ContainerName)> {
+    PodUid::new(uid).and_then(|uid| Ok((uid, ContainerName::new(container)?))).map_err(io::Error::other)
+}
+
+async fn create_image(
+    runtime: &Runtime,
+    images: &Images,
+    PodCommit { pod, request }: PodCommit,
+) -> io::Result<Digest> {
+    let _building = images.building.read().await;
+    let (pod, store) = (Object(pod), images.store.clone());
+    let (uid, name) = names(pod.uid(), &request.container)?;
+    let made = runtime.changes(&uid, &name, request.pause, move |image, changes| {
+        let mut draft = Draft::of(&store, &image).map_err(io::Error::other)?;
+        apply_settings(&mut draft, &pod, &request.container);
+        for change in &request.changes {
+            draft.change(change).map_err(|why| io::Error::other(format!("--change {change:?}: {why}")))?;
+        }
+        draft.author = request.author.or(draft.author);
+        let line = json!({"created_by": format!("commit {}", pod.name()), "comment": request.message});
+        draft
+            .push(line, Some(Made { layer: store.put_changes(changes)?, created: clock::wall() }))
+            .map_err(io::Error::other)?;
+        draft.seal(&store)
+    });
+    super::record(images, &made.await?, request.tag.as_slice()).await.map_err(io::Error::other)
+}
+
+fn apply_settings(draft: &mut Draft, pod: &Object, name: &str) {
+    let Some(container) = Pod::of(pod).spec().containers().find(|one| one.name() == name) else { return };
+    literal_variables(container).for_each(|(name, value)| draft.set_variable(name, &value));
+    let [command, args] =
+        [container.command(), container.args()].map(|list| list.map(unescape).collect::<Vec<_>>());
+    let user = user(pod, container);
+    let (entrypoint, rest) = command.split_at(command.len().min(1));
+    let settings = [
+        ("Entrypoint", json!(entrypoint), !command.is_empty()),
+        ("Cmd", json!([rest, &args].concat()), !command.is_empty() || !args.is_empty()),
+        ("WorkingDir", json!(container.working_dir()), !container.working_dir().is_empty()),
+        ("User", json!(user), !user.is_empty()),
+    ];
+    draft.settings.extend(
+        settings.into_iter().filter(|(_, _, is_set)| *is_set).map(|(name, value, _)| (name.into(), value)),
+    );
+}
+
+/// A pod writes `$` as `$$`.
+fn unescape(word: &str) -> String {
+    word.replace("$$", "$")
+}
+
+/// A variable with neither a value nor a source is empty.
+fn literal_variables(container: Container<'_>) -> impl Iterator<Item = (&str, String)> {
+    let literal = container.env().filter(|variable| !variable.value_from().exists());
+    literal.map(|variable| (variable.name(), unescape(variable.value().unwrap_or_default())))
+}
+
+/// `USER` or `USER:GROUP`, or empty if the image's user applies.
+fn user(pod: &Object, container: Container<'_>) -> String {
+    let (own, shared) = (container.security_context(), Pod::of(pod).spec().security_context());
+    let ids = [own.run_as_user().or(shared.run_as_user()), own.run_as_group().or(shared.run_as_group())];
+    let ids: Vec<String> = ids.into_iter().map_while(|id| Some(id?.to_string())).collect();
+    containers::user(pod).map_or(ids.join(":"), String::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_user_falls_back_to_the_pods_security_context() {
+        let pod = Object(json!({"spec": {"securityContext": {"runAsUser": 5, "runAsGroup": 6}}}));
+        assert_eq!(user(&pod, Container::new(&json!({}))), "5:6");
+        assert_eq!(user(&pod, Container::new(&json!({"securityContext": {"runAsUser": 7}}))), "7:6");
+        assert_eq!(user(&Object(json!({})), Container::new(&json!({}))), "");
+    }
+
+    #[test]
+    fn only_variables_without_a_source_are_inherited() {
+        let container = json!({"env": [
+            {"name": "A", "value": "$$1"}, {"name": "EMPTY"},
+            {"name": "SECRET", "value": "", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}},
+        ]});
+        let found: Vec<_> = literal_variables(Container::new(&container)).collect();
+        assert_eq!(found, [("A", "$1".into()), ("EMPTY", String::new())]);
+    }
+}

@@ -1,0 +1,151 @@
+//! Runs a build's RUN step in a container with the privileges and network of an ordinary pod.
+//!
+//! The container has no API object, so a restarted agent removes it like any other unknown container.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use api::Object;
+use api::containers::sandbox::Sandbox;
+use api::network::NETWORK;
+use api::skein_v1::BuildEvent;
+use images::build::{Run, Source};
+use images::{Digest, Layer, files};
+use runtime::LogOptions;
+use runtime::ids::{ContainerName, PodUid, VolumeName};
+use runtime::spec::{ContainerSpec, HostPathKind, Mount, MountSource, Propagation};
+use serde_json::json;
+
+use super::{Builder, Host};
+use crate::clock;
+use crate::images::build_cache;
+use crate::network;
+use crate::network::networks;
+use crate::pods::spec;
+
+const NAME: &str = "build";
+
+/// Runs a step to completion and removes everything but its layer. May block its thread.
+pub(super) async fn run(host: &Host, run: Run) -> io::Result<Option<Layer>> {
+    let Builder { images, runtime, fabric, addresses } = &*host.builder;
+    let uid = PodUid::new(format!("{}{}", network::BUILD_STEP, clock::uuid())).map_err(io::Error::other)?;
+    let _locks = lock_caches(&images.cluster.config.data, &run)?;
+    let layer = in_pod(host, &uid, run).await;
+    fabric.detach(uid.as_str()).await;
+    let removed = runtime.remove_pod(&uid).await;
+    addresses.release(uid.as_str());
+    removed.map_err(io::Error::other).and(layer)
+}
+
+async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>> {
+    let (runtime, name) = (&host.builder.runtime, ContainerName::new(NAME).map_err(io::Error::other)?);
+    sandbox(host, uid, if run.has_network { host.network.as_deref() } else { Some("none") }).await?;
+    let mut spec = ContainerSpec::new(name.clone(), run.image);
+    (spec.command, spec.env) = (Some(run.command), run.env.into_iter().collect());
+    // Like a best-effort pod: sudo works, and it is killed first when memory runs out.
+    (spec.security.no_new_privileges, spec.resources.oom_score_adj) = (false, Some(1000));
+    for (number, mount) in run.mounts.into_iter().enumerate() {
+        let (source, target) = (source(host, uid, number, mount.source)?, mount.target.display().to_string());
+        spec.mounts.push(Mount {
+            source,
+            target,
+            read_only: mount.read_only,
+            sub_path: None,
+            propagation: Propagation::default(),
+        });
+    }
+    runtime.start_container(uid, spec).await.map_err(io::Error::other)?;
+    let mut output = runtime
+        .logs(uid, &name, LogOptions { follow: true, ..LogOptions::default() })
+        .map_err(io::Error::other)?;
+    let ended = host.until_disconnect(async {
+        while let Some(line) = output.recv().await {
+            host.report(BuildEvent::Output(String::from_utf8_lossy(&line.text).into())).await?;
+        }
+        runtime.wait(uid, &name).await.ok_or_else(|| io::Error::other("the step's container was removed"))
+    });
+    match ended.await? {
+        exit if exit.oom_killed => {
+            return Err(io::Error::other("the command was killed: the node ran out of memory"));
+        }
+        exit if exit.code != 0 => {
+            return Err(io::Error::other(format!("the command exited with code {}", exit.code)));
+        }
+        _ => {}
+    }
+    let store = runtime.images().clone();
+    runtime.changes(uid, &name, false, move |_, changes| store.put_changes(changes)).await
+}
+
+async fn sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result<()> {
+    let Builder { images, runtime, fabric, addresses } = &*host.builder;
+    let (cluster, is_alone) = (&images.cluster, network == Some("none"));
+    let (gateways, fixed): (Vec<_>, Vec<_>) =
+        host.hosts.iter().partition(|(_, address)| address == "host-gateway");
+    let aliases: Vec<_> =
+        fixed.iter().map(|(name, address)| json!({"ip": address, "hostnames": [name]})).collect();
+    let mut pod = Object(json!({
+        "metadata": {"name": NAME, "namespace": "default", "uid": uid.as_str(), "annotations": {NETWORK: network.filter(|_| !is_alone)}},
+        "spec": {"hostNetwork": network == Some("host"), "dnsPolicy": "ClusterFirst", "hostAliases": aliases, "containers": [{"name": NAME}]},
+    }));
+    Sandbox { gateway_names: gateways.iter().map(|(name, _)| name.clone()).collect(), ..Sandbox::default() }
+        .store(&mut pod);
+    let block = networks::block_for(&cluster.store.view(), &pod, cluster.identity.member.block)
+        .map_err(io::Error::other)?;
+    let address = addresses.allocate(uid.as_str(), block).map_err(io::Error::other)?;
+    let spec =
+        spec::sandbox(&pod, &address.to_string(), NAME, "", cluster.network()).map_err(io::Error::other)?;
+    match runtime.create_pod(spec.clone()).await.map_err(io::Error::other)?.network_namespace {
+        Some(netns) if !is_alone => {
+            fabric.attach(network::local_pod(&spec, address, netns)).await.map_err(io::Error::other)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn source(host: &Host, uid: &PodUid, number: usize, source: Source) -> io::Result<MountSource> {
+    let path = match source {
+        Source::Path(path) => path,
+        Source::Cache { id, mode, owner, .. } => {
+            cache_directory(&host.builder.images.cluster.config.data, &id, mode, owner)?
+        }
+        Source::Secret { bytes, mode, owner } => {
+            let path = host.builder.runtime.run_file(uid, number);
+            files::replace(&path, &bytes, mode)?;
+            chown(&path, Some(owner.0), Some(owner.1))?;
+            path
+        }
+        Source::Memory { size } => {
+            let name = VolumeName::new(format!("v{number}")).map_err(io::Error::other)?;
+            return Ok(MountSource::EmptyDir { name, memory: true, size_bytes: size });
+        }
+    };
+    Ok(MountSource::HostPath { path, kind: HostPathKind::Any })
+}
+
+fn cache_directory(data: &Path, id: &str, mode: u32, owner: (u32, u32)) -> io::Result<PathBuf> {
+    let path = data
+        .join(build_cache::DIRECTORIES)
+        .join(Digest::of(format!("{id} {mode} {owner:?}").as_bytes()).hex());
+    if !path.is_dir() {
+        files::private_dir(&path)?;
+        chown(&path, Some(owner.0), Some(owner.1))?;
+        fs::set_permissions(&path, Permissions::from_mode(mode))?;
+    }
+    Ok(path)
+}
+
+/// Locks the caches that the step needs exclusively, in the same order for all builds.
+fn lock_caches(data: &Path, run: &Run) -> io::Result<Vec<File>> {
+    let mut locks = BTreeMap::new();
+    for mount in &run.mounts {
+        if let Source::Cache { id, is_shared: false, mode, owner } = &mount.source {
+            let path = cache_directory(data, id, *mode, *owner)?.with_extension("lock");
+            locks.insert(path.clone(), File::create(path)?);
+        }
+    }
+    locks.into_values().map(|file| file.lock().map(|()| file)).collect()
+}

@@ -1,0 +1,270 @@
+//! Monitors the disk space for images, containers and logs.
+//!
+//! Under disk pressure it deletes unused data, and has waiting pods recreated on other nodes. The store
+//! monitors its own disk ([`crate::store`]).
+
+pub(crate) mod deleted_logs;
+pub(crate) mod pinned;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::typed::{Pod, PodPhase, ReplicaSet, Toleration, TolerationOperator};
+use api::{Object, keys};
+use nix::sys::statvfs::statvfs;
+use raft_store::View;
+use runtime::Runtime;
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::events::Report;
+use crate::images;
+use crate::images::Images;
+use crate::images::build_cache;
+use crate::objects::delete::DeleteOptions;
+use crate::objects::{Freshness, Objects, Target, holds};
+use crate::store::decode_object;
+
+/// Kubernetes' name for the taint that keeps new pods away.
+pub const TAINT: &str = "node.kubernetes.io/disk-pressure";
+
+/// Interval between disk checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Checks between two garbage collections while disk space is low.
+const COLLECT: u32 = 12;
+/// The same while there is enough space: one day.
+const COLLECT_WHEN_IDLE: u32 = 17_280;
+/// Newer blobs may belong to an image that is still being loaded.
+const MIN_GARBAGE_AGE: Duration = Duration::from_secs(3600);
+/// A tenth of a disk must be free, as with the kubelet, but at most this many bytes.
+const MAX_RESERVE: u64 = 2 << 30;
+
+/// The monitored paths below the data directory. The pods' directory may be a separate disk.
+const MONITORED_PATHS: [&str; 2] = ["", "pods"];
+
+/// Publishes which disk is low on space, if any, until the process ends.
+pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Option<String>> {
+    let (sender, receiver) = watch::channel(None);
+    clock::spawn(pinned::run(images.clone()));
+    clock::spawn(async move {
+        let cluster = &images.cluster;
+        let (mut waiting, mut checks) = (BTreeMap::new(), 0u32);
+        let mut is_recheck = false;
+        for round in 1u32.. {
+            images.catalog.uploads.give_up(clock::millis());
+            let (data, before) = (cluster.config.data.clone(), sender.borrow().clone());
+            // A disk that hangs keeps its last result.
+            if let Ok(shortage) = clock::blocking(move || short(&data, before.is_some())).await {
+                // These logs go first, and that may be enough.
+                if shortage.is_some()
+                    && deleted_logs::release(&runtime).await
+                    && !std::mem::replace(&mut is_recheck, true)
+                {
+                    continue;
+                }
+                is_recheck = false;
+                sender.send_if_modified(|now| std::mem::replace(now, shortage.clone()) != shortage);
+            }
+            let full = cluster.store.disk_full();
+            let why =
+                sender.borrow().clone().or_else(|| full.borrow().then(|| "the store's disk is full".into()));
+            match why {
+                None if round.is_multiple_of(COLLECT_WHEN_IDLE) => collect(&runtime, &images, true).await,
+                None => (waiting, checks) = (BTreeMap::new(), 0),
+                Some(why) => {
+                    deleted_logs::release(&runtime).await;
+                    if checks.is_multiple_of(COLLECT) {
+                        collect(&runtime, &images, false).await;
+                    }
+                    checks += 1;
+                    waiting = handle_waiting_pods(cluster, &images.objects, &waiting, &why).await;
+                }
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    });
+    receiver
+}
+
+/// A message about the first path that is low on space. It stays the same while the shortage lasts.
+pub fn short(data: &Path, was_low: bool) -> Option<String> {
+    let is_low = |place: &PathBuf| {
+        statvfs(place).is_ok_and(|disk| {
+            let bytes = |blocks| blocks * disk.fragment_size();
+            is_below_reserve(bytes(disk.blocks()), bytes(disk.blocks_available()), MAX_RESERVE, was_low)
+                // A twentieth of the inodes must be free. Some file systems report none.
+                || is_below_reserve(disk.files() / 2, disk.files_available(), u64::MAX, was_low)
+        })
+    };
+    let place = MONITORED_PATHS.iter().map(|place| data.join(place)).find(is_low)?;
+    Some(format!(
+        "the disk of {} is low on space for images, containers and logs: remove unused images ('skein image rm'), pods or other files",
+        place.display()
+    ))
+}
+
+/// How many bytes should be free on the disk of `place`, and how many are.
+pub fn reserve_and_free(place: &Path) -> (u64, u64) {
+    statvfs(place).map_or((0, 0), |disk| {
+        let bytes = |blocks| blocks * disk.fragment_size();
+        ((bytes(disk.blocks()) / 10).min(MAX_RESERVE), bytes(disk.blocks_available()))
+    })
+}
+
+/// Whether less than a tenth is free, and less than `enough`. A low disk needs 50% more to recover, so that it does not flap.
+fn is_below_reserve(all: u64, free: u64, enough: u64, was_low: bool) -> bool {
+    let least = (all / 10).min(enough);
+    free < if was_low { least + least / 2 } else { least }
+}
+
+/// Deletes the images that are no longer in the cluster.
+pub async fn collect(runtime: &Runtime, images: &Images, keeps_build_cache: bool) {
+    let Ok(_alone) = images.building.try_write() else { return };
+    // With an incomplete state, everything would look like garbage.
+    let Ok(view) = images.objects.view(Freshness::Linearizable).await else { return };
+    let prefix = keys::prefix(images::images(), None);
+    let records = view.prefix(prefix.as_bytes(), None);
+    let live = records.map(|entry| images::digests(&decode_object(entry).ok()?)).collect::<Option<Vec<_>>>();
+    let Some(live) = live else { return };
+    let pushed = images.catalog.uploads.needed();
+    let cached = build_cache::blobs(&view).into_iter().filter(|_| keeps_build_cache);
+    let held = holds::all(&view).filter_map(|image| images::digests(&image));
+    let live = live.into_iter().chain(held).flatten().chain(pushed).chain(cached).collect();
+    if !keeps_build_cache {
+        let directories = images.cluster.config.data.join(build_cache::DIRECTORIES);
+        let _ = clock::blocking(move || ::images::files::remove_tree(&directories)).await;
+    }
+    match runtime.collect_garbage(live, MIN_GARBAGE_AGE).await {
+        Ok(gone) if gone.blobs.is_empty() && gone.layers.is_empty() => {}
+        Ok(gone) => {
+            info!(bytes = gone.bytes, blobs = gone.blobs.len(), "removed the data of deleted images")
+        }
+        Err(error) => warn!(%error, "cannot remove the data of deleted images"),
+    }
+}
+
+/// Reports the pods that have waited for more than one check, and deletes those that will be recreated
+/// elsewhere. The others start once there is space. Returns the waiting pods, with the number of checks.
+async fn handle_waiting_pods(
+    cluster: &Cluster,
+    objects: &Objects,
+    before: &BTreeMap<String, u32>,
+    why: &str,
+) -> BTreeMap<String, u32> {
+    let view = cluster.store.view();
+    let mut waiting = BTreeMap::new();
+    for pod in waiting_pods(&view, cluster.name()) {
+        let checks = before.get(pod.uid()).map_or(0, |checks| checks + 1);
+        waiting.insert(pod.uid().to_string(), checks);
+        if checks == 1 {
+            let message =
+                format!("Node {} has too little disk space to start the pod: {why}", cluster.name());
+            Report::warning(Pod::KIND, &pod, "NodeHasDiskPressure", &message).send(cluster).await;
+        }
+        if checks > 0 && is_recreated_elsewhere(&view, &pod) {
+            let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
+            let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
+            if let Err(error) = objects.delete(target, &options).await {
+                warn!(pod = pod.name(), %error, "cannot delete the pod to have it recreated on another node");
+            }
+        }
+    }
+    waiting
+}
+
+/// The pods of a node that have not started any container.
+fn waiting_pods(view: &View, node: &str) -> Vec<Object> {
+    let prefix = keys::prefix(Pod::KIND, None);
+    let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
+    let waits = |pod: &Object| {
+        let (spec, status) = (Pod::of(pod).spec(), Pod::of(pod).status());
+        let mut containers = status.init_container_statuses().chain(status.container_statuses());
+        let has_started = containers.any(|one| !one.state().waiting().exists() || one.restart_count() != 0);
+        let is_pending = matches!(status.phase(), PodPhase::Unset | PodPhase::Other("") | PodPhase::Pending);
+        spec.node_name() == node && is_pending && !has_started && !pod.is_deleting()
+    };
+    all.filter(waits).collect()
+}
+
+/// Whether its controller would replace this pod with one that can be scheduled on another node.
+fn is_recreated_elsewhere(view: &View, pod: &Object) -> bool {
+    // A pod that tolerates the taint would come back.
+    let tolerates = |toleration: Toleration<'_>| match toleration.key() {
+        "" => toleration.operator() == TolerationOperator::Exists,
+        key => key == TAINT,
+    };
+    let owners = pod.meta().owner_references();
+    let mut owners = owners.filter(|owner| owner.is_controller());
+    !Pod::of(pod).spec().tolerations().any(tolerates)
+        && owners.any(|owner| {
+            let Some(kind) = owner.replicating_kind() else { return false };
+            let key = keys::object(kind, pod.namespace(), owner.name());
+            let set = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
+            set.is_some_and(|set| ReplicaSet::of(&set).spec().template().spec().node_name().is_empty())
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_low_disk_needs_extra_space_to_recover() {
+        let shortage = |free, was_low| is_below_reserve(1000, free, u64::MAX, was_low);
+        assert_eq!([shortage(99, false), shortage(100, false)], [true, false]);
+        assert_eq!([shortage(149, true), shortage(150, true)], [true, false]);
+        assert!(
+            !is_below_reserve(1 << 40, MAX_RESERVE, MAX_RESERVE, false),
+            "a tenth of a big disk is more than is needed"
+        );
+        assert!(!is_below_reserve(0, 0, MAX_RESERVE, false), "a file system that counts nothing");
+    }
+
+    #[test]
+    fn unstarted_pods_move_only_if_a_controller_recreates_them() {
+        let waits = || json!({"waiting": {"reason": "ErrImagePull"}});
+        let pod = |name: &str, node: &str, set: &str, state: Value| {
+            let owners = json!([{"kind": "ReplicaSet", "name": set, "controller": true}]);
+            let pod = json!({
+                "metadata": {"name": name, "namespace": "default", "ownerReferences": if set.is_empty() { json!([]) } else { owners }},
+                "spec": {"nodeName": node},
+                "status": {"phase": "Pending", "containerStatuses": [{"state": state, "restartCount": 0}]},
+            });
+            (keys::object(Pod::KIND, "default", name), pod.to_string().into_bytes())
+        };
+        let mut stays = pod("stays", "a", "free", waits());
+        let tolerant = json!({"nodeName": "a", "tolerations": [{"key": TAINT, "operator": "Exists"}]});
+        let mut document: Value = serde_json::from_slice(&stays.1).unwrap();
+        document["spec"] = tolerant;
+        stays.1 = document.to_string().into_bytes();
+        let set = |name: &str, node: &str| {
+            let set = json!({"metadata": {"name": name}, "spec": {"template": {"spec": {"nodeName": node}}}});
+            (keys::object(ReplicaSet::KIND, "default", name), set.to_string().into_bytes())
+        };
+        let view = crate::testing::view(&[
+            set("free", ""),
+            set("bound", "a"),
+            pod("alone", "a", "", waits()),
+            pod("bound", "a", "bound", waits()),
+            pod("elsewhere", "b", "free", waits()),
+            pod("free", "a", "free", waits()),
+            pod("orphan", "a", "gone", waits()),
+            pod("runs", "a", "free", json!({"running": {}})),
+            stays,
+        ]);
+        let waiting = waiting_pods(&view, "a");
+        assert_eq!(
+            waiting.iter().map(Object::name).collect::<Vec<_>>(),
+            ["alone", "bound", "free", "orphan", "stays"]
+        );
+        let left: Vec<&str> =
+            waiting.iter().filter(|pod| is_recreated_elsewhere(&view, pod)).map(Object::name).collect();
+        assert_eq!(left, ["free"]);
+    }
+}

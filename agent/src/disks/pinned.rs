@@ -1,0 +1,223 @@
+//! Keeps the images that containers are pinned to in the cluster, even if their tags are moved or removed.
+//!
+//! An image that loses its last tag gets an untagged record, so that it is replicated, listed and pruned like
+//! any other. This module also releases [`holds`], but never deletes an image record.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::images::{Digest, ImageStore, Loaded};
+use api::reference::{OWN_REGISTRY, Reference};
+use api::typed::{Image, Pod};
+use api::{Object, containers, keys};
+use raft_store::{Transaction, View};
+use serde_json::json;
+use tracing::warn;
+
+use crate::clock;
+use crate::images::{Images, copies, images, object_names};
+use crate::objects::holds;
+use crate::objects::image_records::{PULLED_BY, UNTAGGED};
+use crate::store::TransactionBuilder;
+
+/// Interval between two passes while no image changes.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum interval, which also batches the changes of a bulk push.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Delay of the pass after a failed one.
+const RETRY: Duration = Duration::from_secs(3);
+
+/// Runs on every node until the process ends.
+pub async fn run(local: Arc<Images>) {
+    let cluster = &local.cluster;
+    let mut leadership = cluster.store.leadership();
+    let mut changes = cluster.store.subscribe().kinds(&[images()]);
+    loop {
+        let epoch = leadership.borrow_and_update().epoch;
+        let mut is_done = false;
+        if cluster.store.local().await.is_some() {
+            let view = changes.view();
+            is_done = true;
+            for transaction in epoch.map(|_| plan(&view, &clock::uuid)).unwrap_or_default() {
+                is_done &= cluster.store.transact(transaction, epoch).await.is_ok();
+            }
+            record_local_images(&local, &view).await;
+        }
+        tokio::time::sleep(PAUSE).await;
+        tokio::select! {
+            () = tokio::time::sleep(if is_done { INTERVAL } else { RETRY }) => {}
+            Ok(_) = leadership.wait_for(|now| now.epoch != epoch) => {}
+            Ok(()) = changes.changed(), if epoch.is_some() => {}
+        }
+    }
+}
+
+/// What the leader writes: pins, holds and untagged records. Empty when everything is in place.
+fn plan(view: &View, uid: &dyn Fn() -> String) -> Vec<Transaction> {
+    let unchanged = |key: &str| TransactionBuilder::new().expect_unchanged(key, view.get(key.as_bytes()));
+    let (mut plans, mut pinned) = (Vec::new(), BTreeSet::new());
+    for pod in holds::containers(view) {
+        let Some(digest) = containers::image(&pod) else { continue };
+        pinned.insert(digest.to_string());
+        // A pin that only the status knows would be lost when the container is rescheduled.
+        let mut annotated = pod.clone();
+        containers::pin(&mut annotated, digest);
+        if annotated != pod {
+            api::managed::system::record(Pod::KIND, &pod, &mut annotated, crate::clock::wall());
+            let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
+            plans.push(unchanged(&key).put(&key, annotated.to_vec()));
+        }
+    }
+    let by_digest = |image: Object| (Image::of(&image).spec().digest().to_string(), image);
+    let held: BTreeMap<String, Object> = holds::all(view).map(by_digest).collect();
+    for key in held.keys().filter(|digest| !pinned.contains(*digest)).map(|digest| holds::key(digest)) {
+        plans.push(unchanged(&key).delete(&key));
+    }
+    let prefix = keys::prefix(images(), None);
+    let entries = view.prefix(prefix.as_bytes(), None).filter(|_| !pinned.is_empty());
+    let named: BTreeMap<String, Object> =
+        entries.filter_map(|entry| Object::from_slice(entry.value()).ok()).map(by_digest).collect();
+    for digest in &pinned {
+        let key = holds::key(digest);
+        match (named.get(digest), held.get(digest)) {
+            // The status lists the nodes that have the blobs.
+            (Some(image), hold)
+                if hold.is_none_or(|hold| {
+                    Image::of(hold).status().json() != Image::of(image).status().json()
+                }) =>
+            {
+                plans.push(unchanged(&key).put(&key, image.to_vec()));
+            }
+            (None, Some(hold)) => {
+                let (record, image) = untagged(hold, &uid());
+                plans.push(unchanged(&key).expect_absent(&record).put(&record, image.to_vec()));
+            }
+            _ => {}
+        }
+    }
+    plans.into_iter().map(TransactionBuilder::build).collect()
+}
+
+/// `REPOSITORY@DIGEST`. An image that was deleted from the cluster's registry must not reappear in it.
+pub fn digest_reference(name: &str, digest: &str) -> String {
+    match Reference::parse(name) {
+        Ok(name) if name.registry() != OWN_REGISTRY => {
+            format!("{}/{}@{digest}", name.registry(), name.path())
+        }
+        _ => format!("{UNTAGGED}{digest}"),
+    }
+}
+
+/// The key and the record of the same image without its tag.
+pub fn untagged(image: &Object, uid: &str) -> (String, Object) {
+    let reference = digest_reference(Image::of(image).spec().reference(), Image::of(image).spec().digest());
+    let [name, _] = object_names(&reference);
+    let mut record = image.clone();
+    let created = image.meta().creation_timestamp().as_str();
+    record.edit_meta().set_json(json!({"name": name, "uid": uid, "creationTimestamp": created}));
+    record.edit_meta().annotations().key(PULLED_BY).set_if_present(image.annotation(PULLED_BY));
+    Image::edit(&mut record).spec().reference().set(&reference);
+    (keys::object(images(), "", &name), record)
+}
+
+/// Records the pinned images that only this node still has, because their tags were removed before a hold existed.
+async fn record_local_images(images: &Images, view: &View) {
+    let own = holds::containers(view)
+        .into_iter()
+        .filter(|pod| Pod::of(pod).spec().node_name() == images.cluster.name());
+    let names = own.filter_map(|pod| {
+        let digest = containers::image(&pod).filter(|digest| holds::record(view, digest).is_none())?;
+        let name = Pod::of(&pod).spec().containers().next().map_or("", |container| container.image());
+        Some((digest.parse().ok()?, digest_reference(name, digest)))
+    });
+    for (digest, reference) in names.collect::<BTreeMap<Digest, String>>() {
+        let store = images.store.clone();
+        let Ok(Some(image)) = clock::blocking(move || local_image(&store, digest)).await else { continue };
+        if let Err(error) = copies::keep_and_record(images, &reference, &image, false).await {
+            warn!(%reference, %error, "a container's image is on this node only; replication will be retried");
+        }
+    }
+}
+
+fn local_image(store: &ImageStore, manifest: Digest) -> Option<Loaded> {
+    let parsed = store.manifest(&manifest).ok()?;
+    let digests =
+        [manifest, parsed.config.digest].into_iter().chain(parsed.layers.iter().map(|layer| layer.digest));
+    let blobs = digests.map(|digest| Some((digest, store.size(&digest)?))).collect::<Option<_>>()?;
+    Some(Loaded::new(manifest, blobs))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::Bed;
+
+    fn digest(version: u8) -> String {
+        Digest::of(&[version]).to_string()
+    }
+
+    fn tag(bed: &mut Bed, version: u8) {
+        let spec = json!({"reference": "docker.io/library/app:1", "digest": digest(version)});
+        bed.create("Image", json!({"metadata": {"name": "app-1"}, "spec": spec}));
+    }
+
+    fn container(bed: &mut Bed) -> Object {
+        let metadata = json!({"name": "a", "annotations": {containers::CONTAINER: "true"}});
+        bed.create(
+            "Pod",
+            json!({"metadata": metadata, "spec": {"containers": [{"name": "a", "image": "app:1"}]}}),
+        )
+    }
+
+    /// Applies the plan, and returns the references of all records.
+    fn settle(bed: &mut Bed) -> Vec<String> {
+        let uid = || "u".to_string();
+        plan(&bed.view(), &uid).into_iter().for_each(|transaction| bed.write(transaction.ops));
+        let view = bed.view();
+        assert!(plan(&view, &uid).is_empty(), "the second pass");
+        let prefix = keys::prefix(images(), None);
+        let records =
+            view.prefix(prefix.as_bytes(), None).map(|entry| Object::from_slice(entry.value()).unwrap());
+        records.map(|image| image.text("/spec/reference").to_string()).collect()
+    }
+
+    #[test]
+    fn an_image_that_loses_its_tag_before_any_pass_stays_for_its_container() {
+        let mut bed = Bed::new(&[]);
+        tag(&mut bed, 1);
+        let mut pod = container(&mut bed);
+        containers::pin(&mut pod, &digest(1));
+        bed.change("Pod", "a", |stored| *stored = pod.clone());
+        bed.write(holds::take(&pod, &bed.view()).build().ops);
+        tag(&mut bed, 2);
+        let both = ["docker.io/library/app:1".to_string(), format!("docker.io/library/app@{}", digest(1))];
+        assert_eq!(settle(&mut bed), both);
+        bed.remove(&pod);
+        assert_eq!(settle(&mut bed), both, "it stays until it is pruned");
+        assert_eq!(holds::all(&bed.view()).count(), 0);
+    }
+
+    #[test]
+    fn a_container_without_a_pin_is_pinned_to_the_image_that_it_last_ran() {
+        let mut bed = Bed::new(&[]);
+        tag(&mut bed, 1);
+        container(&mut bed);
+        let statuses = json!([{"name": "a", "image": "app:1", "imageID": digest(1)}]);
+        bed.change("Pod", "a", |pod| pod.set(&["status", "containerStatuses"], statuses));
+        assert_eq!(settle(&mut bed).len(), 1);
+        bed.change("Pod", "a", |pod| pod.0["status"] = json!({}));
+        tag(&mut bed, 2);
+        assert_eq!(settle(&mut bed).len(), 2);
+        assert_eq!(containers::image(&bed.get("Pod", "a").unwrap()), Some(digest(1).as_str()));
+    }
+
+    #[test]
+    fn an_untagged_image_is_never_part_of_the_clusters_registry() {
+        assert_eq!(digest_reference("ghcr.io/a/b:1", "sha256:0"), "ghcr.io/a/b@sha256:0");
+        assert_eq!(
+            digest_reference(&format!("{OWN_REGISTRY}/a:1"), "sha256:0"),
+            "localhost/untagged@sha256:0"
+        );
+    }
+}

@@ -1,0 +1,72 @@
+//! The cluster-wide build cache: a record for each step in the store, with its layer on the nodes that built
+//! or used it.
+//!
+//! Records expire. A cache failure never fails a build: the step runs again.
+
+use std::time::Duration;
+
+use images::Digest;
+use images::build::Made;
+use raft_store::View;
+use serde::{Deserialize, Serialize};
+
+use crate::clock;
+use crate::images::Images;
+use crate::store::{Store, TransactError, TransactionBuilder};
+
+/// Below the data directory: the directories of `RUN --mount=type=cache`.
+pub const DIRECTORIES: &str = "build-cache";
+/// Prefix of the records; a step's key follows.
+const PREFIX: &str = "build/";
+const DAY_SECONDS: i64 = 86_400;
+/// Counted from a record's last use.
+const LIFETIME: Duration = Duration::from_secs(14 * DAY_SECONDS as u64);
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    made: Made,
+    used_seconds: i64,
+}
+
+pub async fn recall(images: &Images, key: &Digest) -> Option<Made> {
+    let view = images.cluster.store.view();
+    let Record { made, used_seconds } =
+        serde_json::from_slice(view.get(format!("{PREFIX}{key}").as_bytes())?.value()).ok()?;
+    if let Some(layer) = made.layer
+        && !images.fetch_from_any_node(&layer.blob, layer.size).await
+    {
+        return None;
+    }
+    if clock::agreed().as_second() - used_seconds > DAY_SECONDS {
+        remember(&images.cluster.store, key, made).await;
+    }
+    Some(made)
+}
+
+pub async fn remember(store: &Store, key: &Digest, made: Made) {
+    let record =
+        serde_json::to_vec(&Record { made, used_seconds: clock::agreed().as_second() }).unwrap_or_default();
+    let plan = TransactionBuilder::new().put_for(&format!("{PREFIX}{key}"), record, LIFETIME);
+    let _ = store.transact(plan.build(), None).await;
+}
+
+pub fn blobs(view: &View) -> Vec<Digest> {
+    let records = view
+        .prefix(PREFIX.as_bytes(), None)
+        .filter_map(|entry| serde_json::from_slice::<Record>(entry.value()).ok());
+    records.filter_map(|record| Some(record.made.layer?.blob)).collect()
+}
+
+/// Removes all records and returns their number.
+pub async fn forget(store: &Store, view: &View) -> Result<usize, TransactError> {
+    let keys: Vec<String> = view
+        .prefix(PREFIX.as_bytes(), None)
+        .map(|entry| String::from_utf8_lossy(entry.key()).into())
+        .collect();
+    for some in keys.chunks(1_000) {
+        store
+            .transact(some.iter().fold(TransactionBuilder::new(), |plan, key| plan.delete(key)).build(), None)
+            .await?;
+    }
+    Ok(keys.len())
+}

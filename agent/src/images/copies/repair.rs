@@ -1,0 +1,351 @@
+//! Copies images and keeps their holder lists accurate: for a new image, for a drain, and continuously on the leader.
+//!
+//! Carries out what [`super::plan`] decides. Each record is written only if it has not changed since it was surveyed, so the leader
+//! and other nodes can do this at the same time.
+
+use std::time::Duration;
+
+use api::typed::{Image, Node};
+use api::{Object, keys};
+use futures_util::future::join_all;
+use futures_util::{TryStreamExt, stream};
+use raft_store::{NodeId, Revision, View};
+use serde::Deserialize;
+use tracing::warn;
+
+use super::plan::{Blob, Nodes, Plan, Record, State, plan};
+use super::report::{CopyFailure, DrainProgress, LastCopies, problem};
+use super::survey::{RESET_PREFIX, Survey, nodes, nodes_now};
+use super::{CONCURRENT_BLOBS, IDLE_TIMEOUT};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::events::Report;
+use crate::identity::roster;
+use crate::images::{Images, images};
+use crate::mesh::wire::{Request, Response};
+use crate::store::object_cache::ObjectCache;
+use crate::store::{PrefixChanges, TransactionBuilder};
+
+/// Annotation of an image with too few copies. An event is written when it changes, so that a new leader does not repeat it.
+const REPORTED: &str = "skein.dev/replication";
+/// Bytes per second that a node accepts at least.
+const SLOWEST: u64 = 64 << 10;
+/// Records that are written at the same time.
+const WRITES_AT_ONCE: usize = 16;
+/// Delay before a node that went down or came up is acted on: a suspicion may pass.
+const SUSPICION_DELAY: Duration = Duration::from_secs(5);
+/// Delay that gathers changes of many images into one pass.
+const IMAGE_DELAY: Duration = Duration::from_secs(1);
+/// Interval between passes while nothing changes.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// Time after which a round of a drain reports its progress.
+const DRAIN_ROUND_MS: u64 = 2_000;
+
+/// A new image has too few copies to be acknowledged.
+#[derive(Debug, thiserror::Error)]
+pub enum PlaceError {
+    #[error("the image could not be copied to a second node")]
+    OneCopy,
+    #[error("this node is cordoned and the image could not be copied to a schedulable node")]
+    OnlyCordoned,
+}
+
+/// Copies a new image from this node to nodes that stay, and returns its holders. `holders` are those of an earlier call.
+pub async fn place(
+    images: &Images,
+    blobs: &[Blob],
+    mut holders: Vec<String>,
+) -> Result<Vec<String>, PlaceError> {
+    let cluster = &images.cluster;
+    if !holders.iter().any(|name| name == cluster.name()) {
+        holders.insert(0, cluster.name().into());
+    }
+    // A node that has just joined knows no members before its state arrives.
+    let view = cluster.store.view();
+    let view = if view.is_empty() { cluster.store.linearizable().await.unwrap_or(view) } else { view };
+    let nodes = nodes(&view, &cluster.suspects());
+    let sourced: Vec<_> = blobs.iter().map(|blob| (*blob, vec![cluster.me()])).collect();
+    for target in nodes.candidates(&holders, blobs) {
+        if nodes.missing(&holders) > 0 && copy(images, nodes.id(&target), &sourced).await.is_ok() {
+            holders.push(target);
+        }
+    }
+    let nodes = nodes_now(cluster);
+    match nodes.may_acknowledge(&holders) {
+        true => Ok(nodes.to_record(holders)),
+        false if nodes.is_up(cluster.name()) && nodes.safe_copies(&holders) == 0 => {
+            Err(PlaceError::OnlyCordoned)
+        }
+        false => Err(PlaceError::OneCopy),
+    }
+}
+
+/// Whether the holders of an image that was recorded at this revision still suffice. A drain that began earlier may have missed
+/// the record, so the image is placed again if not; a later drain sees it.
+pub async fn is_placed(cluster: &Cluster, holders: &[String], recorded: Revision) -> bool {
+    cluster.store.at_least(recorded).await;
+    nodes_now(cluster).may_acknowledge(holders)
+}
+
+/// Has `target` fetch each blob from the first of its sources that works.
+async fn copy(images: &Images, target: NodeId, blobs: &[(Blob, Vec<NodeId>)]) -> Result<(), String> {
+    let one = async |(blob, sources): &(Blob, Vec<NodeId>)| {
+        let mut copied = Err("no reachable node has it".to_string());
+        for source in sources {
+            copied = copy_blob(images, target, *source, *blob).await;
+            if copied.is_ok() {
+                break;
+            }
+        }
+        copied
+    };
+    // One blob is transferred while another is synced.
+    stream::iter(blobs.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_BLOBS, one).await
+}
+
+async fn copy_blob(images: &Images, target: NodeId, source: NodeId, blob: Blob) -> Result<(), String> {
+    let (digest, size) = blob;
+    if target == images.cluster.me() {
+        return images.fetch(source, &digest, size).await.map_err(|error| error.to_string());
+    }
+    let request = Request::KeepBlob { digest: digest.to_string(), size, from: source.0 };
+    let timeout = IDLE_TIMEOUT + Duration::from_secs(CONCURRENT_BLOBS as u64 * size / SLOWEST);
+    match tokio::time::timeout(timeout, images.cluster.mesh.request_bulk(target, request)).await {
+        Ok(Ok(Response::Done)) => Ok(()),
+        Ok(Ok(Response::Refused(why))) => Err(why),
+        Ok(Ok(other)) => Err(format!("unexpected response {other:?}")),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err("timed out".into()),
+    }
+}
+
+/// Makes the copies that an image is missing. Returns the plan with the new holders, and why copies failed.
+async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, Vec<String>) {
+    // Copying takes long: a node may have been cordoned since the survey.
+    let nodes = nodes_now(&images.cluster);
+    let (mut plan, mut failures) = (plan(&nodes, &survey.inventory, record), Vec::new());
+    let mut sourced = Vec::new();
+    for blob in &record.blobs {
+        let sources = survey.inventory.sources(&blob.0).filter_map(|name| nodes.0.get(name));
+        sourced.push((*blob, sources.filter(|node| node.is_up).map(|node| node.id).collect()));
+    }
+    for target in std::mem::take(&mut plan.targets) {
+        if nodes.missing(&plan.confirmed) == 0 {
+            break;
+        }
+        let (id, mut suspects) = (nodes.id(&target), images.cluster.suspects.clone());
+        let copied = tokio::select! {
+            copied = copy(images, id, &sourced) => copied,
+            _ = suspects.wait_for(|suspects| suspects.contains(&id)) => Err("it is unreachable".into()),
+        };
+        match copied {
+            Ok(()) if plan.holders.contains(&target) => plan.confirmed.push(target),
+            Ok(()) => {
+                plan.holders.push(target.clone());
+                plan.confirmed.push(target);
+            }
+            Err(why) => {
+                warn!(image = record.reference, node = target, why, "an image could not be copied");
+                failures.push(format!("{target}: {why}"));
+            }
+        }
+    }
+    (plan, failures)
+}
+
+/// Records an image's holders and, if given, its state. False if that failed or the record has changed since `view`.
+async fn write(cluster: &Cluster, view: &View, key: &str, holders: &[String], state: Option<State>) -> bool {
+    let Some(entry) = view.get(key.as_bytes()) else { return true };
+    let Ok(old) = Object::from_slice(entry.value()) else { return true };
+    let mut new = old.clone();
+    Image::edit(&mut new).status().holders().set_json(holders);
+    match state {
+        Some(State::Replicated) if old.annotation(REPORTED).is_some() => {
+            new.edit_meta().annotations().key(REPORTED).remove();
+        }
+        Some(State::Replicated) | None => {}
+        Some(state) => new.set_annotation(REPORTED, &format!("{state:?}")),
+    }
+    if new == old {
+        return true;
+    }
+    let change =
+        TransactionBuilder::new().expect_revision(key, entry.mod_revision().0).put(key, new.to_vec());
+    let Ok(revision) = cluster.store.transact(change.build(), None).await else { return false };
+    cluster.store.at_least(revision).await;
+    let reference = [Image::of(&old).spec().reference().to_string()];
+    if let Some(state) = state.filter(|_| new.annotation(REPORTED) != old.annotation(REPORTED))
+        && let Some(message) = problem(&reference, state)
+    {
+        Report::warning(images(), &new, &format!("Image{state:?}"), &message).send(cluster).await;
+    }
+    true
+}
+
+/// Corrects every holder list without copying anything. False if a write failed.
+pub async fn correct_holders(images: &Images) -> bool {
+    let Some(view) = images.cluster.store.linearizable().await else { return false };
+    correct(&images.cluster, &Survey::of(images, view).await).await
+}
+
+async fn correct(cluster: &Cluster, survey: &Survey) -> bool {
+    let mut is_done = true;
+    for records in survey.records.chunks(WRITES_AT_ONCE) {
+        let mut writes = Vec::new();
+        for (key, record) in records {
+            let plan = plan(&survey.nodes, &survey.inventory, record);
+            // A shortage is reported only once copying has failed or is impossible.
+            let state = plan.targets.is_empty().then(|| survey.nodes.state(&plan.holders));
+            writes.push(async move { write(cluster, &survey.view, key, &plan.holders, state).await });
+        }
+        is_done &= !join_all(writes).await.contains(&false);
+    }
+    is_done
+}
+
+/// One pass of the leader: corrects the holder lists, then makes the missing copies. False if something should be retried.
+async fn repair(images: &Images) -> bool {
+    let cluster = &images.cluster;
+    let mut survey = Survey::of(images, cluster.store.view()).await;
+    let mut is_done = correct(cluster, &survey).await;
+    let needs_copy =
+        |survey: &Survey, record| !plan(&survey.nodes, &survey.inventory, record).targets.is_empty();
+    if !survey.records.iter().any(|(_, record)| needs_copy(&survey, record)) {
+        return is_done;
+    }
+    survey = Survey::of(images, cluster.store.view()).await;
+    for (key, record) in &survey.records {
+        if !plan(&survey.nodes, &survey.inventory, record).targets.is_empty() {
+            let (plan, _) = replicate(images, &survey, record).await;
+            let nodes = nodes_now(cluster);
+            is_done &=
+                write(cluster, &survey.view, key, &plan.holders, Some(nodes.state(&plan.holders))).await;
+            is_done &= nodes.missing(&plan.confirmed) == 0;
+        }
+    }
+    is_done
+}
+
+/// Repairs whenever nodes or images change in a way that matters. Runs while this node leads.
+pub async fn keep(images: &Images) {
+    let cluster = &images.cluster;
+    let (mut suspects, node_prefix) = (cluster.suspects.clone(), keys::prefix(Node::KIND, None));
+    let mut changes = cluster
+        .store
+        .subscribe()
+        .kinds(&[Node::KIND, Image::KIND])
+        .prefix(roster::PREFIX)
+        .prefix(RESET_PREFIX);
+    let mut node_changes = PrefixChanges::below([roster::PREFIX, &node_prefix, RESET_PREFIX]);
+    let mut records = ObjectCache::of(Image::KIND, |image| Record::deserialize(&image.0).ok());
+    let (mut failures, mut delay) = (0, SUSPICION_DELAY);
+    loop {
+        tokio::time::sleep(delay).await;
+        let (view, down) = (cluster.store.view(), suspects.borrow_and_update().clone());
+        let known = nodes(&view, &down);
+        records.follow(&view, |_, _, _| {});
+        failures = if repair(images).await { 0 } else { failures + 1 };
+        let mut retry = std::pin::pin!(tokio::time::sleep(until_next_pass(failures)));
+        delay = loop {
+            let view = changes.view();
+            if node_changes.has_changed(&view) && nodes(&view, &down) != known {
+                break Duration::ZERO;
+            }
+            if images_need_pass(&mut records, &view, &known) {
+                break IMAGE_DELAY;
+            }
+            tokio::select! {
+                () = &mut retry => break Duration::ZERO,
+                Ok(()) = suspects.changed() => break SUSPICION_DELAY,
+                Ok(()) = changes.changed() => {}
+            }
+        };
+    }
+}
+
+/// Whether an image was written with too few copies, or may have brought the blobs of a lost one.
+fn images_need_pass(records: &mut ObjectCache<Record>, view: &View, nodes: &Nodes) -> bool {
+    let (mut is_written, mut is_short) = (false, false);
+    records.follow(view, |_, _, now| {
+        is_written |= now.is_some();
+        is_short |= now.is_some_and(|record| nodes.missing(&record.holders) > 0);
+    });
+    is_short || is_written && records.all().any(|record| nodes.safe_copies(&record.holders) == 0)
+}
+
+/// The longest wait for the next pass after so many consecutive failures.
+fn until_next_pass(failures: u32) -> Duration {
+    match failures {
+        0 => IDLE_INTERVAL,
+        _ => IDLE_INTERVAL.min(Duration::from_secs(1) * 2u32.saturating_pow(failures - 1)),
+    }
+}
+
+/// One round of copying the images of a cordoned node to nodes that stay. It ends early to report progress.
+pub async fn drain(images: &Images, view: View, node: &str) -> DrainProgress {
+    let survey = Survey::of(images, view).await;
+    if survey.nodes.are_all_cordoned() {
+        return DrainProgress {
+            all_cordoned: Some(LastCopies::of(&survey, node).images),
+            ..DrainProgress::default()
+        };
+    }
+    let (mut progress, end) = (DrainProgress::default(), clock::millis() + DRAIN_ROUND_MS);
+    for (key, record) in &survey.records {
+        let is_here = plan(&survey.nodes, &survey.inventory, record).holders.iter().any(|name| name == node);
+        if !is_here || survey.nodes.missing(&survey.inventory.confirmed(&record.holders, &record.blobs)) == 0
+        {
+            continue;
+        }
+        if progress.copied == 0 || clock::millis() < end {
+            match drain_image(images, &survey, key, record).await {
+                Ok(true) => {
+                    progress.copied += 1;
+                    continue;
+                }
+                Ok(false) => {}
+                Err(failure) => progress.failures.push(failure),
+            }
+        }
+        progress.remaining += 1;
+        progress.remaining_bytes += record.blobs.iter().map(|(_, size)| size).sum::<u64>();
+    }
+    progress
+}
+
+/// `Ok(false)` if the copies exist but were not recorded; the next round records them.
+async fn drain_image(
+    images: &Images,
+    survey: &Survey,
+    key: &str,
+    record: &Record,
+) -> Result<bool, CopyFailure> {
+    let (plan, failures) = replicate(images, survey, record).await;
+    let is_written = write(&images.cluster, &survey.view, key, &plan.holders, None).await;
+    let nodes = nodes_now(&images.cluster);
+    if nodes.missing(&plan.confirmed) == 0 {
+        return Ok(is_written);
+    }
+    let reason = match () {
+        () if !failures.is_empty() => failures.join("; "),
+        () if plan.confirmed.is_empty() => "no node that has it is reachable".into(),
+        () => "no schedulable node is reachable".into(),
+    };
+    Err(CopyFailure {
+        image: record.reference.clone(),
+        reason,
+        is_safe: nodes.safe_copies(&plan.confirmed) > 0,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_pass_is_retried_with_exponential_backoff() {
+        let waits: Vec<u64> = (0..=8).map(|failures| until_next_pass(failures).as_secs()).collect();
+        assert_eq!(waits, [60, 1, 2, 4, 8, 16, 32, 60, 60]);
+        assert_eq!(until_next_pass(u32::MAX), IDLE_INTERVAL);
+    }
+}

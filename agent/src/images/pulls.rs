@@ -1,0 +1,357 @@
+//! Pulls images from registries.
+//!
+//! One node pulls for the whole cluster, and concurrent requests for the same image wait for it. The image is
+//! then replicated and recorded, as after a load.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use api::Object;
+use api::reference::OWN_REGISTRY;
+use api::typed::Image;
+use control::features;
+use futures_util::{TryStreamExt, stream};
+use images::registry::{Found, Key, PLACES, Registry, RegistryError};
+use images::{Digest, Loaded};
+use nix::sys::statvfs::statvfs;
+use raft_store::NodeId;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::watch;
+use tracing::{debug, info};
+
+use super::copies::survey::nodes_now;
+use super::copies::{CONCURRENT_BLOBS, is_held, keep_and_record_with, written};
+use super::progress::{Progress, Stage};
+use super::{ImageError, Images, find, has_digest, named, of_podman, platforms};
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::mesh::wire::{Request, Response};
+
+/// How long tags are not rechecked at a registry that did not respond.
+const SILENT_MS: u64 = 60_000;
+
+/// The image to pull, and the credentials for it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PullRequest {
+    pub reference: String,
+    pub keys: Vec<Key>,
+    /// Pull even if the cluster has the image, because its tag may have moved. Older nodes expect the serialized name.
+    #[serde(rename = "anew")]
+    pub refresh: bool,
+    /// A user requested the pull, and may just have fixed what made the registry unreachable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub typed: bool,
+    /// The namespace whose pull secrets the credentials are from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+}
+
+impl PullRequest {
+    /// Identifies the pull on all nodes.
+    fn key(&self) -> Vec<u8> {
+        Sha256::digest(serde_json::to_vec(self).unwrap_or_default()).to_vec()
+    }
+}
+
+/// Why a pull failed.
+#[derive(Debug, Clone)]
+struct Refusal {
+    why: String,
+    /// Any other node would get the same response.
+    settled: bool,
+}
+
+type Outcome = Option<Result<Object, Refusal>>;
+
+/// A pull in flight, which other requests may join.
+#[derive(Clone)]
+struct Running {
+    ended: watch::Receiver<Outcome>,
+    progress: Arc<Progress>,
+}
+
+/// The pulls in flight on this node.
+#[derive(Default)]
+pub(super) struct Pulls {
+    running: Mutex<BTreeMap<Vec<u8>, Running>>,
+    /// Registries that did not respond, and until when they are skipped.
+    silent: Mutex<BTreeMap<String, u64>>,
+    /// Requests that a registry has rate-limited: until when, and its message.
+    paused: Mutex<BTreeMap<Vec<u8>, (u64, String)>>,
+}
+
+impl Pulls {
+    fn paused(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, (u64, String)>> {
+        let mut paused = self.paused.lock().unwrap_or_else(PoisonError::into_inner);
+        paused.retain(|_, (until, _)| clock::millis() < *until);
+        paused
+    }
+
+    fn is_silent(&self, registry: &str) -> bool {
+        let silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        silent.get(registry).is_some_and(|until| clock::millis() < *until)
+    }
+}
+
+impl Images {
+    /// Pulls an image on some node and returns its record.
+    pub async fn pull(self: &Arc<Self>, pull_request: &PullRequest) -> Result<Object, ImageError> {
+        let cluster = &self.cluster;
+        let refused = |why: String| {
+            let of_podman = of_podman(&cluster.store.view(), &pull_request.reference);
+            let why = of_podman.map_or(why.clone(), |error| format!("{error}; {why}"));
+            ImageError::NotPulled { reference: pull_request.reference.clone(), why }
+        };
+        // Normalized, so that equivalent references share a pull.
+        let reference = named(&pull_request.reference)?;
+        let pull_request = &PullRequest { reference: reference.to_string(), ..pull_request.clone() };
+        if reference.registry() == OWN_REGISTRY {
+            let known = find(&cluster.store.view(), &pull_request.reference);
+            return known.ok_or_else(|| refused("the image is not in the cluster's registry".into()));
+        }
+        let first = puller(cluster, &pull_request.reference);
+        // A registry on the loopback interface is this node's own.
+        let host = reference.registry().rsplit_once(':').map_or(reference.registry(), |(host, _)| host);
+        let is_local = host == "localhost"
+            || host
+                .trim_matches(['[', ']'])
+                .parse::<std::net::IpAddr>()
+                .is_ok_and(|address| address.is_loopback());
+        if first != cluster.me() && !is_local && cluster.store.view().version() >= features::PULLS {
+            let request = Request::Pull(serde_json::to_vec(pull_request).unwrap_or_default());
+            match cluster.mesh.request_bulk(first, request).await {
+                Ok(Response::Pulled(image)) => {
+                    return serde_json::from_slice(&image)
+                        .map(Object)
+                        .map_err(|error| ImageError::Damaged(error.to_string()));
+                }
+                // A mere update check can wait.
+                Ok(Response::NotPulled { why, settled: true }) => return Err(refused(why)),
+                // The cause may be that node's network or its hosts.toml.
+                Ok(Response::NotPulled { why, .. }) if pull_request.refresh => {
+                    let node = cluster.roster.all().into_iter().find(|member| member.node_id() == first);
+                    let node = node.map_or_else(|| first.to_string(), |member| member.name.clone());
+                    return Err(refused(format!("{why} (attempted on node {node})")));
+                }
+                other => {
+                    debug!(%first, ?other, "the chosen node cannot pull the image: pulling it on this node")
+                }
+            }
+        }
+        self.pull_here(pull_request).await.map_err(|refusal| refused(refusal.why))
+    }
+
+    /// The progress of a pull that this node waits for, on whichever node runs it; null if none does.
+    pub async fn pull_progress(&self, pull_request: &PullRequest) -> Value {
+        let cluster = &self.cluster;
+        let Ok(reference) = named(&pull_request.reference).map(|reference| reference.to_string()) else {
+            return Value::Null;
+        };
+        let pull_request = PullRequest { reference, ..pull_request.clone() };
+        let (key, first) = (pull_request.key(), puller(cluster, &pull_request.reference));
+        let here = self.progress_of(&key);
+        if !here.is_null() || first == cluster.me() || cluster.store.view().version() < features::PULLS {
+            return here;
+        }
+        match cluster.mesh.request(first, Request::PullProgress(key)).await {
+            Ok(Response::PullProgress(report)) => serde_json::from_slice(&report).unwrap_or_default(),
+            _ => Value::Null,
+        }
+    }
+
+    /// The same for a pull on this node.
+    pub fn progress_of(&self, key: &[u8]) -> Value {
+        let running = self.pulls.running.lock().unwrap_or_else(PoisonError::into_inner);
+        running.get(key).map_or(Value::Null, |running| running.progress.report())
+    }
+
+    /// Pulls on behalf of another node.
+    pub async fn pull_for(self: &Arc<Self>, pull_request: &[u8]) -> Response {
+        let Ok(pull_request) = serde_json::from_slice(pull_request) else {
+            return Response::Refused("invalid pull request".into());
+        };
+        match self.pull_here(&pull_request).await {
+            Ok(image) => Response::Pulled(image.to_vec()),
+            Err(Refusal { why, settled }) => Response::NotPulled { why, settled },
+        }
+    }
+
+    /// Starts a pull, or joins an identical one. It continues even if all callers are cancelled.
+    async fn pull_here(self: &Arc<Self>, pull_request: &PullRequest) -> Result<Object, Refusal> {
+        let key = pull_request.key();
+        let mut ended = {
+            let mut running = self.pulls.running.lock().unwrap_or_else(PoisonError::into_inner);
+            let joined = running.get(&key).map(|running| running.ended.clone());
+            joined.filter(|ended| ended.has_changed().is_ok()).unwrap_or_else(|| {
+                let ((sender, ended), progress) = (watch::channel(None), Arc::<Progress>::default());
+                running.insert(key.clone(), Running { ended: ended.clone(), progress: progress.clone() });
+                let (images, pull_request) = (self.clone(), pull_request.clone());
+                clock::spawn(async move {
+                    let outcome = images.pull_now(&pull_request, &progress).await;
+                    let mut running = images.pulls.running.lock().unwrap_or_else(PoisonError::into_inner);
+                    running.remove(&key);
+                    sender.send_replace(Some(outcome));
+                });
+                ended
+            })
+        };
+        let outcome = ended.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
+        outcome.unwrap_or_else(|| Err(Refusal { why: "the pull was interrupted".into(), settled: false }))
+    }
+
+    async fn pull_now(&self, pull_request: &PullRequest, progress: &Progress) -> Result<Object, Refusal> {
+        let cluster = &self.cluster;
+        let known = find(&cluster.store.view(), &pull_request.reference);
+        let mut wanted = platforms::wanted(&cluster.store.view());
+        let is_complete =
+            known.as_ref().is_some_and(|known| !wanted.iter().any(|one| platforms::is_pending(known, one)));
+        let reference = named(&pull_request.reference).map_err(settled)?;
+        let source = match known.as_ref().filter(|_| !pull_request.refresh) {
+            Some(known) if is_complete => return Ok(known.clone()),
+            // A node of a new architecture gets the version that the others run, even if the tag has moved.
+            Some(known) => {
+                let index = Image::of(known).spec().index();
+                named(&format!("{}/{}@{index}", reference.registry(), reference.path())).map_err(settled)?
+            }
+            None => reference.clone(),
+        };
+        // Keeps the image's ID.
+        let first = known.as_ref().map(|known| platforms::entries(known)[0].0);
+        wanted.sort_by_key(|architecture| Some(architecture.as_str()) != first);
+        let host = reference.registry().to_string();
+        if known.is_some() && !pull_request.typed && self.pulls.is_silent(&host) {
+            return Err(Refusal {
+                why: format!("registry {host} did not respond to a recent request"),
+                settled: false,
+            });
+        }
+        if let Some((_, why)) = self.pulls.paused().get(&pull_request.key()).filter(|_| !pull_request.typed) {
+            return Err(Refusal { why: why.clone(), settled: true });
+        }
+        let pulled = async {
+            let registry = Registry::new(&source, Path::new(PLACES), &pull_request.keys)?;
+            // An image without a reachable copy is downloaded again, even if its tag has not moved.
+            if let Some(known) = known.filter(|known| is_complete && is_held(cluster, known))
+                && has_digest(&known, &registry.digest().await?.to_string())
+            {
+                return Ok(known);
+            }
+            let began = clock::millis();
+            let found = registry.find(&wanted).await?;
+            let blobs: Vec<_> = found.iter().flat_map(|found| found.blobs.clone()).collect();
+            check_space(&cluster.config.data, &blobs)?;
+            // Each manifest's first blob is its config, not a layer.
+            let layers: Vec<_> = found.iter().flat_map(|found| found.blobs.iter().skip(1).copied()).collect();
+            progress.begin(&layers, |digest| self.store.has(digest));
+            let mut others = Vec::new();
+            for found in found {
+                others.push(self.take(&registry, found, progress).await?);
+            }
+            let first = others.remove(0);
+            let loaded = Loaded { others, ..first };
+            let pulled_by = pull_request.namespace.as_deref().filter(|_| registry.has_credentials());
+            let image =
+                keep_and_record_with(self, &reference.to_string(), &loaded, false, &wanted, pulled_by)
+                    .await?;
+            info!(image = %reference, took_ms = clock::millis() - began, "pulled");
+            Ok(image)
+        };
+        pulled.await.map_err(|error: PullError| {
+            let settled = matches!(&error, PullError::Registry(error) if error.is_settled());
+            if let PullError::Registry(error) = &error
+                && let Some(pause) = error.pause()
+            {
+                let until = clock::millis() + pause.as_secs() * 1000;
+                self.pulls.paused().insert(pull_request.key(), (until, error.to_string()));
+            }
+            if !settled {
+                let mut silent = self.pulls.silent.lock().unwrap_or_else(PoisonError::into_inner);
+                silent.insert(host, clock::millis() + SILENT_MS);
+            }
+            Refusal { why: error.to_string(), settled }
+        })
+    }
+
+    /// Downloads the blobs that this node lacks. The manifest comes last, so that it never references a missing blob.
+    async fn take(
+        &self,
+        registry: &Registry,
+        found: Found,
+        progress: &Progress,
+    ) -> Result<Loaded, PullError> {
+        let lacking: BTreeSet<(Digest, u64)> =
+            found.blobs.iter().copied().filter(|(digest, _)| !self.store.has(digest)).collect();
+        stream::iter(lacking.into_iter().map(Ok))
+            .try_for_each_concurrent(CONCURRENT_BLOBS, |blob| self.download_blob(registry, blob, progress))
+            .await?;
+        let (store, manifest, size) = (self.store.clone(), found.manifest, found.document.len() as u64);
+        let put = clock::blocking(move || store.put(&manifest, size, found.document.as_slice()));
+        put.await.map_err(|error| PullError::Store(error.to_string()))?.map_err(store_error)?;
+        let blobs = std::iter::once((manifest, size)).chain(found.blobs).collect();
+        Ok(Loaded { index: found.index, architecture: found.architecture, ..Loaded::new(manifest, blobs) })
+    }
+
+    async fn download_blob(
+        &self,
+        registry: &Registry,
+        (digest, size): (Digest, u64),
+        progress: &Progress,
+    ) -> Result<(), PullError> {
+        let (sender, writer) = self.writer(digest, size);
+        progress.set_stage(&digest, Stage::Moving);
+        let downloaded = registry.blob(&digest, size, &sender, &progress.counter(&digest)).await;
+        drop(sender);
+        let unkept = |why| {
+            PullError::Store(format!("cannot store the image from registry {}: {why}", registry.name()))
+        };
+        let written = written(writer, size).await.map_err(unkept);
+        // A failed download is the cause of a failed write, so it is reported first.
+        downloaded?;
+        written?;
+        progress.set_stage(&digest, Stage::Done);
+        Ok(())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+enum PullError {
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+    #[error("{0}")]
+    Store(String),
+    #[error(transparent)]
+    ObjectCache(#[from] ImageError),
+}
+
+/// Fails early if even the compressed blobs do not fit on the disk.
+fn check_space(data: &Path, blobs: &[(Digest, u64)]) -> Result<(), PullError> {
+    let needed = blobs.iter().fold(0u64, |all, (_, size)| all.saturating_add(*size));
+    let free = statvfs(data).map_or(u64::MAX, |disk| disk.blocks_available() * disk.fragment_size());
+    if needed <= free {
+        return Ok(());
+    }
+    let (needed, free) = (needed >> 20, free >> 20);
+    Err(PullError::Store(format!(
+        "not enough disk space: the image is {needed} MiB compressed, and {} has {free} MiB free; remove images with 'skein image rm'",
+        data.display()
+    )))
+}
+
+fn store_error(error: images::PutError) -> PullError {
+    PullError::Store(error.to_string())
+}
+
+fn settled(error: ImageError) -> Refusal {
+    Refusal { why: error.to_string(), settled: true }
+}
+
+/// The node that pulls an image. All callers choose the same one among those that take new copies.
+fn puller(cluster: &Cluster, reference: &str) -> NodeId {
+    let nodes = nodes_now(cluster);
+    let takers = nodes.0.iter().filter(|(name, _)| nodes.takes_copies(name));
+    let first = takers.min_by_key(|(name, _)| Sha256::digest(format!("{name}{reference}")).to_vec());
+    first.map_or(cluster.me(), |(_, node)| node.id)
+}

@@ -1,0 +1,238 @@
+//! Drives this node's Ingress proxy: configures it from Ingresses, Secrets and endpoints, opens its ports and
+//! records events.
+//!
+//! The proxy runs only while an Ingress exists, and opens its ports only once it has a routing table.
+
+pub(crate) mod acme;
+mod backends;
+mod groups;
+pub(crate) mod ports;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::ingress::proxies::TrustedProxies;
+use api::kinds::Kind;
+use api::network::SETTINGS_NAMESPACE;
+use api::typed::{EndpointSlice, Ingress, IngressClass, Namespace, Node, Secret, Service};
+use api::{Object, ingress};
+use control::ingress_hosts;
+use raft_store::View;
+
+use crate::cluster::Cluster;
+use crate::events::Report;
+use crate::members::lifecycle::Lifecycle;
+use crate::metrics::METRICS;
+use crate::network::ingress_state::{IngressState, Listening};
+use crate::network::paths::Paths;
+use crate::objects::Objects;
+use crate::objects::sealed::Opener;
+use crate::store::object_cache::{Key, ObjectCache};
+use groups::{Groups, Update};
+use ports::Ports;
+
+/// Interval for retrying a port that is in use, or loading the keys of Secrets.
+const ROUND: Duration = Duration::from_secs(2);
+
+/// A warning event: the key of an Ingress, a reason and a message.
+type Fault = (Key, &'static str, String);
+
+/// The Ingresses and their classes, updated from view to view.
+struct Ingresses {
+    objects: ObjectCache<Object>,
+    classes: ObjectCache<Object>,
+}
+
+impl Ingresses {
+    const KINDS: [&'static Kind; 2] = [Ingress::KIND, IngressClass::KIND];
+
+    fn matching(is_wanted: fn(&Object) -> bool) -> Ingresses {
+        let read = |object: &Object| object.clone().without_resource_version();
+        Ingresses {
+            objects: ObjectCache::of(Ingress::KIND, move |one| is_wanted(one).then(|| read(one))),
+            classes: ObjectCache::of(IngressClass::KIND, move |one| Some(read(one))),
+        }
+    }
+
+    /// Returns the keys of the Ingresses that have changed, or whose class may have.
+    fn follow(&mut self, view: &View) -> BTreeSet<Key> {
+        let (mut changed, mut has_new_classes) = (BTreeSet::new(), false);
+        self.objects.follow(view, |key, _, _| changed.extend([key.clone()]));
+        self.classes.follow(view, |_, _, _| has_new_classes = true);
+        if has_new_classes {
+            changed.extend(self.objects.entries().map(|(key, _)| key.clone()));
+        }
+        changed
+    }
+
+    fn served(&self, key: &Key) -> Option<&Object> {
+        self.objects
+            .get(key)
+            .filter(|one| ingress_hosts::is_served(one, self.classes.all()) && !ingress::is_canary(one))
+    }
+
+    /// The reason and message for an Ingress that no controller serves.
+    fn why_unserved(&self, key: &Key) -> Option<(&'static str, String)> {
+        let object = self.objects.get(key)?;
+        if ingress::is_ours(object, self.classes.all()) {
+            Some(("Withheld", ingress_hosts::withheld_message(object)?))
+        } else {
+            Some(("UnknownClass", ingress::unknown_class(object, self.classes.all())?))
+        }
+    }
+
+    /// The oldest first.
+    fn ours(&self) -> Vec<&Object> {
+        let mut ours: Vec<_> = self.objects.entries().filter_map(|(key, _)| self.served(key)).collect();
+        ours.sort_by_key(|one| one.meta().creation_timestamp().as_str());
+        ours
+    }
+}
+
+/// The settings in `kube-system`. An older release may have stored them without validating them.
+fn trusted_proxies(namespace: &Object) -> Option<Result<TrustedProxies, String>> {
+    (namespace.name() == SETTINGS_NAMESPACE).then(|| {
+        TrustedProxies::of(namespace).map_err(|cause| {
+            format!(
+                "No proxy is trusted, because of {} of namespace {SETTINGS_NAMESPACE}: {}",
+                cause.field, cause.message
+            )
+        })
+    })
+}
+
+fn record_expiries(update: &Update) {
+    for (host, _) in update.removed.iter().flat_map(|routes| routes.certificates()) {
+        METRICS.ingress_expiry.remove(&[("host", host.into())]);
+    }
+    for (host, certificate) in update.added.iter().flat_map(|(routes, _)| routes.certificates()) {
+        if let Ok((_, until)) = crate::identity::pki::validity(certificate) {
+            METRICS.ingress_expiry.get_or_create(&[("host", host.into())]).set(until as f64);
+        }
+    }
+}
+
+struct Driver {
+    cluster: Arc<Cluster>,
+    objects: Objects,
+    paths: Paths,
+    ingress: IngressState,
+    lifecycle: Lifecycle,
+    groups: Groups,
+    /// At most one.
+    settings: ObjectCache<Result<TrustedProxies, String>>,
+    opener: Opener,
+    ports: Ports,
+    /// For how many rounds each fault has existed.
+    ages: BTreeMap<Fault, u32>,
+}
+
+/// Runs until the process ends.
+pub async fn run(
+    cluster: Arc<Cluster>,
+    objects: Objects,
+    paths: Paths,
+    ingress: IngressState,
+    lifecycle: Lifecycle,
+) {
+    cluster.store.startup_view().await;
+    crate::network::encryption::routes_exist(&cluster).await;
+    let kinds = [Service::KIND, EndpointSlice::KIND, Node::KIND, Secret::KIND, Namespace::KIND];
+    let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
+    let mut suspects = paths.avoided.clone();
+    let (groups, settings) = (Groups::new(), ObjectCache::of(Namespace::KIND, trusted_proxies));
+    let (opener, ports, ages) = Default::default();
+    let mut driver =
+        Driver { cluster, objects, paths, ingress, lifecycle, groups, settings, opener, ports, ages };
+    let (mut rounds, mut is_round) = (tokio::time::interval(ROUND), true);
+    rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        driver.follow(&changes.view(), std::mem::take(&mut is_round)).await;
+        let has_ingresses = driver.groups.ingresses.objects.all().next().is_some();
+        tokio::select! {
+            changed = changes.changed() => if changed.is_err() { return },
+            changed = suspects.changed() => if changed.is_err() { return },
+            _ = rounds.tick(), if has_ingresses => is_round = true,
+        }
+    }
+}
+
+impl Driver {
+    async fn follow(&mut self, view: &View, is_round: bool) {
+        let is_new = self.groups.follow(view, &self.opener);
+        if (is_new || is_round)
+            && self.groups.is_locked()
+            && let Ok(Ok(opener)) = tokio::time::timeout(ROUND / 2, self.objects.opener(Secret::KIND)).await
+        {
+            self.groups.unlock(view, &opener);
+            self.opener = opener;
+        }
+        let was_running = self.ports.proxy().is_some();
+        let toggles =
+            (is_new || is_round) && self.ports.want(&self.cluster, &self.lifecycle, !self.groups.is_empty());
+        self.configure(view, !was_running && self.ports.proxy().is_some());
+        if toggles || is_round {
+            let state = self.ports.open(view, self.cluster.name());
+            self.ingress.send_if_modified(|now| now.replace(state.clone()) != Some(state));
+        }
+        if is_round {
+            self.report_faults();
+        }
+    }
+
+    /// Passes the changes to the proxy, or everything if it has just started.
+    fn configure(&mut self, view: &View, has_started: bool) {
+        let mut has_new_settings = has_started;
+        self.settings.follow(view, |_, _, _| has_new_settings = true);
+        if has_started {
+            self.groups.republish();
+        }
+        let suspects = self.paths.avoided.borrow().clone();
+        let members = if suspects.is_empty() { Vec::new() } else { self.cluster.roster.all() };
+        let suspected = members.into_iter().filter(|member| suspects.contains(&member.node_id()));
+        let update = self.groups.update(view, suspected.map(|member| member.name).collect());
+        record_expiries(&update);
+        let Some(proxy) = self.ports.proxy() else { return };
+        if has_new_settings {
+            proxy.trust(self.settings.all().flatten().next().cloned().unwrap_or_default());
+        }
+        // Networks and members, which determine the blocks, may change while a node is dead.
+        if std::mem::take(&mut self.groups.has_new_health) || !update.added.is_empty() {
+            proxy.set_dead(self.groups.backends.dead(view));
+        }
+        proxy.update(&update.removed, update.added);
+    }
+
+    /// Reports the faults that outlast a round, by when a manifest's other objects exist. Only the leader
+    /// reports those common to all nodes.
+    fn report_faults(&mut self) {
+        const AGAIN: u32 = 900;
+        let leads = self.cluster.store.leadership().borrow().epoch.is_some();
+        let mut faults = BTreeSet::<Fault>::new();
+        let of_all = |reason, why: &String| {
+            self.groups.served().map(|key| (key.clone(), reason, why.clone())).collect::<Vec<_>>()
+        };
+        if leads {
+            faults.extend(self.groups.faults().cloned());
+            faults.extend(
+                self.settings
+                    .all()
+                    .filter_map(|one| one.as_ref().err())
+                    .flat_map(|why| of_all("Invalid", why)),
+            );
+        }
+        if let Some(Listening::PortTaken(why)) = &*self.ingress.borrow() {
+            faults.extend(of_all("PortTaken", why));
+        }
+        self.ages = faults
+            .into_iter()
+            .map(|fault| (fault.clone(), self.ages.get(&fault).map_or(0, |age| (age + 1) % AGAIN)))
+            .collect();
+        for ((key, reason, message), _) in self.ages.iter().filter(|(_, age)| **age == 1) {
+            if let Some(ingress) = self.groups.ingresses.objects.get(key) {
+                Report::warning(Ingress::KIND, ingress, reason, message).send_later(&self.cluster);
+            }
+        }
+    }
+}

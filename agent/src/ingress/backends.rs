@@ -1,0 +1,150 @@
+//! Resolves Ingress backends to endpoints.
+//!
+//! As with Services, pods on dead nodes get no traffic, and terminating pods and pods on suspected nodes get it
+//! only if no others are left.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::typed::{EndpointSlice, Node, Service, ServicePort};
+use api::{keys, typed};
+use control::health::Health;
+use ingress::{Backend, Endpoints, Protocol};
+use raft_store::View;
+use serde_json::Value;
+
+use crate::identity::roster;
+use crate::network::networks::Networks;
+use crate::network::services::{Slice, Tier, slice};
+use crate::store::object_cache::{Key, ObjectCache};
+
+pub struct Backends {
+    /// The ports and the external name of each.
+    services: ObjectCache<(Vec<Value>, String)>,
+    slices: ObjectCache<Slice>,
+    /// The keys of Services and their slices.
+    slices_of: BTreeSet<(Key, Key)>,
+    unhealthy: ObjectCache<(String, Health)>,
+    suspected: BTreeSet<String>,
+}
+
+impl Default for Backends {
+    fn default() -> Backends {
+        Backends {
+            services: ObjectCache::of(Service::KIND, |service| {
+                let spec = Service::of(service).spec();
+                Some((spec.ports().map(Value::from).collect(), spec.external_name().into()))
+            }),
+            slices: ObjectCache::of(EndpointSlice::KIND, slice),
+            slices_of: BTreeSet::new(),
+            unhealthy: ObjectCache::of(Node::KIND, |node| {
+                Some((node.name().into(), Health::of(node))).filter(|(_, health)| *health != Health::Healthy)
+            }),
+            suspected: BTreeSet::new(),
+        }
+    }
+}
+
+impl Backends {
+    /// Advances to this view. Returns the keys of the changed Services, or `None` if a node's health has changed.
+    pub fn follow(&mut self, view: &View, suspected: BTreeSet<String>) -> Option<BTreeSet<Key>> {
+        let mut affects_all = std::mem::replace(&mut self.suspected, suspected) != self.suspected;
+        let mut changed = BTreeSet::new();
+        self.unhealthy.follow(view, |_, _, _| affects_all = true);
+        self.services.follow(view, |key, _, _| changed.extend([key.clone()]));
+        self.slices.follow(view, |key, old, new| {
+            old.iter().for_each(|old| _ = self.slices_of.remove(&(old.service.clone(), key.clone())));
+            self.slices_of.extend(new.map(|new| (new.service.clone(), key.clone())));
+            changed.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
+        });
+        (!affects_all).then_some(changed)
+    }
+
+    /// The address blocks of dead nodes.
+    pub fn dead(&self, view: &View) -> Vec<api::prefix::Ipv4Net> {
+        let dead: Vec<_> = self
+            .unhealthy
+            .all()
+            .filter(|(_, health)| *health == Health::Dead)
+            .map(|(name, _)| name)
+            .collect();
+        if dead.is_empty() {
+            return Vec::new();
+        }
+        let (networks, members) = (Networks::in_view(view), roster::in_view(view));
+        let members = members.iter().filter(|member| dead.contains(&&member.name));
+        members.flat_map(|member| networks.all().filter_map(|network| network.block(member.block))).collect()
+    }
+
+    /// The backend's endpoints, or why it can have none. Adds the keys of the Services that it reads to `read`.
+    pub fn endpoints(&self, backend: &Backend, read: &mut BTreeSet<Key>) -> Result<Endpoints, String> {
+        let (mut key, mut port, outside) =
+            self.port(&backend.namespace, &backend.service, &backend.port, read)?;
+        let protocol = backend.protocol.or_else(|| Protocol::named(port.app_protocol()?)).unwrap_or_default();
+        if !outside.is_empty() {
+            let number = if port.exists() { port.port().to_string() } else { backend.port.clone() };
+            let own = outside.trim_end_matches('.').trim_end_matches(".cluster.local").strip_suffix(".svc");
+            let Some((name, namespace)) = own.and_then(|own| own.split_once('.')) else {
+                let ready = number.parse().map(|number| (outside.into(), number)).into_iter().collect();
+                return Ok(Endpoints { protocol, ready, lost: Vec::new() });
+            };
+            (key, port, _) = self.port(namespace, name, &number, read)?;
+        }
+
+        let mut tiers: BTreeMap<Tier, Vec<(String, u16)>> = BTreeMap::new();
+        let mut lost = Vec::new();
+        let slices =
+            self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| *service == key);
+        for slice in slices.filter_map(|(_, key)| self.slices.get(key)) {
+            let Some((_, number)) = slice.ports.iter().find(|(name, _)| name == port.name()) else {
+                continue;
+            };
+            for candidate in &slice.endpoints {
+                let address = (candidate.address.to_string(), *number);
+                let unhealthy = self.unhealthy.all().find(|(name, _)| *name == candidate.node);
+                if let Some((_, Health::Dead)) = unhealthy {
+                    lost.push(address);
+                    continue;
+                }
+
+                let is_suspected = unhealthy.is_some() || self.suspected.contains(&candidate.node);
+                tiers.entry(candidate.tier(is_suspected)).or_default().push(address);
+            }
+        }
+
+        let ready = tiers.pop_first().map(|(_, addresses)| addresses).unwrap_or_default();
+        // A terminating pod on a healthy node is not lost: it finishes the requests that it has.
+        tiers.remove(&Tier::Terminating);
+        lost.extend(tiers.into_values().flatten());
+
+        Ok(Endpoints { protocol, ready, lost })
+    }
+
+    /// The Service's key, the port and the external name. A Service with an external name need not list the port.
+    fn port(
+        &self,
+        namespace: &str,
+        name: &str,
+        wanted: &str,
+        read: &mut BTreeSet<Key>,
+    ) -> Result<(Key, ServicePort<'_>, &str), String> {
+        let key = keys::object(Service::KIND, namespace, name).into_bytes();
+        read.insert(key.clone());
+        let (ports, outside) = self
+            .services
+            .get(&key)
+            .ok_or_else(|| format!("Service {name} not found in namespace {namespace}"))?;
+        let is_wanted = |port: &ServicePort<'_>| {
+            let is_named = !wanted.is_empty() && port.name() == wanted;
+            port.protocol() != typed::Protocol::UDP && (is_named || wanted.parse::<i64>() == Ok(port.port()))
+        };
+        let unlisted = (!outside.is_empty()).then_some(ServicePort::new(&Value::Null));
+        let port = ports.iter().map(ServicePort::new).find(is_wanted).or(unlisted);
+        Ok((
+            key,
+            port.ok_or_else(|| {
+                format!("Service {name} has no port {wanted}: use a port of the Service, not of its pods")
+            })?,
+            outside,
+        ))
+    }
+}

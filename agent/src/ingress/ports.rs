@@ -1,0 +1,158 @@
+//! The Ingress proxy's resources on this node: its threads, two ports, its log file, and at most half of the
+//! file descriptors.
+
+use std::io::{self, Write};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::prefix::Ipv4Net;
+use api::typed::{self, Pod, PodPhase};
+use api::{Object, keys};
+use ingress::{Dialer, Proxy};
+use nix::sys::resource::{Resource, getrlimit};
+use raft_store::View;
+use tokio::runtime::Runtime;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::acme;
+use crate::clock::{blocking, spawn};
+use crate::cluster::Cluster;
+use crate::config::PublishAddresses;
+use crate::members::lifecycle::Lifecycle;
+use crate::network::ingress_state::Listening;
+use crate::pods::probing::tls;
+
+const PORTS: [u16; 2] = [80, 443];
+const MAX_CLIENTS: u64 = 65_536;
+/// Below the data directory. When it is full it becomes `access.log.1`.
+const LOG: &str = "access.log";
+const LOG_BYTES: u64 = 64 << 20;
+const LOG_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub struct Ports {
+    is_wanted: bool,
+    /// The addresses on which the ports answer, if not on all.
+    restricted_to: Option<Vec<Ipv4Net>>,
+    /// Started for the first Ingress, on a separate runtime so that its load cannot delay the agent.
+    running: Option<(Arc<Proxy>, &'static Runtime)>,
+    served: [Option<JoinHandle<io::Result<()>>>; 2],
+}
+
+impl Ports {
+    /// Returns whether the ports have to be opened or closed.
+    pub fn want(&mut self, cluster: &Cluster, lifecycle: &Lifecycle, has_ingresses: bool) -> bool {
+        let was_wanted = self.is_wanted;
+        self.is_wanted = has_ingresses && cluster.config.is_ingress && !lifecycle.is_removed();
+        if self.is_wanted && self.running.is_none() {
+            self.restricted_to = restriction(cluster);
+            self.running = start(cluster)
+                .inspect_err(|error| tracing::error!(%error, "the Ingress proxy cannot start"))
+                .ok();
+        }
+        was_wanted != self.is_wanted
+    }
+
+    pub fn proxy(&self) -> Option<&Proxy> {
+        self.running.as_ref().map(|(proxy, _)| &**proxy)
+    }
+
+    /// Opens or closes the ports to match the desired state.
+    pub fn open(&mut self, view: &View, me: &str) -> Listening {
+        let Some((proxy, threads)) = self.running.as_ref().filter(|_| self.is_wanted) else {
+            self.served.iter_mut().filter_map(Option::take).for_each(|served| served.abort());
+            return Listening::Unwanted;
+        };
+        proxy.sweep();
+        let (_there, mut state) = (threads.enter(), Listening::Open);
+        for (served, port) in self
+            .served
+            .iter_mut()
+            .zip(PORTS)
+            .filter(|(served, _)| served.as_ref().is_none_or(JoinHandle::is_finished))
+        {
+            let bound = match publisher(view, me, port) {
+                Some(pod) => Err(format!("pod {pod} uses it as a host port")),
+                None => bind(port, self.restricted_to.as_deref()).map_err(|error| {
+                    format!("{}; run 'ss -ltnp' to see which program uses it", error.kind())
+                }),
+            };
+            match bound {
+                Ok(listener) => *served = Some(spawn(ingress::serve(proxy.clone(), listener, port == 443))),
+                Err(why) => {
+                    state = Listening::PortTaken(format!(
+                        "Port {port} on {me} will be served once it is free: {why}"
+                    ))
+                }
+            }
+        }
+        state
+    }
+}
+
+/// Only the agent's flag restricts the ports: earlier releases, too, served Ingresses on all addresses. The
+/// node's primary address always answers, because the proxy's Service and the Ingress status lead there.
+fn restriction(cluster: &Cluster) -> Option<Vec<Ipv4Net>> {
+    let mut ranges = match cluster.config.publish_addresses.clone()? {
+        PublishAddresses::All => return None,
+        PublishAddresses::Primary => Vec::new(),
+        PublishAddresses::Ranges(ranges) => ranges,
+    };
+    ranges.push(Ipv4Net::host(Ipv4Addr::LOCALHOST));
+    if let IpAddr::V4(primary) = cluster.identity.local_ip() {
+        ranges.push(Ipv4Net::host(primary));
+    }
+    Some(ranges)
+}
+
+fn bind(port: u16, restricted_to: Option<&[Ipv4Net]>) -> io::Result<TcpListener> {
+    let listener = ingress::bind((Ipv4Addr::UNSPECIFIED, port).into())?;
+    if let Some(ranges) = restricted_to {
+        netfabric::listener::restrict(&listener, ranges)?;
+    }
+    Ok(listener)
+}
+
+/// A published port has no socket, but still receives the connections.
+fn publisher(view: &View, me: &str, port: u16) -> Option<String> {
+    let (prefix, text) = (keys::prefix(Pod::KIND, None), format!("\"hostPort\":{port}"));
+    let named = view
+        .prefix(prefix.as_bytes(), None)
+        .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(|pod| pod.contains(&text)));
+    let found = named.filter_map(|entry| Object::from_slice(entry.value()).ok()).find(|pod| {
+        let pod = Pod::of(pod);
+        let mut ports = pod.spec().ports();
+        (pod.spec().node_name(), pod.status().phase()) == (me, PodPhase::Running)
+            && ports.any(|one| one.host_port() == i64::from(port) && one.protocol() != typed::Protocol::UDP)
+    });
+    found.map(|pod| pod.name().into())
+}
+
+fn start(cluster: &Cluster) -> io::Result<(Arc<Proxy>, &'static Runtime)> {
+    let share = (getrlimit(Resource::RLIMIT_NOFILE)?.0 / 4).min(MAX_CLIENTS) as usize;
+    let dialer = Dialer::new(&tls::without_verification().map_err(io::Error::other)?, share);
+    let threads = tokio::runtime::Builder::new_multi_thread().thread_name("ingress").enable_all().build()?;
+    let proxy = Arc::new(Proxy::new(dialer, acme::proofs(cluster.store.clone()), share));
+    spawn(keep_log(proxy.clone(), cluster.config.data.join(LOG)));
+    Ok((proxy, Box::leak(Box::new(threads))))
+}
+
+async fn keep_log(proxy: Arc<Proxy>, path: PathBuf) {
+    loop {
+        let (lines, path) = (proxy.logged().await, path.clone());
+        // A full disk is reported elsewhere.
+        let _ = blocking(move || append(&path, &lines)).await;
+        tokio::time::sleep(LOG_PAUSE).await;
+    }
+}
+
+fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
+    if path.metadata().is_ok_and(|file| file.len() > LOG_BYTES) {
+        std::fs::rename(path, path.with_extension("log.1"))?;
+    }
+    std::fs::File::options().append(true).create(true).mode(0o600).open(path)?.write_all(lines)
+}

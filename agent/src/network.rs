@@ -1,0 +1,522 @@
+//! The node's network driver: translates cluster objects into the desired state that `netfabric` applies to
+//! the kernel, on every change.
+//!
+//! That state covers the nodes, the local pods with their host ports, and the Services with their ready
+//! endpoints that this node can reach.
+
+pub(crate) mod dns;
+pub(crate) mod draining;
+pub(crate) mod encryption;
+pub(crate) mod fixed;
+mod holding;
+pub(crate) mod ingress_state;
+pub(crate) mod networks;
+pub(crate) mod paths;
+mod policies;
+pub(crate) mod resolv_conf;
+pub(crate) mod services;
+pub(crate) mod substitute;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::network::{ClusterNetwork, overlay};
+use api::typed::{EndpointSlice, NetworkPolicy, Node, Pod, Service};
+use netfabric::{
+    ChecksumOffload, Condition, Desired, DnsAddresses, Fabric, Failure, HostPort, Interface, Ipv4Net,
+    LocalNode, LocalPod, Network, NetworkOptions, Peer, PeerNetwork, Protocol, Reason, Subject,
+};
+use raft_store::{NodeId, Revision, View};
+use runtime::spec::{PodSpec, PortProtocol};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tracing::{debug, warn};
+
+use crate::clock::spawn;
+use crate::config::PublishAddresses;
+use crate::identity::roster;
+use crate::identity::roster::{Member, Roster, in_view};
+use crate::store::object_cache::ObjectCache;
+use crate::store::{PrefixChanges, Store, Subscription};
+use control::health::Health;
+use services::{Excluded, Services};
+
+/// The address of the host name on Debian and Ubuntu. No interface has it.
+const HOST_NAME_LOOPBACK: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
+
+/// The prefix of the UIDs of build steps. They are not pods, and no policy selects them.
+pub const BUILD_STEP: &str = "build-";
+
+/// One of a local pod's addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lease {
+    pub address: Ipv4Addr,
+    pub interface: Interface,
+}
+
+/// Attaching a pod failed.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum FabricError {
+    #[error("the network could not be attached: {0}")]
+    Attach(Reason),
+    #[error("the network driver has stopped")]
+    Ended,
+}
+
+enum Command {
+    Attach(String, Vec<LocalPod>, oneshot::Sender<Result<(), FabricError>>),
+    Detach(String, oneshot::Sender<()>),
+    Check(oneshot::Sender<Vec<String>>),
+}
+
+/// Handle on the driver. Cheap to clone.
+#[derive(Clone)]
+pub struct FabricHandle {
+    commands: mpsc::UnboundedSender<Command>,
+    /// Network problems to report, such as a foreign firewall that drops pod traffic.
+    pub conditions: watch::Receiver<Vec<Condition>>,
+    /// The addresses that serve NodePorts and host ports. Empty until the first pass.
+    pub published: watch::Receiver<BTreeSet<Ipv4Addr>>,
+    /// The newest revision that this node's rules are known to reflect.
+    applied: watch::Receiver<Revision>,
+    /// The same for its DNS records.
+    pub(crate) named: watch::Sender<Revision>,
+    /// Makes the driver read the newest view, even if none of its keys has changed.
+    refresh: Arc<Notify>,
+    store: Store,
+}
+
+impl FabricHandle {
+    /// Waits until this node's rules reflect the revision. False if the driver has stopped.
+    pub async fn applied(&self, revision: Revision) -> bool {
+        let (mut views, mut applied) = (self.store.views(), self.applied.clone());
+        let _ = views.wait_for(|view| view.revision() >= revision).await;
+        self.refresh.notify_one();
+        applied.wait_for(|applied| *applied >= revision).await.is_ok()
+    }
+
+    /// Waits until this node's DNS records reflect the revision, which must be that of a pod.
+    pub async fn named(&self, revision: Revision) {
+        let _ = self.named.subscribe().wait_for(|named| *named >= revision).await;
+    }
+
+    /// Attaches a pod with one interface; returns when its network works.
+    pub async fn attach(&self, pod: LocalPod) -> Result<(), FabricError> {
+        self.attach_all(&pod.uid.0.clone(), vec![pod]).await
+    }
+
+    /// Gives a pod exactly these interfaces. Those that it already has are not disturbed.
+    pub async fn attach_all(&self, uid: &str, interfaces: Vec<LocalPod>) -> Result<(), FabricError> {
+        let (reply, answer) = oneshot::channel();
+        self.commands.send(Command::Attach(uid.into(), interfaces, reply)).map_err(|_| FabricError::Ended)?;
+        answer.await.map_err(|_| FabricError::Ended)?
+    }
+
+    /// Describes how the kernel differs from the desired state.
+    pub async fn check(&self) -> Vec<String> {
+        let (reply, answer) = oneshot::channel();
+        let _ = self.commands.send(Command::Check(reply));
+        answer.await.unwrap_or_else(|_| vec![FabricError::Ended.to_string()])
+    }
+
+    pub async fn detach(&self, uid: &str) {
+        let (reply, answer) = oneshot::channel();
+        if self.commands.send(Command::Detach(uid.into(), reply)).is_ok() {
+            let _ = answer.await;
+        }
+    }
+}
+
+/// What stays the same while the agent runs.
+#[derive(Clone)]
+pub struct Settings {
+    pub network: ClusterNetwork,
+    /// This node's address on its interface. Behind NAT, it differs from the one on the member list.
+    pub local_address: IpAddr,
+    pub publish_addresses: PublishAddresses,
+    pub checksum_offload: ChecksumOffload,
+}
+
+/// The driver's inputs.
+pub struct Sources {
+    pub me: Member,
+    pub settings: Settings,
+    pub roster: Roster,
+    pub store: Store,
+    pub avoided: watch::Receiver<BTreeSet<NodeId>>,
+    pub removed: watch::Receiver<bool>,
+    pub tunnels: encryption::Tunnels,
+    /// Pods that an earlier agent attached.
+    pub pods: Vec<LocalPod>,
+}
+
+/// Starts the driver.
+pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
+    let (commands, receiver) = mpsc::unbounded_channel();
+    let (conditions, watching) = watch::channel(Vec::new());
+    let (published, addresses) = watch::channel(BTreeSet::new());
+    let (applied, follows) = watch::channel(Revision(0));
+    let mut pods: BTreeMap<String, Vec<LocalPod>> = BTreeMap::new();
+    sources.pods.iter().for_each(|pod| pods.entry(pod.uid.0.clone()).or_default().push(pod.clone()));
+    let (store, refresh) = (sources.store.clone(), Arc::new(Notify::new()));
+    let kinds = [Node::KIND, Service::KIND, EndpointSlice::KIND, NetworkPolicy::KIND, Pod::KIND];
+    let changes = store
+        .subscribe()
+        .prefix(roster::PREFIX)
+        .prefix(fixed::PREFIX)
+        .prefix(crate::members::encryption::REPORTS)
+        .kinds(&kinds)
+        .kinds(&[api::typed::IngressClass::KIND])
+        .kinds(&networks::Networks::KINDS);
+    let (known, failed) = (NetworkState::new(sources.settings.clone()), Vec::new());
+    let (held_sender, held) = watch::channel(None);
+    spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender));
+    spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
+    let driver =
+        Driver { fabric, sources, held, changes, known, pods, conditions, published, applied, failed };
+    spawn(driver.run(receiver, refresh.clone()));
+    let named = watch::Sender::new(Revision(0));
+    FabricHandle {
+        commands,
+        conditions: watching,
+        published: addresses,
+        applied: follows,
+        named,
+        refresh,
+        store,
+    }
+}
+
+struct Driver {
+    fabric: Fabric,
+    sources: Sources,
+    changes: Subscription,
+    known: NetworkState,
+    /// The load balancer addresses that this node holds, once they are known.
+    held: watch::Receiver<Option<holding::Addresses>>,
+    pods: BTreeMap<String, Vec<LocalPod>>,
+    conditions: watch::Sender<Vec<Condition>>,
+    published: watch::Sender<BTreeSet<Ipv4Addr>>,
+    applied: watch::Sender<Revision>,
+    /// The failures of the last pass, which have been logged.
+    failed: Vec<Failure>,
+}
+
+/// Interval between full passes, which run even if nothing has changed.
+const FULL_PASS: Duration = Duration::from_secs(30);
+/// A full pass reads every Service back from the kernel, so this many of them add one interval.
+const SERVICES_PER_INTERVAL: usize = 1_000;
+/// The interval while a condition is reported, so that a fix is noticed soon.
+const FULL_PASS_BLOCKED: Duration = Duration::from_secs(5);
+
+impl Driver {
+    async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>, refresh: Arc<Notify>) {
+        // The kernel may hold a previous agent's configuration, which a stale or empty state must not replace.
+        let _ = self.held.wait_for(Option::is_some).await;
+        self.sources.tunnels.known().await;
+        self.read_view();
+        let desired = self.desired();
+        self.reconcile(desired, true).await;
+        let mut last = None;
+        let mut full_pass = tokio::time::interval(FULL_PASS);
+        loop {
+            let mut waiting = Vec::new();
+            let (mut full, mut disturbed, mut stored) = (false, false, false);
+            tokio::select! {
+                command = commands.recv() => match command {
+                    Some(command) => waiting.push(command),
+                    None => return,
+                },
+                changed = self.changes.changed() => match changed {
+                    Ok(()) => stored = true,
+                    Err(_) => return,
+                },
+                () = refresh.notified() => stored = true,
+                changed = self.sources.avoided.changed() => if changed.is_err() { return },
+                changed = self.sources.removed.changed() => if changed.is_err() { return },
+                changed = self.held.changed() => if changed.is_err() { return },
+                () = self.sources.tunnels.changed() => {}
+                () = self.fabric.disturbed() => disturbed = true,
+                _ = full_pass.tick() => full = true,
+            }
+            // Batch the queued commands. The view is read afterwards, so that no pod is attached with a state older than itself.
+            while let Ok(command) = commands.try_recv() {
+                waiting.push(command);
+            }
+            // Most changes in the store do not affect the network.
+            if !self.read_view() && stored && waiting.is_empty() {
+                self.publish_applied();
+                continue;
+            }
+            let mut replies = Vec::new();
+            let (mut detached, mut checks) = (Vec::new(), Vec::new());
+            for command in waiting {
+                match command {
+                    Command::Attach(uid, interfaces, reply) => {
+                        self.pods.insert(uid.clone(), interfaces);
+                        replies.push((uid, reply));
+                    }
+                    Command::Detach(uid, reply) => {
+                        self.pods.remove(&uid);
+                        detached.push(reply);
+                    }
+                    Command::Check(reply) => checks.push(reply),
+                }
+            }
+            let desired = self.desired();
+            let is_forced = full || disturbed || !replies.is_empty() || !detached.is_empty();
+            if !is_forced && last.as_ref() == Some(&desired) {
+                self.publish_applied();
+                self.check(checks, &desired).await;
+                continue;
+            }
+            let failures = self.reconcile(desired.clone(), full).await;
+            if full && !self.conditions.borrow().is_empty() {
+                full_pass.reset_after(FULL_PASS_BLOCKED);
+            } else if full {
+                full_pass
+                    .reset_after(FULL_PASS * (1 + desired.services.count() / SERVICES_PER_INTERVAL) as u32);
+            }
+            self.check(checks, &desired).await;
+            last = Some(desired);
+            for (uid, reply) in replies {
+                let own = failures.get(&uid).cloned();
+                let _ = reply.send(own.map_or(Ok(()), |why| Err(FabricError::Attach(why))));
+            }
+            for reply in detached {
+                let _ = reply.send(());
+            }
+        }
+    }
+
+    async fn check(&mut self, replies: Vec<oneshot::Sender<Vec<String>>>, desired: &Arc<Desired>) {
+        for reply in replies {
+            let _ = reply.send(self.fabric.check(desired.clone()).await);
+        }
+    }
+
+    /// Returns the failures by pod. The fabric schedules the retries.
+    async fn reconcile(&mut self, desired: Arc<Desired>, full: bool) -> BTreeMap<String, Reason> {
+        let report = if full {
+            self.fabric.reconcile_full(desired).await
+        } else {
+            self.fabric.reconcile(desired).await
+        };
+        debug!(changes = report.changes, failures = report.failures.len(), "network reconciled");
+        let conditions = report.all_conditions();
+        self.conditions.send_if_modified(|now| std::mem::replace(now, conditions.clone()) != conditions);
+        if !report.node_port_addresses.is_empty() && *self.published.borrow() != report.node_port_addresses {
+            self.published.send_replace(report.node_port_addresses.clone());
+        }
+        let mut by_pod = BTreeMap::new();
+        for failure in new_failures(&self.failed, &report.failures) {
+            warn!(?failure, "part of the network could not be configured");
+        }
+        for failure in &report.failures {
+            if let Subject::Pod(uid) = &failure.subject {
+                by_pod.insert(uid.0.clone(), failure.reason.clone());
+            }
+        }
+        if let Some(reason) = report.rules_failure() {
+            self.pods.keys().for_each(|uid| _ = by_pod.entry(uid.clone()).or_insert_with(|| reason.clone()));
+        }
+        self.failed = report.failures;
+        self.publish_applied();
+        by_pod
+    }
+
+    /// Publishes the revision that the rules reflect, unless they could not be changed.
+    fn publish_applied(&self) {
+        self.sources.tunnels.record(&self.failed);
+        if self.failed.iter().all(|failure| failure.subject != Subject::Rules) {
+            self.applied.send_replace(self.known.revision);
+        }
+    }
+
+    /// Reads the newest view. Returns whether the network's state has changed.
+    fn read_view(&mut self) -> bool {
+        let view = self.changes.view();
+        self.known.follow(&view) | self.sources.tunnels.follow(&view)
+    }
+
+    fn desired(&mut self) -> Arc<Desired> {
+        let suspects = self.sources.avoided.borrow_and_update().clone();
+        let pods = self.pods.values().flatten().cloned().collect();
+        self.known.services.hold(self.held.borrow_and_update().clone().unwrap_or_default());
+        let mut desired = self.known.desired(&self.sources.me, &self.sources.roster, &suspects, pods);
+        desired.encryption = self.sources.tunnels.desired(&self.known.members, &self.sources.roster);
+        if *self.sources.removed.borrow_and_update() {
+            desired.services = Default::default();
+        }
+        Arc::new(desired)
+    }
+}
+
+/// The failures that the previous pass did not have. A host port conflict recurs in every pass.
+fn new_failures<'a>(before: &'a [Failure], now: &'a [Failure]) -> impl Iterator<Item = &'a Failure> {
+    now.iter().filter(|failure| !before.contains(failure))
+}
+
+/// The network's state in the store, updated from view to view. The mapping is pure.
+struct NetworkState {
+    settings: Settings,
+    revision: Revision,
+    listed: PrefixChanges,
+    members: Vec<Member>,
+    fixed: BTreeMap<Ipv4Addr, String>,
+    /// The unhealthy nodes.
+    unhealthy: ObjectCache<(String, Health)>,
+    services: Services,
+    policies: policies::Policies,
+}
+
+impl NetworkState {
+    fn new(settings: Settings) -> NetworkState {
+        NetworkState {
+            revision: Revision(0),
+            listed: PrefixChanges::below([roster::PREFIX, fixed::PREFIX]),
+            fixed: BTreeMap::new(),
+            members: Vec::new(),
+            unhealthy: ObjectCache::of(Node::KIND, |node| {
+                Some((node.name().to_string(), Health::of(node)))
+                    .filter(|(_, health)| *health != Health::Healthy)
+            }),
+            services: Services::new(&settings.network),
+            policies: Default::default(),
+            settings,
+        }
+    }
+
+    /// Advances to this view. Returns whether the network's state has changed.
+    fn follow(&mut self, view: &View) -> bool {
+        self.revision = view.revision();
+        let mut differs = self.listed.has_changed(view);
+        if differs {
+            (self.members, self.fixed) = (in_view(view), fixed::all(view));
+        }
+        self.unhealthy.follow(view, |_, _, _| differs = true);
+        differs |= self.policies.follow(view);
+        self.services.follow(view) || differs || self.members.is_empty()
+    }
+
+    fn desired(
+        &mut self,
+        me: &Member,
+        roster: &Roster,
+        suspects: &BTreeSet<NodeId>,
+        pods: Vec<LocalPod>,
+    ) -> Desired {
+        let members = if self.members.is_empty() { roster.all() } else { self.members.clone() };
+        let nodes_that_are = |wanted: Health| {
+            let found = self.unhealthy.all().filter(move |(_, health)| *health == wanted);
+            found.map(|(name, _)| name.clone())
+        };
+        let suspected = members.iter().filter(|member| suspects.contains(&member.node_id()));
+        let out = Excluded {
+            suspected: suspected
+                .map(|member| member.name.clone())
+                .chain(nodes_that_are(Health::AgentDown))
+                .chain(nodes_that_are(Health::Stale))
+                .collect(),
+            dead: nodes_that_are(Health::Dead).collect(),
+        };
+        if let (IpAddr::V4(listed), IpAddr::V4(local)) = (me.address.ip(), self.settings.local_address) {
+            self.services.own_address = Some((listed, local));
+        }
+        self.services.exclude(out.clone());
+        let services = self.services.desired(&me.name);
+        let networks = &self.services.networks;
+        let peer = |member: &Member| Peer {
+            name: member.name.as_str().into(),
+            underlay: member.address.ip(),
+            networks: networks.all().filter_map(|network| part(network, member)).collect(),
+            serves_dns: !out.suspected.contains(&member.name) && !out.dead.contains(&member.name),
+        };
+        let own = networks.all().filter_map(|network| {
+            let PeerNetwork { id, block, overlay } = part(network, me)?;
+            let fixed = self.fixed.range(network.cidr.address()..=network.cidr.last());
+            let fixed = fixed.map(|(address, node)| (*address, node.as_str().into())).collect();
+            Some(Network {
+                id,
+                name: network.name.clone(),
+                cidr: network.cidr,
+                vni: network.vni,
+                block,
+                overlay,
+                options: NetworkOptions { is_internal: network.is_internal, gateway: network.gateway, fixed },
+            })
+        });
+        let dead = members.iter().filter(|member| out.dead.contains(&member.name));
+        let Settings { network, local_address, publish_addresses, checksum_offload } = &self.settings;
+        let (node_port_addresses, node_port_ranges) = published(publish_addresses, *local_address);
+        let [local, fallback] = network.dns_addresses();
+        Desired {
+            node: LocalNode { name: me.name.as_str().into(), underlay: *local_address },
+            networks: own.collect(),
+            peers: members.iter().filter(|member| member.id != me.id).map(peer).collect(),
+            filters: self.policies.filters(&pods, local),
+            pods,
+            service_cidr: network.service_cidr,
+            allowed_sources: networks.allowed_sources(),
+            node_port_addresses,
+            node_port_ranges,
+            vxlan_port: network.vxlan_port,
+            encryption: Default::default(),
+            checksum_offload: *checksum_offload,
+            dead_blocks: dead
+                .flat_map(|member| networks.all().filter_map(|network| network.block(member.block)))
+                .collect(),
+            dns: Some(DnsAddresses { local, fallback }),
+            services,
+        }
+    }
+}
+
+/// The fixed addresses and the ranges that serve NodePorts and host ports.
+fn published(setting: &PublishAddresses, primary: IpAddr) -> (BTreeSet<Ipv4Addr>, Vec<Ipv4Net>) {
+    let (address, ranges) = match (setting, primary) {
+        (PublishAddresses::All, _) => (Some(HOST_NAME_LOOPBACK), vec![PublishAddresses::ANY]),
+        (PublishAddresses::Primary, IpAddr::V4(primary)) => (Some(primary), Vec::new()),
+        (PublishAddresses::Primary, IpAddr::V6(_)) => (None, Vec::new()),
+        (PublishAddresses::Ranges(ranges), _) => (None, ranges.clone()),
+    };
+    (address.into_iter().chain([Ipv4Addr::LOCALHOST]).collect(), ranges)
+}
+
+/// A member's part of a network.
+fn part(network: &api::network::Network, member: &Member) -> Option<PeerNetwork> {
+    let block = network.block(member.block)?;
+    Some(PeerNetwork { id: networks::id(network), block, overlay: overlay(block) })
+}
+
+/// A local pod's interfaces. Its host ports lead to the first.
+pub fn local_pods(spec: &PodSpec, leases: &[Lease], netns: &Path) -> Vec<LocalPod> {
+    let all = leases.iter().enumerate().map(|(index, Lease { address, interface })| {
+        let pod = local_pod(spec, *address, netns.into());
+        LocalPod {
+            interface: *interface,
+            host_ports: if index == 0 { pod.host_ports } else { Vec::new() },
+            ..pod
+        }
+    });
+    all.collect()
+}
+
+/// A local pod with one interface, as its sandbox was created.
+pub fn local_pod(spec: &PodSpec, address: Ipv4Addr, netns: PathBuf) -> LocalPod {
+    let host_ports = spec.port_mappings.iter().map(|mapping| HostPort {
+        protocol: match mapping.protocol {
+            PortProtocol::Tcp => Protocol::Tcp,
+            PortProtocol::Udp => Protocol::Udp,
+        },
+        port: mapping.host_port,
+        target: mapping.container_port,
+        address: mapping.host_address,
+    });
+    let host_ports = host_ports.collect();
+    LocalPod { uid: spec.uid.as_str().into(), address, netns, host_ports, interface: Interface::default() }
+}

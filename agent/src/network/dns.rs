@@ -1,0 +1,339 @@
+//! Keeps the cluster DNS records current, for the DNS server in `netfabric`. A change of a Service or pod replaces
+//! only its own records.
+
+mod pods;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::network::{self, ClusterNetwork};
+use api::reference::OWN_REGISTRY;
+use api::{Object, typed};
+use netfabric::Protocol;
+use netfabric::dns::{
+    CustomRecords, DnsServer, NamedEndpoint, NamedPort, NamedService, Records, SERVER, ServiceAddresses,
+};
+use raft_store::{Revision, View};
+use tokio::sync::watch;
+use tracing::warn;
+
+use crate::cluster::Cluster;
+use crate::network::FabricHandle;
+use crate::network::networks::{NetworkChoice, Networks};
+use crate::network::resolv_conf;
+use crate::network::services::{address, is_ready, port_number, service_key, unready};
+use crate::store::object_cache::{Key, ObjectCache};
+
+/// Interval for rereading the host's resolv.conf, and for retrying an address that could not be bound.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_millis(100);
+
+/// Serves DNS at this node's addresses until the process ends.
+pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
+    // Clients would trust answers from a stale or empty state.
+    cluster.store.startup_view().await;
+    let kinds =
+        [typed::Service::KIND, typed::EndpointSlice::KIND, typed::Pod::KIND, typed::NetworkPolicy::KIND];
+    let mut changes =
+        cluster.store.subscribe().kinds(&kinds).kinds(&[typed::Node::KIND]).kinds(&Networks::KINDS);
+    let own @ [local, _] = cluster.network().dns_addresses();
+    let mut names = Names::new(*cluster.network());
+    (names.node, names.run) = (cluster.name().into(), cluster.config.run.clone());
+    names.search = search_domains();
+    let (sender, records) = watch::channel(Records::default());
+    names.follow(&changes.view(), &sender);
+    let mut forwarders = upstreams(&cluster.config.upstream_dns, own);
+    let mut server = DnsServer::new(records, forwarders.clone(), local);
+    let mut domains = names.forwarders();
+    server.forward_domains(domains.clone());
+    fabric.named.send_replace(names.revision);
+    let (mut ticks, mut logged) = (tokio::time::interval(CHECK_INTERVAL), None);
+    loop {
+        tokio::select! {
+            changed = changes.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                let has_new_networks = names.follow(&changes.view(), &sender);
+                if std::mem::replace(&mut domains, names.forwarders()) != domains {
+                    server.forward_domains(domains.clone());
+                }
+                fabric.named.send_replace(names.revision);
+                if !has_new_networks {
+                    continue;
+                }
+            }
+            _ = ticks.tick() => {
+                let now = upstreams(&cluster.config.upstream_dns, own);
+                if std::mem::replace(&mut forwarders, now.clone()) != now {
+                    server.forward_to(now);
+                }
+                names.search = search_domains();
+                sender.send_modify(|records| records.set_search(&names.search));
+            }
+        }
+        let blocks = names.networks.all().filter_map(|network| network.block(cluster.identity.member.block));
+        let addresses: Vec<SocketAddr> =
+            blocks.map(network::overlay).chain([local]).map(|ip| (ip, 53).into()).collect();
+        let listens = server.listen(&addresses);
+        if listens.is_err() {
+            ticks.reset_after(RETRY);
+        }
+        match listens {
+            _ if logged.replace(listens.is_ok()) == Some(listens.is_ok()) => {}
+            Ok(()) => tracing::info!(?addresses, "DNS server is listening"),
+            Err(error) => warn!(%error, "DNS server cannot listen yet"),
+        }
+    }
+}
+
+fn search_domains() -> Vec<String> {
+    resolv_conf::parse(&resolv_conf::read()).search
+}
+
+/// The configured servers, or else the host's, without the cluster's own.
+fn upstreams(configured: &[IpAddr], own: [Ipv4Addr; 2]) -> Vec<SocketAddr> {
+    let found: Vec<IpAddr> = if configured.is_empty() {
+        resolv_conf::parse(&resolv_conf::read()).servers
+    } else {
+        configured.to_vec()
+    };
+    let ours = own.map(IpAddr::V4);
+    found.into_iter().filter(|ip| !ours.contains(ip)).map(|ip| SocketAddr::new(ip, 53)).collect()
+}
+
+/// The objects that have DNS names, updated from view to view.
+struct Names {
+    settings: ClusterNetwork,
+    networks: Networks,
+    /// Without their endpoints, which are in the slices.
+    services: ObjectCache<(NamedService, NetworkChoice)>,
+    slices: ObjectCache<Slice>,
+    /// The keys of Services and their slices.
+    slices_of: BTreeSet<(Key, Key)>,
+    /// The Services as they are in the records, with an address in each of their networks.
+    published: BTreeMap<Key, (NamedService, Vec<Ipv4Addr>)>,
+    pods: ObjectCache<Arc<pods::Pod>>,
+    /// The namespace of each NetworkPolicy.
+    policies: ObjectCache<String>,
+    /// The namespaces that have one.
+    restricted: BTreeSet<String>,
+    nodes: ObjectCache<(String, Ipv4Addr)>,
+    /// At most one.
+    custom: ObjectCache<api::dns::Settings>,
+    /// This node's name and run directory.
+    node: String,
+    run: PathBuf,
+    search: Vec<String>,
+    is_built: bool,
+    revision: Revision,
+}
+
+/// A slice's endpoints.
+#[derive(PartialEq)]
+struct Slice {
+    service: Key,
+    endpoints: Vec<NamedEndpoint>,
+    unready: Vec<Ipv4Addr>,
+}
+
+impl Names {
+    fn new(settings: ClusterNetwork) -> Names {
+        Names {
+            settings,
+            networks: Networks::new(&settings),
+            services: ObjectCache::of(typed::Service::KIND, |service| {
+                Some((named_service(service)?, NetworkChoice::of(service)))
+            }),
+            slices: ObjectCache::of(typed::EndpointSlice::KIND, named_slice),
+            slices_of: BTreeSet::new(),
+            published: BTreeMap::new(),
+            pods: ObjectCache::of(typed::Pod::KIND, move |pod| pods::of(pod, &settings).map(Arc::new)),
+            restricted: BTreeSet::new(),
+            policies: ObjectCache::of(typed::NetworkPolicy::KIND, |policy| Some(policy.namespace().into())),
+            nodes: ObjectCache::of(typed::Node::KIND, |node| {
+                let address =
+                    typed::Node::of(node).status().addresses().find_map(|one| one.address().parse().ok());
+                Some((node.name().into(), address?))
+            }),
+            custom: ObjectCache::of(typed::Namespace::KIND, |one| {
+                (one.name() == network::SETTINGS_NAMESPACE).then(|| api::dns::Settings::of(one).0)
+            }),
+            node: String::new(),
+            run: PathBuf::new(),
+            search: Vec::new(),
+            is_built: false,
+            revision: Revision(0),
+        }
+    }
+
+    /// Advances to this view and updates the records. Returns whether they were rebuilt, because networks changed.
+    fn follow(&mut self, view: &View, records: &watch::Sender<Records>) -> bool {
+        let mut changes = self.changes(view);
+        let rebuilds = self.networks.follow(view) | !std::mem::replace(&mut self.is_built, true);
+        if rebuilds {
+            self.published.clear();
+            changes.services = self.services.entries().map(|(key, _)| key.clone()).collect();
+            changes.pods = self.pods.all().map(|pod| (pod.clone(), true)).collect();
+            changes.has_custom = true;
+            // Queries are answered from the old records meanwhile.
+            let mut new = self.empty_records();
+            self.apply(changes, &mut new);
+            records.send_replace(new);
+        } else {
+            records.send_modify(|records| self.apply(changes, records));
+        }
+        rebuilds
+    }
+
+    fn changes(&mut self, view: &View) -> Changes {
+        let (mut changes, mut has_policies) = (Changes::default(), false);
+        self.revision = view.revision();
+        self.services.follow(view, |key, _, _| changes.services.extend([key.clone()]));
+        self.slices.follow(view, |key, old, new| {
+            old.iter().for_each(|old| _ = self.slices_of.remove(&(old.service.clone(), key.clone())));
+            self.slices_of.extend(new.map(|new| (new.service.clone(), key.clone())));
+            changes.services.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
+        });
+        self.pods.follow(view, |_, old, new| {
+            changes.pods.extend(
+                old.map(|old| (old.clone(), false)).into_iter().chain(new.map(|new| (new.clone(), true))),
+            );
+        });
+        self.policies.follow(view, |_, _, _| has_policies = true);
+        if has_policies {
+            let now: BTreeSet<&String> = self.policies.all().collect();
+            changes.has_restrictions = !self.restricted.iter().eq(now.iter().copied());
+            self.restricted = now.into_iter().cloned().collect();
+        }
+        self.nodes.follow(view, |_, _, _| changes.has_custom = true);
+        self.custom.follow(view, |_, _, _| changes.has_custom = true);
+        changes
+    }
+
+    fn apply(&mut self, changes: Changes, records: &mut Records) {
+        for key in changes.services {
+            let (old, new) = (self.published.remove(&key), self.service(&key));
+            for (version, is_present) in [(&old, false), (&new, true)] {
+                let Some((service, networks)) = version.as_ref().filter(|_| old != new) else { continue };
+                networks
+                    .iter()
+                    .for_each(|network| records.of_address(*network).set_service(service, is_present));
+            }
+            self.published.extend(new.map(|new| (key, new)));
+        }
+        let has_policies = &|namespace: &str| self.restricted.contains(namespace);
+        let Names { node, run, settings, networks, .. } = &*self;
+        let server = pods::Server { node, run, settings, networks, has_policies };
+        for (pod, is_present) in changes.pods {
+            pod.set_names(records, is_present);
+            pod.set_client(records, &server, is_present);
+        }
+        if changes.has_restrictions {
+            self.pods.all().for_each(|pod| pod.set_client(records, &server, true));
+        }
+        if changes.has_custom {
+            let custom = self.custom.all().flat_map(|settings| settings.records.clone()).collect();
+            records.set_custom(CustomRecords::new(&custom, self.nodes.all()));
+        }
+    }
+
+    fn forwarders(&self) -> BTreeMap<String, Vec<SocketAddr>> {
+        self.custom.all().flat_map(|settings| settings.forwarders.clone()).collect()
+    }
+
+    /// The records of all networks, without Services and pods.
+    fn empty_records(&self) -> Records {
+        let ranges: Vec<_> =
+            self.networks.all().map(|network| network.cidr).chain([self.settings.service_cidr]).collect();
+        let registry = OWN_REGISTRY.split(':').next().unwrap_or(OWN_REGISTRY);
+        // This node's server comes first. Clients use the other one while its agent is down.
+        let servers = self.settings.dns_addresses();
+        let mut all = self.networks.all().map(|network| {
+            let records = Records::build(&network.name, [], []).with_internal(network.is_internal);
+            (
+                network.cidr,
+                records.with_name(registry, &servers).with_name(SERVER, &servers).with_ranges(ranges.clone()),
+            )
+        });
+        let mut records = all.next().map(|(_, records)| records).unwrap_or_default().beside(all.collect());
+        records.set_search(&self.search);
+        records
+    }
+
+    /// A Service with its endpoints, and an address in each of its networks.
+    fn service(&self, key: &Key) -> Option<(NamedService, Vec<Ipv4Addr>)> {
+        let (service, choice) = self.services.get(key)?;
+        let keys =
+            self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| service == key);
+        let slices = keys.filter_map(|(_, slice)| self.slices.get(slice));
+        let ready = slices.clone().flat_map(|slice| &slice.endpoints);
+        let unready = slices.flat_map(|slice| &slice.unready).copied();
+        let home = self.networks.of_service(choice, ready.clone().map(|one| one.address), unready)?;
+        let endpoints = ready.filter(|one| !self.networks.is_apart(one.address, home)).cloned().collect();
+        let networks =
+            self.networks.all().filter(|network| *choice == NetworkChoice::All || *network == home);
+        Some((
+            NamedService { endpoints, ..service.clone() },
+            networks.map(|network| network.cidr.address()).collect(),
+        ))
+    }
+}
+
+/// What the records do not reflect yet.
+#[derive(Default)]
+struct Changes {
+    services: BTreeSet<Key>,
+    /// In order, the versions to remove (false) and to add (true).
+    pods: Vec<(Arc<pods::Pod>, bool)>,
+    /// Whether the set of namespaces with NetworkPolicies has changed.
+    has_restrictions: bool,
+    has_custom: bool,
+}
+
+fn named_service(service: &Object) -> Option<NamedService> {
+    let spec = typed::Service::of(service).spec();
+    let addresses = match spec.cluster_ip() {
+        _ if spec.type_() == typed::ServiceType::ExternalName => {
+            ServiceAddresses::Alias(spec.external_name().into())
+        }
+        "None" => ServiceAddresses::Endpoints,
+        text => ServiceAddresses::Vip(text.parse().ok()?),
+    };
+    Some(NamedService {
+        name: service.name().into(),
+        namespace: service.namespace().into(),
+        addresses,
+        endpoints: Vec::new(),
+        ports: spec
+            .ports()
+            .filter_map(|port| named_port(port.name(), port.protocol(), port.port()))
+            .collect(),
+    })
+}
+
+fn named_port(name: &str, protocol: typed::Protocol<'_>, port: i64) -> Option<NamedPort> {
+    Some(NamedPort {
+        name: (!name.is_empty()).then(|| name.to_string()),
+        protocol: if protocol == typed::Protocol::UDP { Protocol::Udp } else { Protocol::Tcp },
+        port: port_number(port)?,
+    })
+}
+
+fn named_slice(object: &Object) -> Option<Slice> {
+    let slice = typed::EndpointSlice::of(object);
+    let ports: Vec<NamedPort> = slice
+        .ports()
+        .filter_map(|port| named_port(port.name().unwrap_or(""), port.protocol(), port.port()?))
+        .collect();
+    let endpoints = slice.endpoints().filter(is_ready).filter_map(|endpoint| {
+        let hostname = endpoint.hostname().map(String::from);
+        Some(NamedEndpoint { address: address(endpoint)?, hostname, ports: ports.clone() })
+    });
+    Some(Slice { service: service_key(object)?, endpoints: endpoints.collect(), unready: unready(object) })
+}

@@ -1,0 +1,135 @@
+//! A pod's names in each of its networks, and how its own queries are answered.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+
+use api::containers::sandbox::{self, Report, Sandbox};
+use api::network::{self, ClusterNetwork};
+use api::{Object, containers, typed};
+use netfabric::dns::{Client, NamedPod, Rank, Records, Upstream};
+
+use crate::network::networks::Networks;
+use crate::network::resolv_conf;
+
+#[derive(PartialEq)]
+pub struct Pod {
+    /// One for each address.
+    named: Vec<NamedPod>,
+    /// `None` if its address says everything about its queries.
+    resolver: Option<Box<Resolver>>,
+    /// Of the pods that share an alias, only the fittest have it.
+    rank: Rank,
+}
+
+/// As in Docker, the health of a container does not affect its names.
+fn rank(pod: &Object) -> Rank {
+    let has_aliases = [network::ALIASES, sandbox::SANDBOX].iter().any(|name| pod.annotation(name).is_some());
+    let is_ready =
+        |one: typed::PodCondition<'_>| one.type_() == "Ready" && one.status() == typed::ConditionStatus::True;
+    match () {
+        () if !has_aliases || containers::is(pod, containers::CONTAINER) => Rank::ReadyPod,
+        () if pod.is_deleting() => Rank::TerminatingPod,
+        () if typed::Pod::of(pod).status().conditions().any(is_ready) => Rank::ReadyPod,
+        () => Rank::UnreadyPod,
+    }
+}
+
+#[derive(PartialEq)]
+struct Resolver {
+    /// Without its networks and upstream.
+    client: Client,
+    servers: Vec<IpAddr>,
+    uid: String,
+    node: String,
+}
+
+/// The node that answers.
+pub struct Server<'a> {
+    pub node: &'a str,
+    pub run: &'a Path,
+    pub settings: &'a ClusterNetwork,
+    pub networks: &'a Networks,
+    pub has_policies: &'a dyn Fn(&str) -> bool,
+}
+
+pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
+    let (fields, addresses) = (typed::Pod::of(pod), sandbox::addresses(pod));
+    if addresses.is_empty() || fields.has_ended() {
+        return None;
+    }
+    let (sandbox, report) = (Sandbox::of(pod).unwrap_or_default(), Report::of(pod).unwrap_or_default());
+    let (is_container, is_hosts) = (containers::is(pod, containers::CONTAINER), fields.spec().host_network());
+    let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(fields.spec().hostname());
+    let named = addresses.iter().map(|address| {
+        // In the default network pods have the names that Kubernetes gives them, and no more.
+        let is_named = is_container || !settings.pod_cidr.contains(*address);
+        let interface = report.interfaces.iter().find(|interface| interface.address == *address);
+        let aliases = sandbox.aliases_in(pod, interface.map_or("", |interface| &interface.network));
+        let own = [containers::names::shown(&pod.0), hostname].into_iter().filter(|_| is_named);
+        let names =
+            own.chain(aliases.iter().map(String::as_str)).filter(|name| network::is_name(name) && !is_hosts);
+        NamedPod {
+            namespace: pod.namespace().into(),
+            address: *address,
+            names: names.map(str::to_lowercase).collect(),
+        }
+    });
+    let resolver =
+        (!is_hosts && (is_container || addresses.len() > 1 || !sandbox.links.is_empty())).then(|| {
+            let (own, cluster) = (fields.spec().dns_config(), settings.dns_addresses().map(IpAddr::V4));
+            let servers = own.nameservers().filter_map(|text| text.parse().ok());
+            let links =
+                sandbox.links.iter().map(|link| (link.alias.to_lowercase(), link.container.to_lowercase()));
+            let (namespace, search) =
+                (is_container.then(|| pod.namespace().into()), resolv_conf::own_search(own));
+            Box::new(Resolver {
+                client: Client { namespace, search, links: links.collect(), ..Client::default() },
+                servers: servers.filter(|server| is_container && !cluster.contains(server)).collect(),
+                uid: pod.uid().into(),
+                node: fields.spec().node_name().into(),
+            })
+        });
+    Some(Pod { named: named.collect(), resolver, rank: rank(pod) })
+}
+
+impl Pod {
+    /// Adds or removes its names. Pods on the host's network belong to the default network.
+    pub fn set_names(&self, records: &mut Records, is_present: bool) {
+        self.named.iter().for_each(|one| records.of_address(one.address).set_pod(one, self.rank, is_present));
+    }
+
+    /// Adds or removes the pod as a client, under each of its addresses.
+    pub fn set_client(&self, records: &mut Records, server: &Server<'_>, is_present: bool) {
+        let (Some(resolver), Some(first)) = (&self.resolver, self.named.first()) else { return };
+        let networks =
+            self.named.iter().filter_map(|one| Some(server.networks.of_address(one.address)?.cidr));
+        let upstream = resolver.upstream(server, &first.namespace);
+        let client =
+            is_present.then(|| Client { networks: networks.collect(), upstream, ..resolver.client.clone() });
+        self.named.iter().for_each(|one| records.set_client(one.address, &resolver.uid, client.clone()));
+    }
+}
+
+impl Resolver {
+    /// Another node, which answers while the pod's agent is down, cannot send from the pod's namespace. It asks only the
+    /// servers that the pod could certainly reach itself.
+    fn upstream(&self, server: &Server<'_>, namespace: &str) -> Upstream {
+        if self.servers.is_empty() {
+            return Upstream::Node;
+        }
+        let netns = (self.node == server.node).then(|| server.run.join("netns").join(&self.uid));
+        let is_outside = |address: &IpAddr| match *address {
+            IpAddr::V4(address) => {
+                network::reserved_overlap(&(address..=address)).is_none()
+                    && server.networks.of_address(address).is_none()
+                    && !server.settings.service_cidr.contains(address)
+            }
+            IpAddr::V6(_) => false,
+        };
+        let may_ask =
+            |address: &&IpAddr| netns.is_some() || is_outside(address) && !(server.has_policies)(namespace);
+        let servers =
+            self.servers.iter().filter(may_ask).map(|address| SocketAddr::new(*address, 53)).collect();
+        Upstream::Own { servers, netns }
+    }
+}

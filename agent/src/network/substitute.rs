@@ -1,0 +1,81 @@
+//! Answers for the Ingress address while its holder's agent is stopped and no leader exists to move it.
+//!
+//! Only an agent answers ARP for that address. A node steps in only if the holder's kernel responds, which
+//! shows that the two are not partitioned and that the silence is real.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use api::typed::Service;
+use netfabric::arp;
+use tracing::info;
+
+use crate::clock::blocking;
+use crate::cluster::Cluster;
+use crate::members::probe::kernel_responds;
+use crate::network::ingress_state::{IngressState, Listening};
+use crate::store::object_cache::ObjectCache;
+use crate::timing::HOLDER_ROUND;
+
+/// Rounds of silence that each node waits longer than the one before it, so that only one takes over.
+const ROUNDS_PER_RANK: usize = 2;
+
+/// Runs until the process ends.
+pub async fn run(cluster: Arc<Cluster>, ingress: IngressState) {
+    let mut leadership = cluster.store.leadership();
+    while leadership.wait_for(|now| now.leader.is_none()).await.is_ok() {
+        tokio::select! {
+            () = substitute(&cluster, &ingress) => {}
+            _ = leadership.wait_for(|now| now.leader.is_some()) => {}
+        }
+    }
+}
+
+async fn substitute(cluster: &Cluster, ingress: &IngressState) {
+    let mut assigned = ObjectCache::of(Service::KIND, |service| {
+        let (address, holder) =
+            api::balancer::given(service).filter(|_| api::ingress::is_service(service))?;
+        Some((address, holder.to_owned()))
+    });
+    let mut silent = 0;
+    loop {
+        tokio::time::sleep(HOLDER_ROUND).await;
+        assigned.follow(&cluster.store.view(), |_, _, _| {});
+        let Some((address, holder)) = assigned.all().next().cloned() else { continue };
+        silent = if is_abandoned(cluster, ingress, address, &holder).await { silent + 1 } else { 0 };
+        let suspects = cluster.suspects();
+        let before_me = cluster.roster.all().into_iter().map(|member| member.node_id());
+        let rank = before_me.filter(|id| *id < cluster.me() && !suspects.contains(id)).count();
+        if silent < ROUNDS_PER_RANK * (rank + 1) {
+            continue;
+        }
+        info!(%address, %holder, "no leader, and the holder's agent is down: answering for the Ingress address");
+        let until_claimed = async {
+            while is_unclaimed(address).await && is_listening(ingress) {
+                let _ = blocking(move || arp::announce_loose(address)).await;
+                tokio::time::sleep(HOLDER_ROUND).await;
+            }
+        };
+        tokio::select! {
+            _ = arp::answer_for(address) => {}
+            () = until_claimed => {}
+        }
+        silent = 0;
+    }
+}
+
+async fn is_abandoned(cluster: &Cluster, ingress: &IngressState, address: Ipv4Addr, holder: &str) -> bool {
+    let Some(holder) = cluster.roster.by_name(holder) else { return false };
+    is_listening(ingress)
+        && cluster.suspects().contains(&holder.node_id())
+        && kernel_responds(SocketAddr::new(holder.address.ip(), holder.api_port)).await
+        && is_unclaimed(address).await
+}
+
+fn is_listening(ingress: &IngressState) -> bool {
+    *ingress.borrow() == Some(Listening::Open)
+}
+
+async fn is_unclaimed(address: Ipv4Addr) -> bool {
+    matches!(blocking(move || arp::claimed(&[address].into())).await, Ok(Ok(claimed)) if claimed.is_empty())
+}

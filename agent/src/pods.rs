@@ -1,0 +1,315 @@
+//! The pod worker: runs one task for each pod on this node, which carries out [`plan`] and reports the pod's
+//! status.
+
+pub(crate) mod addresses;
+pub(crate) mod claims;
+mod dependencies;
+mod environment;
+pub(crate) mod fencing;
+mod fields;
+pub(crate) mod host_ports;
+mod limits;
+mod lost;
+pub(crate) mod plan;
+pub(crate) mod pod_task;
+mod pressure;
+pub(crate) mod probes;
+pub(crate) mod probing;
+pub(crate) mod processes;
+mod readiness_gates;
+mod references;
+mod rejection;
+mod replaced;
+mod shared;
+pub(crate) mod spec;
+pub(crate) mod status;
+mod tokens;
+mod volumes;
+mod without_quorum;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::Arc;
+
+use api::kinds::Kind;
+use api::typed::{Node, Pod};
+use api::{Object, keys};
+use control::fencing::is_force_deleted;
+use control::health::Health;
+use raft_store::{Entry, Revision, View};
+use runtime::Events;
+use runtime::Runtime;
+use runtime::ids::PodUid;
+use runtime::state::Event;
+use tokio::sync::watch;
+use tracing::info;
+
+use crate::clock::{self, spawn};
+use crate::cluster::Cluster;
+use crate::images::Images;
+use crate::members::lifecycle::Lifecycle;
+use crate::network::FabricHandle;
+use crate::network::networks::Networks;
+use crate::objects::Objects;
+use crate::pods::addresses::Addresses;
+use crate::pods::fencing::Fencing;
+use crate::store::shared_object;
+use shared::Shared;
+use without_quorum::Situation;
+
+/// The kind of pods.
+pub fn pods() -> &'static Kind {
+    Pod::KIND
+}
+
+/// What the worker needs to run pods on this node.
+pub struct PodHost {
+    pub cluster: Arc<Cluster>,
+    pub objects: Objects,
+    pub images: Arc<Images>,
+    pub runtime: Arc<Runtime>,
+    pub fabric: FabricHandle,
+    pub addresses: Arc<Addresses>,
+    pub fencing: Arc<Fencing>,
+    pub lifecycle: Lifecycle,
+}
+
+struct Worker {
+    cluster: Arc<Cluster>,
+    host: Arc<PodHost>,
+    shared: Arc<Shared>,
+    /// Whether the store showed this node as unreachable at the last change that was applied.
+    is_unreachable: bool,
+    tasks: BTreeMap<PodUid, watch::Sender<Option<Object>>>,
+}
+
+/// Runs the node's pods until the process ends.
+pub async fn run(host: Arc<PodHost>, mut events: Events) {
+    let shared = Arc::new(Shared::default());
+    let worker = Worker {
+        cluster: host.cluster.clone(),
+        host: host.clone(),
+        shared: shared.clone(),
+        is_unreachable: true,
+        tasks: BTreeMap::new(),
+    };
+    let mut fencing = host.fencing.state.subscribe();
+    let mut shutdown = host.lifecycle.shutdown.subscribe();
+
+    let mut following = pin!(worker.run());
+    loop {
+        tokio::select! {
+            event = events.recv() => match event {
+                Some(Event::ContainerExited { uid, .. } | Event::ShimLost { uid }) => shared.wake(&uid),
+                None => return,
+            },
+            _ = shutdown.changed() => shared.wake_all(),
+            _ = fencing.changed() => shared.wake_all(),
+            () = &mut following => return,
+        }
+    }
+}
+
+impl Worker {
+    /// Keeps one task for each pod, until the store stops.
+    async fn run(mut self) {
+        let mut changes = self.cluster.store.subscribe().kinds(&[Pod::KIND]).key(self.node_key());
+        self.wait_for_quorum().await;
+
+        self.shared.confirm();
+        let mut seen = self.begin().await;
+        if self.cluster.config.evicts_for_storage {
+            spawn(pressure::run(self.cluster.clone(), self.host.runtime.clone(), self.shared.clone()));
+        }
+
+        while changes.changed().await.is_ok() {
+            seen = self.follow(&changes.view(), seen);
+        }
+    }
+
+    /// A replica that has not caught up yet shows outdated pods, so most of them wait for a linearizable read.
+    /// A removed node never gets one, and only has to stop its pods.
+    async fn wait_for_quorum(&mut self) {
+        let cluster = self.cluster.clone();
+        let began = clock::millis();
+        let mut loaded = None;
+
+        while cluster.store.linearizable().await.is_none() && !self.host.lifecycle.is_removed() {
+            let Some(view) = cluster.store.local_now() else { continue };
+            let situation = Situation {
+                waited_ms: clock::millis().saturating_sub(began),
+                has_leader: cluster.store.leader().is_some(),
+                is_membership_disputed: cluster.roster.get(cluster.me()).is_none()
+                    || cluster.mesh.is_refused()
+                    || !cluster.mesh.unknown_nodes().is_empty(),
+            };
+
+            if situation.allows_start() && loaded != Some(view.revision()) {
+                self.load_unconfirmed(&view).await;
+                loaded = Some(view.revision());
+            }
+        }
+    }
+
+    /// Starts tasks for the pods that may run without a quorum. The others get none, so nothing starts or removes them.
+    async fn load_unconfirmed(&mut self, view: &View) {
+        // A pod that the runtime lacks may have been removed by a change that this state does not show.
+        let states = self.host.runtime.pods().await.into_iter();
+        let present: BTreeSet<PodUid> =
+            states.filter(|state| !state.released).map(|state| state.spec.uid).collect();
+        let mut own = self.own(view);
+        for (_, pod) in own.extract_if(.., |uid, _| !present.contains(uid)) {
+            let reason = without_quorum::Hold::NotSetUp;
+            info!(namespace = pod.namespace(), pod = pod.name(), %reason, "not starting the pod without a quorum");
+        }
+        self.keep_addresses(view, &own);
+
+        let mut wanted = BTreeMap::new();
+        for (uid, pod) in own {
+            if !self.tasks.contains_key(&uid)
+                && let Err(reason) = without_quorum::check(view, &pod)
+            {
+                info!(namespace = pod.namespace(), pod = pod.name(), %reason, "not starting the pod without a quorum");
+            } else {
+                wanted.insert(uid, pod);
+            }
+        }
+
+        info!(pods = wanted.len(), "no quorum: running the pods that cannot have been replaced");
+        self.load(view, wanted);
+    }
+
+    /// Starts tasks for all pods: those assigned to this node and those that the runtime still has.
+    async fn begin(&mut self) -> Revision {
+        let view = self.cluster.store.view();
+        let own = self.own(&view);
+        self.keep_addresses(&view, &own);
+        // Assigned pods come first: a task that starts without an object removes its pod.
+        self.load(&view, own);
+        for state in self.host.runtime.pods().await {
+            let uid = state.spec.uid;
+            if !self.tasks.contains_key(&uid) {
+                self.mark_replaced(&uid, replaced::saved(&self.host.runtime, &uid));
+                self.set(uid, None);
+            }
+        }
+        view.revision()
+    }
+
+    /// The pods of this node, as the store has them.
+    fn own(&self, view: &View) -> BTreeMap<PodUid, Object> {
+        let prefix = keys::prefix(Pod::KIND, None);
+        let all = view.prefix(prefix.as_bytes(), None).filter_map(shared_object);
+        let own = all.filter(|pod| Pod::of(pod).spec().node_name() == self.cluster.name());
+        own.filter_map(|pod| Some((PodUid::new(pod.uid()).ok()?, Arc::unwrap_or_clone(pod)))).collect()
+    }
+
+    /// Restores the pods' addresses from the store, because a reboot clears the allocations.
+    fn keep_addresses(&self, view: &View, pods: &BTreeMap<PodUid, Object>) {
+        let (networks, machine) = (Networks::in_view(view), self.cluster.identity.member.block);
+        for (uid, pod) in pods {
+            let stays = !pod.is_deleting() && !fields::has_ended(pod);
+            if let Ok(address) = Pod::of(pod).status().pod_ip().parse()
+                && stays
+                && let Some(block) = networks.of_address(address).and_then(|network| network.block(machine))
+            {
+                self.host.addresses.keep(uid.as_str(), address, block);
+            }
+        }
+    }
+
+    /// Gives each wanted pod to its task. The other tasks remove their pods.
+    fn load(&mut self, view: &View, wanted: BTreeMap<PodUid, Object>) {
+        let gone: Vec<PodUid> = self.tasks.keys().filter(|uid| !wanted.contains_key(uid)).cloned().collect();
+        // Without the history, any of them may have been deleted while this node was unreachable.
+        for uid in gone {
+            self.mark_replaced(&uid, self.last_known(&uid));
+            self.set(uid, None);
+        }
+        self.is_unreachable = is_unreachable(view.get(self.node_key().as_bytes()));
+        for (uid, pod) in wanted {
+            self.set(uid, Some(pod));
+        }
+    }
+
+    /// Applies the changes since a revision, or rereads all pods if the history does not reach back that far.
+    fn follow(&mut self, view: &View, since: Revision) -> Revision {
+        let prefix = keys::prefix(Pod::KIND, None);
+        let Ok(changes) = view.changes(since) else {
+            self.load(view, self.own(view));
+            return view.revision();
+        };
+        let node = self.node_key();
+        for change in changes {
+            if change.key() == node.as_bytes() {
+                self.is_unreachable = is_unreachable(change.after.as_ref());
+            }
+            if change.key().starts_with(prefix.as_bytes()) {
+                let object = |entry: &Option<Entry>| entry.as_ref().and_then(shared_object);
+                self.apply(object(&change.before).as_deref(), object(&change.after).as_deref());
+            }
+        }
+        view.revision()
+    }
+
+    fn apply(&mut self, before: Option<&Object>, after: Option<&Object>) {
+        let here = |object: &Object| Pod::of(object).spec().node_name() == self.cluster.name();
+        let before_uid = before.filter(|object| here(object)).map(|object| object.uid().to_string());
+        let after = after.filter(|object| here(object));
+        let after_uid = after.map(|object| object.uid().to_string());
+        if self.is_unreachable
+            && (before_uid != after_uid || after.is_some_and(is_force_deleted))
+            && let Some(Ok(uid)) = before_uid.as_deref().map(PodUid::new)
+        {
+            self.mark_replaced(&uid, self.last_known(&uid));
+        }
+        if let Some(uid) = before_uid.filter(|uid| Some(uid) != after_uid.as_ref())
+            && let Ok(uid) = PodUid::new(uid)
+        {
+            self.set(uid, None);
+        }
+        if let Some(pod) = after
+            && let Ok(uid) = PodUid::new(pod.uid())
+        {
+            self.set(uid, Some(pod.clone()));
+        }
+    }
+
+    fn node_key(&self) -> String {
+        keys::object(Node::KIND, "", self.cluster.name())
+    }
+
+    fn last_known(&self, uid: &PodUid) -> Option<Object> {
+        self.tasks.get(uid).filter(|task| !task.is_closed())?.borrow().clone()
+    }
+
+    /// Grants a graceful stop to a pod that was given up during a partition. A fenced pod gets none: its replacement may be running.
+    fn mark_replaced(&self, uid: &PodUid, pod: Option<Object>) {
+        if let Some(pod) = pod.filter(|_| !self.host.runtime.deadlines().contains_key(uid)) {
+            self.shared.replaced.add(uid, pod, clock::wall());
+        }
+    }
+
+    fn set(&mut self, uid: PodUid, pod: Option<Object>) {
+        self.tasks.retain(|_, sender| !sender.is_closed());
+        if let Some(sender) = self.tasks.get(&uid) {
+            sender.send_replace(pod);
+            return;
+        }
+        let (sender, receiver) = watch::channel(pod);
+        let task = pod_task::PodTask::new(self.host.clone(), uid.clone(), receiver, self.shared.clone());
+        let (shared, addresses, name) = (self.shared.clone(), self.host.addresses.clone(), uid.clone());
+        info!(pod = %uid.as_str(), "starting the pod's task");
+        spawn(async move {
+            task.run().await;
+            // The address may have been restored for a pod that never started again.
+            addresses.release(name.as_str());
+            shared.forget(&name);
+        });
+        self.tasks.insert(uid, sender);
+    }
+}
+
+fn is_unreachable(node: Option<&Entry>) -> bool {
+    node.and_then(shared_object).is_none_or(|node| Health::of(&node) != Health::Healthy)
+}

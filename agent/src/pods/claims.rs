@@ -1,0 +1,239 @@
+//! Resolves a pod's claims to the directories or exports that it mounts.
+//!
+//! A volume's directory is created for its first pod. A lost one is never recreated.
+
+use std::io;
+use std::time::Duration;
+
+use api::containers::process::Process;
+use api::typed::{Edit, List, PersistentVolume, PersistentVolumeClaim, Pod, VolumeMount};
+use api::{Object, containers, keys};
+use control::directory::{self, DIRECTORY_FINALIZER, claim_name};
+use raft_store::View;
+use runtime::Runtime;
+use runtime::state::{ContainerStatus, PodState};
+use serde_json::{Value, json};
+use tracing::warn;
+
+use super::fields::claim_names;
+use super::spec::volume_group;
+use crate::objects::Objects;
+use crate::objects::references::claim_key;
+use crate::store::{decode_object, shared_object};
+use crate::volumes::jobs::Prepare;
+use crate::volumes::ownership::Scope;
+use crate::volumes::{record_directory, run_job};
+
+/// How long a container's start waits for its new claims to be bound before the attempt fails.
+const BINDING: Duration = Duration::from_secs(1);
+
+/// A copy of the pod in which each claim is replaced with its volume's host path or NFS export.
+pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Result<Object, String> {
+    if containers::is(pod, containers::CONTAINER) {
+        let claims = claim_names(pod);
+        let are_bound = |view: &View| claims.iter().all(|claim| found(view, pod.namespace(), claim).is_ok());
+        let mut changes =
+            objects.store.subscribe().kinds(&[PersistentVolumeClaim::KIND, PersistentVolume::KIND]);
+        let _ = tokio::time::timeout(BINDING, changes.wait_for(are_bound)).await;
+    }
+    let here = runtime.pods().await;
+    // Once a container has been started, the files are the pod's to manage.
+    let is_first = !here.iter().any(|own| own.spec.uid.as_str() == pod.uid() && !own.containers.is_empty());
+    let scope = Scope::from(Pod::of(pod).spec().security_context().fs_group_change_policy());
+    let (view, mut located) = (objects.store.view(), pod.clone());
+    for (index, volume) in Pod::of(pod).spec().volumes().enumerate() {
+        let Some(claim) = claim_name(pod, volume.json()) else { continue };
+        // A container can create device nodes in its volumes.
+        if Process::of(pod)
+            .is_ok_and(|process| process.devices.iter().any(|device| device.volume == volume.name()))
+        {
+            return Err(format!("the device {} is not a hostPath volume", volume.name()));
+        }
+        let found = found(&view, pod.namespace(), &claim)?;
+        check_present(&found, &claim, Pod::of(pod).spec().node_name())?;
+        if is_first {
+            check_not_deleting(&view, pod, &claim)?;
+        }
+        let mut orphans = here.iter().filter(|other| is_orphan(&view, other));
+        if let Some(other) = orphans.find(|other| may_use(runtime, other, pod.namespace(), &claim)) {
+            let (namespace, name) = (&other.spec.namespace, &other.spec.name);
+            return Err(format!(
+                "waiting for the deleted pod {namespace}/{name} to stop: it may still write to the volume"
+            ));
+        }
+        let group = volume_group(pod).filter(|_| is_first && !volume.persistent_volume_claim().read_only());
+        let source = match super::volumes::of_nfs_volume(volume.name(), &found) {
+            Some(source) => source,
+            None => prepare(objects, &found, group.map(|group| (group, scope)))
+                .await
+                .map(|path| json!({"name": volume.name(), "hostPath": path}))
+                .map_err(|error| format!("the volume of persistentvolumeclaim \"{claim}\": {error}"))?,
+        };
+        if let Some(mut item) = Pod::edit(&mut located).spec().volumes().items().nth(index) {
+            item.set_json(source);
+        }
+        if volume.persistent_volume_claim().read_only() {
+            mount_read_only(&mut located, volume.name());
+        }
+    }
+    Ok(located)
+}
+
+/// Deletes a container's anonymous volumes, except those that something else uses. Their data is removed after the container.
+pub async fn remove_anonymous(objects: &Objects, pod: &Object) {
+    let view = objects.store.view();
+    for name in containers::anonymous_claims(pod) {
+        let Some(claim) = view.get(claim_key(pod.namespace(), name).as_bytes()).and_then(shared_object)
+        else {
+            continue;
+        };
+
+        // It may be gone already, or in use.
+        if let Err(error) = objects.delete_unused_claim(&claim, Some(pod.uid())).await
+            && !matches!(error.code_and_reason().0, 404 | 409)
+        {
+            warn!(volume = name, %error, "an anonymous volume was not removed; 'skein volume prune' removes it");
+        }
+    }
+}
+
+/// Keeps a pod that has never run off a claim that is being deleted: whatever it wrote would be lost.
+fn check_not_deleting(view: &View, pod: &Object, claim: &str) -> Result<(), String> {
+    let has_run = Pod::of(pod).status().container_statuses().any(|status| !status.container_id().is_empty());
+    let stored = view.get(claim_key(pod.namespace(), claim).as_bytes()).and_then(shared_object);
+
+    if !has_run && stored.is_some_and(|stored| stored.is_deleting()) {
+        return Err(format!(
+            "persistentvolumeclaim \"{claim}\" is being deleted: delete this pod, then create the claim again"
+        ));
+    }
+    Ok(())
+}
+
+/// The volume of a claim.
+fn found(view: &View, namespace: &str, claim: &str) -> Result<Object, String> {
+    let get =
+        |kind, namespace, name| decode_object(view.get(keys::object(kind, namespace, name).as_bytes())?).ok();
+    let object = get(PersistentVolumeClaim::KIND, namespace, claim)
+        .ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" not found"))?;
+    let volume = get(PersistentVolume::KIND, "", PersistentVolumeClaim::of(&object).spec().volume_name());
+    let volume =
+        volume.filter(|volume| PersistentVolume::of(volume).spec().claim_ref().uid() == object.uid());
+    volume.ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" is not bound yet"))
+}
+
+/// Fails if a move has taken the volume from this node, or is about to.
+fn check_present(volume: &Object, claim: &str, node: &str) -> Result<(), String> {
+    if let Some(target) = directory::held_for(volume) {
+        return Err(format!("persistentvolumeclaim \"{claim}\" is being moved to node {target}"));
+    }
+    match directory::volume_node(volume).filter(|_| directory::provisioned_path(volume).is_some()) {
+        Some(own) if own != node => Err(format!("persistentvolumeclaim \"{claim}\" is on node {own}")),
+        _ => Ok(()),
+    }
+}
+
+/// Whether a pod on this node mounts the claim, or its object is unknown.
+pub fn may_use(runtime: &Runtime, state: &PodState, namespace: &str, claim: &str) -> bool {
+    let mounts = |pod: Object| claim_names(&pod).iter().any(|name| name == claim);
+    state.spec.namespace == namespace && super::replaced::saved(runtime, &state.spec.uid).is_none_or(mounts)
+}
+
+/// Whether a pod still runs on this node although its object is gone.
+fn is_orphan(view: &View, pod: &PodState) -> bool {
+    let entry = view.get(keys::object(Pod::KIND, &pod.spec.namespace, &pod.spec.name).as_bytes());
+    let stored = entry.and_then(|entry| decode_object(entry).ok());
+    pod.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)))
+        && stored.is_none_or(|stored| stored.uid() != pod.spec.uid.as_str())
+}
+
+fn mount_read_only(pod: &mut Object, volume: &str) {
+    let protect = |mut mounts: Edit<'_, List<'_, VolumeMount<'_>>>| {
+        let own = mounts.items().filter(|mount| mount.view().name() == volume);
+        own.for_each(|mut mount| mount.read_only().set(true));
+    };
+    let mut pod = Pod::edit(pod);
+    pod.spec().containers().items().for_each(|mut container| protect(container.volume_mounts()));
+    pod.spec().init_containers().items().for_each(|mut container| protect(container.volume_mounts()));
+    pod.spec().ephemeral_containers().items().for_each(|mut container| protect(container.volume_mounts()));
+}
+
+/// A volume's location, as a pod's `hostPath`. Its directory is created on first use.
+async fn prepare(objects: &Objects, volume: &Object, group: Option<(u32, Scope)>) -> Result<Value, String> {
+    let spec = PersistentVolume::of(volume).spec();
+    if spec.csi().exists() {
+        return Err(
+            "this release cannot mount csi volumes: use a hostPath, local or nfs volume, or the class local-path"
+                .into(),
+        );
+    }
+    if spec.host_path().exists() {
+        return Ok(spec.host_path().into());
+    }
+    let path = spec.local().path().to_string();
+    let is_new =
+        directory::provisioned_path(volume).is_some() && !volume.finalizers().contains(&DIRECTORY_FINALIZER);
+
+    run_job(Prepare { path: path.clone().into(), is_new, group }).await.map_err(|error| match error.kind() {
+        io::ErrorKind::TimedOut => error.to_string(),
+        io::ErrorKind::NotFound if volume.annotation(directory::RESTORE_ANNOTATION).is_some() => {
+            "waiting for its data to be restored from a backup".into()
+        }
+        io::ErrorKind::NotFound => format!("{path} does not exist: mount its disk or restore it from a backup. Deleting the claim abandons its data"),
+        _ => format!("{path}: {error}"),
+    })?;
+    if is_new {
+        record_directory(objects, volume.name(), true).await.map_err(|error| error.to_string())?;
+    }
+    Ok(json!({"path": path, "type": "Directory"}))
+}
+
+#[cfg(test)]
+mod tests {
+    use images::Digest;
+    use runtime::clock::Timestamp;
+    use runtime::ids::{ContainerName, PodUid};
+    use runtime::spec::PodSpec;
+    use runtime::state::{ContainerState, Started};
+
+    use super::*;
+
+    #[test]
+    fn data_is_kept_until_an_orphaned_pod_stops() {
+        let running = |uid: &str| {
+            let status = ContainerStatus::Running(Started { started_at: Timestamp::from_nanos(1), pid: 1 });
+            PodState {
+                spec: PodSpec::new(PodUid::new(uid).unwrap(), "default", "p"),
+                sandboxed: true,
+                released: false,
+                containers: vec![ContainerState {
+                    name: ContainerName::new("c").unwrap(),
+                    attempt: 0,
+                    image: Digest::of(b"i"),
+                    image_name: None,
+                    status,
+                }],
+            }
+        };
+        let pod = json!({"metadata": {"name": "p", "namespace": "default", "uid": "new"}});
+        let view =
+            crate::testing::view(&[(keys::object(Pod::KIND, "default", "p"), pod.to_string().into_bytes())]);
+        assert!(!is_orphan(&view, &running("new")));
+        assert!(is_orphan(&view, &running("old")));
+        let ended = PodState { containers: Vec::new(), ..running("old") };
+        assert!(!is_orphan(&view, &ended));
+    }
+
+    #[test]
+    fn a_read_only_claim_is_read_only_in_every_container() {
+        let mounts = json!([{"name": "v"}, {"name": "w"}]);
+        let mut pod = Object(
+            json!({"spec": {"containers": [{"volumeMounts": mounts}], "initContainers": [{"volumeMounts": mounts}]}}),
+        );
+        mount_read_only(&mut pod, "v");
+        for list in ["containers", "initContainers"] {
+            let mounts = &pod.0["spec"][list][0]["volumeMounts"];
+            assert_eq!((&mounts[0]["readOnly"], &mounts[1]["readOnly"]), (&json!(true), &Value::Null));
+        }
+    }
+}

@@ -1,0 +1,556 @@
+//! The reconciliation loop of one pod: observes its state, carries out [`plan`] and reports the status, on
+//! every change.
+//!
+//! The loop never waits for a container: starts, stops, hooks and probes run in tasks of their own. Failed
+//! actions are retried after a delay.
+
+mod admission;
+mod docker_style;
+mod enforcement;
+mod error;
+mod health;
+mod hooks;
+mod launch;
+mod lookups;
+mod observing;
+mod pulling;
+mod reporting;
+mod sandbox;
+mod starting;
+mod stopping;
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::typed::Pod;
+use api::{Object, containers};
+use runtime::ids::{ContainerName, PodUid};
+use runtime::state::{Exit, PodState};
+use tokio::sync::{Mutex, Notify, mpsc, watch};
+use tracing::{debug, info};
+
+use super::fields::{self, has_ended, termination_grace};
+use super::lost;
+use super::plan::{self, Facts, Step};
+use super::probes::{Effect, Input, ProbeId, Probes};
+use super::probing;
+use super::shared::Shared;
+use super::status::{self, Waiting};
+use super::tokens::PodTokens;
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::events::Report;
+use crate::objects::Target;
+use crate::pods::PodHost;
+use crate::store::{Subscription, TransactionBuilder, decode_object};
+use error::{ActError, failed};
+use lookups::Lookups;
+use observing::{attached_before, facts, running, running_states};
+use starting::{Starts, Work};
+use stopping::{Stops, Turn};
+
+/// The longest delay before a failed action is retried.
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+const DEADLINE_MESSAGE: &str = "Pod was active on the node longer than the specified deadline";
+
+/// Drives one pod.
+pub struct PodTask {
+    cluster: Arc<Cluster>,
+    host: Arc<PodHost>,
+    uid: PodUid,
+    pod: watch::Receiver<Option<Object>>,
+    wake: Arc<Notify>,
+    /// Changes to the objects in [`super::dependencies`].
+    changes: Subscription,
+    follows_all_images: bool,
+    /// This pass found that the pod may not start yet.
+    is_held: bool,
+    /// Part of this pass failed, so it is repeated even if nothing changes.
+    needs_retry: bool,
+    shared: Arc<Shared>,
+    /// The runtime has a copy of the pod's object.
+    is_saved: bool,
+    /// When this task first saw that the pod is being deleted.
+    deletion_seen: Option<jiff::Timestamp>,
+    /// How often the pod has been thawed.
+    thaws: u32,
+    /// The failure that was logged last, for each container and for the whole pod. It is not logged again.
+    logged: BTreeMap<Option<String>, String>,
+    /// The last object seen: a pod whose object is gone still has a name for messages.
+    last: Option<Object>,
+    waiting: BTreeMap<String, Waiting>,
+    /// The last reported failure to create the sandbox.
+    refused: Option<String>,
+    /// When each container's failure to start was last reported.
+    reported_at: BTreeMap<String, u64>,
+    /// The attempts whose back-off has been reported.
+    backing_off: BTreeMap<String, u32>,
+    earlier: BTreeMap<String, Exit>,
+    /// Restarts in a row of each container, for its back-off.
+    streaks: BTreeMap<String, u32>,
+    /// Failures in a row of the steps that concern the whole pod.
+    failures: u32,
+    /// Messages about exceeded storage limits.
+    excess: mpsc::Receiver<String>,
+    exceeded: Option<String>,
+    /// The network is attached, including host ports.
+    attached: bool,
+    probes: Probes,
+    checking: Option<health::Checking>,
+    /// The UID of the pod that `probes` was built from.
+    probed: Option<String>,
+    ended_probes: mpsc::UnboundedReceiver<Input>,
+    probe_ended: mpsc::UnboundedSender<Input>,
+    results: Vec<Input>,
+    /// A hash of the files in each container's generated volumes.
+    file_hashes: BTreeMap<ContainerName, u64>,
+    /// Held by the task that updates those files.
+    updating_files: Arc<Mutex<()>>,
+    starts: Starts,
+    ended_starts: mpsc::UnboundedReceiver<Box<starting::Ended>>,
+    start_ended: mpsc::UnboundedSender<Box<starting::Ended>>,
+    stops: Stops,
+    lookups: Lookups,
+    tokens: PodTokens,
+}
+
+impl PodTask {
+    pub fn new(
+        host: Arc<PodHost>,
+        uid: PodUid,
+        pod: watch::Receiver<Option<Object>>,
+        shared: Arc<Shared>,
+    ) -> PodTask {
+        let wake = shared.of(&uid);
+        let (probe_ended, ended_probes) = mpsc::unbounded_channel();
+        let excess = enforcement::watch(&host.cluster.config, &host.runtime, &uid, pod.clone());
+        let (start_ended, ended_starts) = mpsc::unbounded_channel();
+        let tokens = PodTokens::start(&host, &uid, pod.clone(), wake.clone());
+
+        PodTask {
+            lookups: Lookups::new(host.clone(), tokens.reader()),
+            tokens,
+            cluster: host.cluster.clone(),
+            changes: host.cluster.store.subscribe(),
+            follows_all_images: false,
+            is_held: false,
+            needs_retry: false,
+            host,
+            uid,
+            pod,
+            wake,
+            shared,
+            is_saved: false,
+            deletion_seen: None,
+            thaws: 0,
+            logged: BTreeMap::new(),
+            last: None,
+            waiting: BTreeMap::new(),
+            refused: None,
+            reported_at: BTreeMap::new(),
+            backing_off: BTreeMap::new(),
+            earlier: BTreeMap::new(),
+            streaks: BTreeMap::new(),
+            failures: 0,
+            excess,
+            exceeded: None,
+            attached: false,
+            probes: Probes::default(),
+            checking: None,
+            probed: None,
+            ended_probes,
+            probe_ended,
+            results: Vec::new(),
+            file_hashes: BTreeMap::new(),
+            updating_files: Arc::default(),
+            starts: Starts::default(),
+            ended_starts,
+            start_ended,
+            stops: Stops::default(),
+        }
+    }
+
+    pub async fn run(mut self) {
+        let found = self.host.runtime.pod(&self.uid).await;
+        self.attached = attached_before(found.as_ref());
+        if !self.attached {
+            // It may be a container whose start failed, which must hold no ports.
+            self.host.fabric.detach(self.uid.as_str()).await;
+        }
+        if found.is_some_and(|state| state.spec.cpu_shares.is_none()) {
+            self.set_cpu_weight().await;
+        }
+        self.subscribe();
+
+        while self.pass().await.is_continue() {}
+    }
+
+    /// Observes the pod, reports its status, and takes one step or waits. Breaks once the pod is gone.
+    async fn pass(&mut self) -> ControlFlow<()> {
+        while let Ok(ended) = self.ended_starts.try_recv() {
+            self.finish_start(*ended).await;
+        }
+
+        // This pass reads everything that has changed so far.
+        self.changes.view();
+        self.is_held = false;
+        self.needs_retry = false;
+
+        let stored = self.pod.borrow_and_update().clone();
+        let state = self.host.runtime.pod(&self.uid).await;
+        let state = state.as_ref();
+        let pod = self.effective(stored, state);
+        let pod = pod.as_ref();
+
+        self.starts.follow(state, clock::millis());
+        self.stops.follow(state);
+        if let Some(pod) = pod {
+            self.last = Some(pod.clone());
+            self.forget_failures_if_stopped(pod);
+            self.start_after_boot(pod, state).await;
+        }
+
+        if state.is_some() && self.host.runtime.is_frozen(&self.uid) {
+            self.while_frozen(pod).await;
+            return ControlFlow::Continue(());
+        }
+        self.follow_thaws(pod);
+
+        let mut facts = self.facts(pod, state);
+        let deadline = pod.and_then(|pod| local_deadline(pod, facts.now));
+        let is_late = deadline.is_some_and(|at| at <= facts.now);
+        if self.fail_if_due(pod, state, is_late).await {
+            return ControlFlow::Continue(());
+        }
+        if plan::stops_all(pod, &facts) {
+            self.starts.cancel_all();
+        }
+
+        let visible = state.map(|state| self.starts.visible(state));
+        self.check_health(pod, visible.as_ref());
+        self.probe(pod.filter(|_| !facts.paused), visible.as_ref());
+
+        let step = self.next_step(pod, &mut facts);
+        // Before the status is written, which takes long without a quorum.
+        self.begin_stops(&step, pod, state, &facts);
+        if let Some(pod) = pod {
+            self.maintain(pod, visible.as_ref(), &facts).await;
+        }
+
+        match step {
+            Step::Wait { .. } if pod.is_none() && !facts.known && self.starts.is_idle() => {
+                return ControlFlow::Break(());
+            }
+            Step::Wait { until } => self.pause(until.into_iter().chain(deadline).min()).await,
+            Step::Stop { .. } => self.pause(deadline).await,
+            step => self.take_step(&step, pod, visible.as_ref()).await,
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn facts(&self, pod: Option<&Object>, state: Option<&PodState>) -> Facts {
+        let first = pod.and_then(|pod| status::first(pod, state));
+
+        let mut facts = facts(pod, state, &self.streaks, clock::wall().as_millisecond());
+        facts.sandboxed &= self.attached;
+        facts.attached = facts.sandboxed;
+        facts.paused = first.is_some_and(|first| self.is_paused(first));
+        facts.shutdown = pod.is_some_and(|pod| self.host.lifecycle.shutdown.borrow().stops(pod));
+        facts
+    }
+
+    /// Marks the pod as failed if it is lost, evicted or past its deadline, and returns whether it is.
+    async fn fail_if_due(&mut self, pod: Option<&Object>, state: Option<&PodState>, is_late: bool) -> bool {
+        let eviction = self.take_eviction(pod).await;
+        let Some(pod) = pod.filter(|pod| !plan::is_terminal(pod)) else { return false };
+
+        let (reason, message) = if lost::would_run_again(pod, state) {
+            (lost::REASON, lost::MESSAGE)
+        } else if let Some(message) = &eviction {
+            ("Evicted", message.as_str())
+        } else if is_late {
+            ("DeadlineExceeded", DEADLINE_MESSAGE)
+        } else {
+            return false;
+        };
+
+        self.fail(pod, reason, message).await;
+        true
+    }
+
+    /// Completes the facts with the effects of the probes, and plans.
+    fn next_step(&mut self, pod: Option<&Object>, facts: &mut Facts) -> Step {
+        facts.activities = self.stops.activities().chain(self.starts.activities()).collect();
+        for container in &mut facts.containers {
+            let runs = matches!(container.state, plan::ContainerState::Running { .. });
+            container.started = runs && self.probes.started(&container.name);
+        }
+
+        match plan::next(pod, facts) {
+            Step::Sandbox | Step::Start { .. } if pod.is_some_and(|pod| !self.may_start(pod)) => {
+                self.is_held = true;
+                Step::Wait { until: None }
+            }
+            step => step,
+        }
+    }
+
+    fn begin_stops(&mut self, step: &Step, pod: Option<&Object>, state: Option<&PodState>, facts: &Facts) {
+        let Step::Stop { containers, grace_seconds } = step else { return };
+
+        for container in running_states(state) {
+            if containers.iter().any(|name| name == container.name.as_str()) {
+                self.stop(pod, container, *grace_seconds, Turn::Now);
+            } else if plan::stops_all(pod, facts) {
+                // As in Kubernetes, a sidecar's hook and grace period begin with those of the other containers.
+                self.stop(pod, container, *grace_seconds, Turn::AfterOthers);
+            }
+        }
+    }
+
+    /// Updates the pod's status, networks and generated files.
+    async fn maintain(&mut self, pod: &Object, state: Option<&PodState>, facts: &Facts) {
+        self.report(pod, state).await;
+        self.report_back_off(pod, facts);
+        self.follow_networks(pod, state).await;
+        self.follow_files(pod, state).await;
+
+        if docker_style::is_due_for_removal(pod) {
+            self.remove_object(pod).await;
+        }
+    }
+
+    async fn take_step(&mut self, step: &Step, pod: Option<&Object>, state: Option<&PodState>) {
+        let began = clock::millis();
+        let acted = self.act(step, pod).await;
+        let took_ms = clock::millis().saturating_sub(began);
+        debug!(pod = %self.title(), ?step, took_ms, done = acted.is_ok(), "step");
+
+        match acted {
+            Ok(()) => {
+                self.failures = 0;
+                self.logged.remove(&None);
+            }
+            Err(ActError::ImagePending) => {}
+            Err(error)
+                if let Some(pod) = pod
+                    && let Some((reason, message)) = self.rejection(pod, &error) =>
+            {
+                self.fail(pod, reason, &message).await;
+            }
+            Err(error) => {
+                self.record_failure(None, &error).await;
+                if let (ActError::Container { .. }, Some(pod)) = (&error, pod) {
+                    self.report(pod, state).await;
+                }
+                self.back_off().await;
+            }
+        }
+    }
+
+    /// A frozen pod is neither probed nor restarted. Once it is replaced, it is killed without running again.
+    async fn while_frozen(&mut self, pod: Option<&Object>) {
+        if pod.is_some_and(|pod| !control::fencing::is_force_deleted(pod)) {
+            return self.wait_for_change(RETRY_MAX).await;
+        }
+        info!(pod = %self.title(), "killing a frozen pod that has been replaced");
+        self.starts.cancel_all();
+        if let Err(error) = self.act(&Step::Remove, pod).await {
+            self.record_failure(None, &error).await;
+            self.back_off().await;
+        }
+    }
+
+    /// Runs the probes that are due, and stops the containers that have failed one.
+    fn probe(&mut self, pod: Option<&Object>, state: Option<&PodState>) {
+        let Some(pod) = pod.filter(|pod| !has_ended(pod)) else {
+            // The probes of a pod that has ended must not wake this task.
+            (self.probes, self.probed) = (Probes::default(), None);
+            return;
+        };
+        if self.probed.as_deref() != Some(pod.uid()) {
+            (self.probes, self.probed) = (Probes::of(pod), Some(pod.uid().to_string()));
+        }
+        let mut inputs = vec![Input::Running(running(pod, state))];
+        inputs.extend(self.stops.probe_inputs());
+        inputs.append(&mut self.results);
+        while let Ok(ended) = self.ended_probes.try_recv() {
+            inputs.push(ended);
+        }
+
+        for input in inputs {
+            for effect in self.probes.handle(clock::millis(), input) {
+                match effect {
+                    Effect::Probe(which) => self.begin_probe(pod, which),
+                    Effect::Unhealthy { which, message } => {
+                        let message = format!("{} probe failed: {message}", which.kind.as_str());
+                        Report::warning(Pod::KIND, pod, "Unhealthy", &message).send_later(&self.cluster);
+                    }
+                    Effect::Warning { which, message } => {
+                        let message = format!("{} probe warning: {message}", which.kind.as_str());
+                        Report::warning(Pod::KIND, pod, "ProbeWarning", &message).send_later(&self.cluster);
+                    }
+                    Effect::Restart { which } => self.stop_unhealthy(pod, state, &which),
+                }
+            }
+        }
+    }
+
+    /// The probe's grace period overrides the pod's.
+    fn stop_unhealthy(&mut self, pod: &Object, state: Option<&PodState>, which: &ProbeId) {
+        // The plan stops the containers of a deleted pod, in their order.
+        if pod.is_deleting() {
+            return;
+        }
+
+        let probe = which.kind.of(fields::container(pod, &which.container));
+        let grace_seconds = probe.termination_grace_period_seconds().unwrap_or(termination_grace(pod));
+        if let Some(container) = running_states(state).find(|one| one.name.as_str() == which.container) {
+            self.stop(Some(pod), container, grace_seconds, Turn::Now);
+        }
+    }
+
+    fn begin_probe(&self, pod: &Object, which: ProbeId) {
+        let container = fields::container(pod, &which.container);
+        let target = self.target(pod, container, which.kind.of(container).into());
+        let (runtime, ended) = (self.host.runtime.clone(), self.probe_ended.clone());
+        clock::spawn(async move {
+            let outcome = probing::once(&runtime, &target).await;
+            // The pod's task may have ended meanwhile.
+            let _ = ended.send(Input::Ended { which, outcome });
+        });
+    }
+
+    async fn pause(&mut self, until: Option<i64>) {
+        let now = clock::wall().as_millisecond();
+        let wait = until.map_or(Duration::from_secs(3600), |until| {
+            Duration::from_millis(u64::try_from(until - now).unwrap_or(0))
+        });
+        let check = self.checking.as_ref().and_then(health::Checking::due);
+        let probe = self
+            .probes
+            .next()
+            .into_iter()
+            .chain(check)
+            .chain(self.starts.next_retry_ms())
+            .min()
+            .map(|due| Duration::from_millis(due.saturating_sub(clock::millis())));
+        let wait = probe.map_or(wait, |probe| probe.min(wait));
+        self.wait_for_change(if self.needs_retry { wait.min(RETRY_MAX) } else { wait }).await;
+    }
+
+    async fn wait_for_change(&mut self, at_most: Duration) {
+        self.subscribe();
+        tokio::select! {
+            // Changes come first, because the next pass would consume them without retrying the failed starts.
+            biased;
+            Ok(()) = self.pod.changed() => self.starts.retry_now(),
+            Ok(()) = self.changes.changed() => self.starts.retry_now(),
+            Some(message) = self.excess.recv() => self.exceeded = Some(message),
+            () = self.wake.notified() => self.starts.retry_now(),
+            Some(ended) = self.ended_starts.recv() => self.finish_start(*ended).await,
+            Some(ended) = self.ended_probes.recv() => self.results.push(ended),
+            () = tokio::time::sleep(at_most) => {}
+        }
+    }
+
+    /// Namespace and name, as far as they are known.
+    fn title(&self) -> String {
+        let known = self.last.as_ref();
+        known.map_or(self.uid.as_str().to_string(), |pod| format!("{}/{}", pod.namespace(), pod.name()))
+    }
+
+    async fn back_off(&mut self) {
+        self.failures = self.failures.saturating_add(1);
+        self.wait_for_change(retry_delay(self.failures)).await;
+    }
+
+    async fn act(&mut self, step: &Step, pod: Option<&Object>) -> Result<(), ActError> {
+        let runtime = &self.host.runtime;
+        let present = || pod.ok_or_else(|| failed("the pod was removed"));
+
+        match step {
+            Step::Sandbox if let Some(pod) = pod.filter(|pod| containers::is(pod, containers::CONTAINER)) => {
+                self.sandbox_or_reason(pod).await
+            }
+            Step::Sandbox => self.sandbox(present()?).await,
+            Step::Create => self.create(present()?).await,
+            Step::Pause(paused) => self.set_paused(present()?, *paused).await,
+            Step::Start { container, attempt } => {
+                self.begin_start(present()?, container, Work::Start { attempt: *attempt }).await;
+                Ok(())
+            }
+            Step::Discard { container } => {
+                self.begin_start(present()?, container, Work::Discard).await;
+                Ok(())
+            }
+            Step::Release => {
+                self.host.fabric.detach(self.uid.as_str()).await;
+                runtime.release_pod(&self.uid).await.map_err(failed)?;
+                self.host.addresses.release(self.uid.as_str());
+                Ok(())
+            }
+            Step::Detach => {
+                self.host.fabric.detach(self.uid.as_str()).await;
+                self.attached = false;
+                Ok(())
+            }
+            Step::Remove => {
+                self.host.fabric.detach(self.uid.as_str()).await;
+                runtime.remove_pod(&self.uid).await.map_err(failed)?;
+                self.host.addresses.release(self.uid.as_str());
+                Ok(())
+            }
+            Step::Forget => self.forget().await,
+            Step::Stop { .. } | Step::Wait { .. } => Ok(()),
+        }
+    }
+
+    /// Deletes the object of a pod that has gone from this node, if it is still the same pod.
+    async fn forget(&self) -> Result<(), ActError> {
+        let Some(pod) = &self.last else { return Ok(()) };
+        let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
+        let view = self.cluster.store.view();
+        let Some(entry) = view.get(target.key().as_bytes()) else { return self.settle().await };
+        let current = decode_object(entry).map_err(failed)?;
+        if current.uid() != pod.uid() {
+            return self.settle().await;
+        }
+        if current.finalizers() == [control::job_tracking::FINALIZER] {
+            // Its Job is about to count it.
+            return self.settle().await;
+        }
+        if !current.finalizers().is_empty() {
+            // The removal of the last finalizer wakes this task.
+            return Err(failed(format!("waiting for finalizers {}", current.finalizers().join(", "))));
+        }
+        let plan = TransactionBuilder::new()
+            .expect_revision(&target.key(), entry.mod_revision().0)
+            .delete(&target.key());
+        self.cluster.store.transact(plan.build(), None).await.map_err(failed)?;
+        self.settle().await
+    }
+
+    /// Waits until the deletion has come back as a change, so that it is not done twice.
+    async fn settle(&self) -> Result<(), ActError> {
+        let mut pod = self.pod.clone();
+        let _ = tokio::time::timeout(Duration::from_secs(1), pod.wait_for(Option::is_none)).await;
+        Ok(())
+    }
+}
+
+/// The pod's deadline by this machine's clock, on which its plan is based.
+fn local_deadline(pod: &Object, now_ms: i64) -> Option<i64> {
+    let agreed = clock::agreed();
+    let remaining_ms = plan::deadline(pod, agreed)?.saturating_sub(agreed.as_millisecond());
+
+    Some(now_ms.saturating_add(remaining_ms))
+}
+
+/// The delay after this many failures in a row.
+fn retry_delay(failures: u32) -> Duration {
+    Duration::from_millis(100 << failures.min(8)).min(RETRY_MAX)
+}

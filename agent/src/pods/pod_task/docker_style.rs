@@ -1,0 +1,103 @@
+//! Creates, pauses and removes Docker-style containers, for whose start a user is waiting.
+//!
+//! A failure to start is reported in the container's state, which ends the wait, unless it is transient.
+
+use api::containers::lifecycle::{self, RESTART};
+use api::typed::Pod;
+use api::{Object, containers};
+use runtime::ids::ContainerName;
+use runtime::spec::PodSpec;
+use runtime::state::{ContainerState, ContainerStatus, PodState};
+use tracing::warn;
+
+use super::{ActError, PodTask, failed};
+use crate::events::Report;
+use crate::objects::Target;
+use crate::objects::container_requests::{self, Action};
+use crate::objects::delete::DeleteOptions;
+use crate::pods::fields::{first_container, has_ended};
+use crate::pods::status;
+use crate::pods::status::Reason;
+use crate::pods::{claims, plan};
+
+impl PodTask {
+    /// Clears a stopped container's failures, so that the next start reports only its own.
+    pub(super) fn forget_failures_if_stopped(&mut self, pod: &Object) {
+        if containers::stopped(pod).is_some() && !lifecycle::is_unstarted(pod) && !self.waiting.is_empty() {
+            self.waiting.clear();
+            self.failures = 0;
+            self.starts.forget_failures();
+        }
+    }
+
+    /// Prepares a container's files. It gets no sandbox, and so no address or host ports, until it starts.
+    pub(super) async fn create(&mut self, pod: &Object) -> Result<(), ActError> {
+        let name = first_container(pod).name();
+        let problem = |message| ActError::Container {
+            name: name.into(),
+            reason: Reason::CreateContainerError,
+            message,
+        };
+        let spec = self.unstarted_spec(pod, name).await?;
+        let mut sandbox = PodSpec::new(self.uid.clone(), pod.namespace(), pod.name());
+        self.set_limits(pod, &mut sandbox).await.map_err(|error| problem(error.to_string()))?;
+        self.host
+            .runtime
+            .create_container(sandbox, spec)
+            .await
+            .map_err(|error| problem(error.to_string()))?;
+        self.waiting.remove(name);
+        Ok(())
+    }
+
+    pub(super) fn is_paused(&self, container: &ContainerState) -> bool {
+        matches!(container.status, ContainerStatus::Running(_))
+            && self.host.runtime.is_paused(&self.uid, &container.name)
+    }
+
+    pub(super) async fn set_paused(&self, pod: &Object, paused: bool) -> Result<(), ActError> {
+        let name = ContainerName::new(first_container(pod).name()).map_err(failed)?;
+        self.host.runtime.set_paused(&self.uid, &name, paused).await.map_err(failed)
+    }
+
+    /// Starts a stopped container with the policy `always`, once per boot of the node.
+    pub(super) async fn start_after_boot(&mut self, pod: &Object, state: Option<&PodState>) {
+        let (runtime, is_always) = (&self.host.runtime, containers::said(pod, RESTART) == Some("always"));
+        let Some(known) = state.filter(|_| is_always && !runtime.is_boot_marked(&self.uid)) else { return };
+        // A stop that was requested while the node was down has not been reported yet, and remains in effect.
+        let was_stopped = containers::stopped(pod).is_some() && has_ended(pod) && !pod.is_deleting();
+        if was_stopped && !known.sandboxed && status::first(pod, state).is_some() {
+            let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
+            let start = Action::Start { attached: false };
+            match container_requests::submit(&self.host.objects, target, Some(pod.uid()), start).await {
+                Ok(_) => {}
+                Err(error) if error.code_and_reason().0 >= 500 => return self.needs_retry = true,
+                Err(error) => {
+                    let message = format!("Cannot start the container after the node's boot: {error}");
+                    Report::warning(Pod::KIND, pod, "Failed", &message).send_later(&self.cluster);
+                }
+            }
+        }
+        if let Err(error) = runtime.mark_boot(&self.uid) {
+            warn!(pod = %self.title(), %error, "cannot record that the container's restart policy was applied");
+        }
+    }
+
+    /// Deletes a pod that is to be removed when it exits.
+    pub(super) async fn remove_object(&mut self, pod: &Object) {
+        // Volumes first: the pod records that they are still to be removed.
+        claims::remove_anonymous(&self.host.objects, pod).await;
+        let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
+        let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
+        if let Err(error) = self.host.objects.delete(target, &options).await {
+            warn!(pod = %self.title(), %error, "cannot remove the exited container");
+            self.needs_retry = true;
+        }
+    }
+}
+
+/// Whether a pod has exited and is to be removed. An attached client removes the pod itself.
+pub(super) fn is_due_for_removal(pod: &Object) -> bool {
+    let is = |name| containers::is(pod, name);
+    plan::is_terminal(pod) && !pod.is_deleting() && is(containers::REMOVE) && !is(containers::ATTACHED)
+}

@@ -1,0 +1,142 @@
+//! Enforces a pod's limits: sets its PID limit, and periodically checks its `emptyDir` size limits and
+//! `ephemeral-storage` limits. A pod without such limits is not measured.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::typed::{Pod, StorageMedium};
+use api::{Object, containers, keys};
+use runtime::Runtime;
+use runtime::ids::{PodUid, VolumeName};
+use runtime::spec::PodSpec;
+use tokio::sync::{mpsc, watch};
+use tracing::warn;
+
+use super::PodTask;
+use crate::clock;
+use crate::config::Config;
+use crate::events::Report;
+use crate::pods::limits;
+use crate::pods::spec::SpecError;
+use crate::store::{TransactionBuilder, decode_object};
+
+const PAUSE: Duration = Duration::from_secs(10);
+
+#[derive(Debug, PartialEq, Eq)]
+struct Limit {
+    volume: VolumeName,
+    bytes: u64,
+    /// As the pod's author wrote it.
+    text: String,
+}
+
+/// Reports each exceeded storage limit, until the receiver is dropped.
+pub(super) fn watch(
+    config: &Config,
+    runtime: &Arc<Runtime>,
+    uid: &PodUid,
+    pod: watch::Receiver<Option<Object>>,
+) -> mpsc::Receiver<String> {
+    let (sender, excess) = mpsc::channel(1);
+    let limits = pod.borrow().as_ref().map(limits).unwrap_or_default();
+    let has_storage_limit =
+        config.evicts_for_storage && pod.borrow().as_ref().is_some_and(|pod| limits::storage_limit(pod) > 0);
+    if has_storage_limit || !limits.is_empty() {
+        let (runtime, uid) = (runtime.clone(), uid.clone());
+        clock::spawn(async move {
+            while tokio::time::timeout(PAUSE, sender.closed()).await.is_err() {
+                let current = pod.borrow().clone().filter(|_| has_storage_limit);
+                if let Some(pod) = current
+                    && let Some(state) = runtime.pod(&uid).await
+                    && limits::is_evictable(&state, &pod)
+                {
+                    let usage = runtime.storage_usage(&uid, limits::disk_volumes(&pod)).await;
+                    if let Some(message) = limits::excess(&pod, &usage) {
+                        let _ = sender.try_send(message);
+                    }
+                }
+                for Limit { volume, bytes, text } in &limits {
+                    if runtime.volume_bytes(&uid, volume).await > *bytes {
+                        // The kubelet's message, including the trailing space.
+                        let message =
+                            format!("Usage of EmptyDir volume \"{volume}\" exceeds the limit \"{text}\". ");
+                        let _ = sender.try_send(message);
+                    }
+                }
+            }
+        });
+    }
+    excess
+}
+
+impl PodTask {
+    /// A pod keeps the limits that it was first set up with, also across reboots.
+    pub(super) async fn set_limits(&self, pod: &Object, spec: &mut PodSpec) -> Result<(), SpecError> {
+        (spec.has_limits, spec.pids_limit) = match self.host.runtime.pod(&self.uid).await {
+            Some(known) => (known.spec.has_limits, known.spec.pids_limit),
+            None => (true, limits::pids(pod, self.cluster.config.pod_max_pids)?),
+        };
+        Ok(())
+    }
+
+    /// The message of a pending eviction. A Docker-style container is stopped instead, so that it keeps its files.
+    pub(super) async fn take_eviction(&mut self, pod: Option<&Object>) -> Option<String> {
+        let message = self.exceeded.take().or_else(|| self.shared.take_eviction(&self.uid))?;
+        let Some(pod) = pod.filter(|pod| containers::is(pod, containers::CONTAINER)) else {
+            return Some(message);
+        };
+        let (key, view) = (keys::object(Pod::KIND, pod.namespace(), pod.name()), self.cluster.store.view());
+        let entry = view.get(key.as_bytes())?;
+        let mut current = decode_object(entry).ok()?.without_resource_version();
+        if current.uid() == pod.uid() && containers::stopped(&current).is_none() {
+            let old = current.clone();
+            current.set_annotation(containers::STOPPED, &containers::grace(pod).to_string());
+            api::managed::system::record(Pod::KIND, &old, &mut current, crate::clock::wall());
+            let write = TransactionBuilder::new()
+                .expect_revision(&key, entry.mod_revision().0)
+                .put(&key, current.to_vec());
+            match self.cluster.store.transact(write.build(), None).await {
+                Ok(_) => Report::warning(Pod::KIND, pod, "Stopped", &message).send_later(&self.cluster),
+                Err(error) => {
+                    warn!(pod = pod.name(), %error, "cannot stop a container that uses too much disk space")
+                }
+            }
+        }
+        None
+    }
+}
+
+/// The size limits to check. The kernel enforces those of in-memory volumes.
+fn limits(pod: &Object) -> Vec<Limit> {
+    let limits = Pod::of(pod).spec().volumes().filter_map(|volume| {
+        let size =
+            Some(volume.empty_dir()).filter(|empty| empty.medium() != StorageMedium::Memory)?.size_limit();
+        let bytes = u64::try_from(size.quantity()?.units()).ok().filter(|bytes| *bytes > 0)?;
+        Some(Limit {
+            volume: VolumeName::new(volume.name()).ok()?,
+            bytes,
+            text: size.json().as_str()?.into(),
+        })
+    });
+    limits.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_disk_volumes_with_a_limit_are_checked() {
+        let volume = |name: &str, empty_dir| json!({"name": name, "emptyDir": empty_dir});
+        let volumes = [
+            volume("a", json!({"sizeLimit": "1Mi"})),
+            volume("b", json!({})),
+            volume("c", json!({"sizeLimit": "1Mi", "medium": "Memory"})),
+            volume("d", json!({"sizeLimit": "0"})),
+            json!({"name": "e", "hostPath": {"path": "/"}}),
+        ];
+        let wanted = Limit { volume: VolumeName::new("a").unwrap(), bytes: 1 << 20, text: "1Mi".into() };
+        assert_eq!(limits(&Object(json!({"spec": {"volumes": volumes}}))), [wanted]);
+    }
+}

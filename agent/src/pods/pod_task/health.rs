@@ -1,0 +1,107 @@
+//! Runs the health check of a Docker-style container when its [`Monitor`] says that one is due.
+
+use std::time::Duration;
+
+use api::Object;
+use api::containers::lifecycle::{self, HEALTH_CHECK, Health, HealthCheck, HealthResult};
+use api::containers::{self, CONTAINER};
+use runtime::Runtime;
+use runtime::ids::{ContainerName, PodUid};
+use runtime::state::{ContainerState, ContainerStatus, PodState};
+use tokio::sync::oneshot;
+
+use super::PodTask;
+use super::observing::millis;
+use crate::clock;
+use crate::pods::probes::health::Monitor;
+use crate::pods::{probing, status};
+
+/// The checks of one run. Dropping it ends the one in flight.
+pub(super) struct Checking {
+    /// The container's attempt, and how often fencing has thawed the pod.
+    key: (u32, u32),
+    monitor: Monitor,
+    result: Option<oneshot::Receiver<HealthResult>>,
+}
+
+impl Checking {
+    pub(super) fn due(&self) -> Option<u64> {
+        self.monitor.due()
+    }
+
+    pub(super) fn health_of(&self, container: &ContainerState) -> Option<&Health> {
+        (self.key.0 == container.attempt).then(|| self.monitor.health())
+    }
+}
+
+impl PodTask {
+    /// Takes the result of the last check, and starts the next one if it is due.
+    pub(super) fn check_health(&mut self, pod: Option<&Object>, state: Option<&PodState>) {
+        let before = self.checking.take();
+        let is_checked =
+            |pod: &&Object| containers::is(pod, CONTAINER) && containers::said(pod, HEALTH_CHECK).is_some();
+        let Some(pod) = pod.filter(is_checked) else { return };
+        let Some(container) = status::first(pod, state).filter(|container| !self.is_paused(container)) else {
+            return;
+        };
+        let ContainerStatus::Running(started) = container.status else { return };
+        let (key, now) = ((container.attempt, self.thaws), clock::millis());
+        let mut checking = before.filter(|before| before.key == key).unwrap_or_else(|| {
+            let known = status::of_attempt(pod, container).and_then(|_| lifecycle::health(pod));
+            let ran_for = u64::try_from(clock::wall().as_millisecond() - millis(started.started_at));
+            let monitor =
+                Monitor::new(HealthCheck::of(pod).unwrap_or_default(), known, ran_for.unwrap_or(0), now);
+            Checking { key, monitor, result: None }
+        });
+        if let Some(Ok(result)) = checking.result.as_mut().map(oneshot::Receiver::try_recv) {
+            checking.monitor.ended(now, result);
+        }
+        if let Some(timeout_ms) = checking.monitor.begin(now) {
+            checking.result =
+                Some(self.begin_check(pod, container.name.clone(), Duration::from_millis(timeout_ms)));
+        }
+        self.checking = Some(checking);
+    }
+
+    fn begin_check(
+        &self,
+        pod: &Object,
+        name: ContainerName,
+        timeout: Duration,
+    ) -> oneshot::Receiver<HealthResult> {
+        let (runtime, uid, wake) = (self.host.runtime.clone(), self.uid.clone(), self.wake.clone());
+        let ((mut sender, receiver), args) = (oneshot::channel(), command(pod));
+        clock::spawn(async move {
+            let start = clock::wall().to_string();
+            let outcome = tokio::select! {
+                outcome = run(&runtime, &uid, &name, args, timeout) => outcome,
+                () = sender.closed() => return,
+            };
+            let (exit_code, output) = outcome.unwrap_or_else(|message| (-1, message));
+            let _ = sender.send(HealthResult { start, end: clock::wall().to_string(), exit_code, output });
+            wake.notify_one();
+        });
+        receiver
+    }
+}
+
+fn command(pod: &Object) -> Result<Vec<String>, String> {
+    match HealthCheck::of(pod)?.test.as_slice() {
+        [form, args @ ..] if form == "CMD" => Ok(args.to_vec()),
+        [form, args @ ..] if form == "CMD-SHELL" => Ok([&["/bin/sh".into(), "-c".into()], args].concat()),
+        _ => Err(format!("invalid annotation {HEALTH_CHECK}: its test must start with CMD or CMD-SHELL")),
+    }
+}
+
+/// The exit code and the output.
+async fn run(
+    runtime: &Runtime,
+    uid: &PodUid,
+    name: &ContainerName,
+    args: Result<Vec<String>, String>,
+    timeout: Duration,
+) -> Result<(i32, String), String> {
+    let ended = tokio::time::timeout(timeout, probing::command(runtime, uid, name, args?)).await;
+    let (code, output) = ended.map_err(|_| format!("the health check timed out after {timeout:?}"))??;
+    Ok((code, output.await.concat()))
+}

@@ -1,0 +1,167 @@
+//! Looks up the cluster objects that a pod's containers use, when a container starts and when ConfigMaps
+//! change.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use api::errors::ApiError;
+use api::typed::{ConfigMap, Image, Pod, Secret, Service};
+use api::{Object, keys, service_accounts};
+use control::features;
+use runtime::state::{ContainerStatus, PodState};
+use serde_json::json;
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::PodTask;
+use crate::clock;
+use crate::network::fixed;
+use crate::node;
+use crate::objects::sealed::Opener;
+use crate::pods::dependencies::Obstacles;
+use crate::pods::references;
+use crate::pods::references::DataKind;
+use crate::pods::spec;
+use crate::pods::spec::PodContext;
+use crate::pods::tokens::TokenReader;
+use crate::pods::{PodHost, dependencies, fields, volumes};
+use crate::store::decode_object;
+
+/// Shared by a pod's task and the tasks that start its containers.
+#[derive(Clone)]
+pub(super) struct Lookups {
+    host: Arc<PodHost>,
+    /// Reads the Secrets that the pod names.
+    opener: watch::Sender<Opener>,
+    pub(super) tokens: TokenReader,
+}
+
+impl Lookups {
+    pub(super) fn new(host: Arc<PodHost>, tokens: TokenReader) -> Lookups {
+        Lookups { host, opener: watch::Sender::new(Opener::default()), tokens }
+    }
+
+    /// Calls `read` with the pod's context, from the newest local state.
+    pub(super) fn with_context<T>(&self, pod: &Object, read: impl FnOnce(&PodContext<'_>) -> T) -> T {
+        let view = self.host.cluster.store.view();
+        let entry = |kind, name: &str| view.get(keys::object(kind, pod.namespace(), name).as_bytes());
+        let config_map = |name: &str| match entry(ConfigMap::KIND, name) {
+            // A pod can be a moment ahead of the controller that creates it.
+            None if name == service_accounts::ROOT_CA => {
+                Some(Object(json!({"data": {"ca.crt": self.host.cluster.identity.ca_certificate}})))
+            }
+            found => decode_object(found?).ok(),
+        };
+        let secret = |name: &str| self.opener.borrow().read(entry(Secret::KIND, name)?).ok();
+        let services = |namespace: &str| {
+            let prefix = keys::prefix(Service::KIND, Some(namespace));
+            view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok()).collect()
+        };
+        let host_ip = self.host.cluster.host_ip();
+        let own = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
+        let is_hosts = Pod::of(pod).spec().host_network();
+        read(&PodContext {
+            config_map: &config_map,
+            secret: &secret,
+            token: &|projection| self.tokens.get(projection).map(Some),
+            services: &services,
+            pod_ip: &if is_hosts { host_ip.clone() } else { own.unwrap_or_default() },
+            host_ip: &host_ip,
+            node: self.host.cluster.name(),
+            memory_bytes: node::memory_bytes(),
+            cpus: node::cpus(),
+        })
+    }
+
+    /// Loads the data keys if the pod refers to Secrets.
+    pub(super) async fn load_data_keys(&self, pod: &Object) -> Result<(), ApiError> {
+        let view = self.host.cluster.store.view();
+        let opener = self.opener.borrow().clone();
+        if view.version() >= features::SECRETS
+            && (opener.is_empty() || opener.is_outdated(&view))
+            && (references::all(pod).any(|found| found.kind == DataKind::Secret)
+                || !dependencies::pull_secrets(pod, &view).is_empty())
+        {
+            self.opener.send_replace(self.host.objects.opener(Secret::KIND).await?);
+        }
+        Ok(())
+    }
+}
+
+impl PodTask {
+    /// Subscribes to the objects that the pod now depends on. A new one counts as changed, so no write is missed.
+    pub(super) fn subscribe(&mut self) {
+        let obstacles = Obstacles { is_held: self.is_held, has_failed: !self.waiting.is_empty() };
+        let (pod, store) = (self.pod.borrow().clone(), &self.cluster.store);
+        let wanted = pod.map(|pod| dependencies::of(&pod, &store.view(), obstacles)).unwrap_or_default();
+        if std::mem::replace(&mut self.follows_all_images, wanted.all_images) != wanted.all_images {
+            self.changes = store.subscribe().kinds(wanted.all_images.then_some(Image::KIND).as_slice());
+        }
+        // Another pod may claim one of its addresses before that has been reported.
+        let leases = self.host.addresses.leases(self.uid.as_str()).into_iter().map(|lease| lease.address);
+        let claims =
+            leases.filter(|address| !self.cluster.network().pod_cidr.contains(*address)).map(fixed::key);
+        self.changes.set_keys(wanted.keys.into_iter().chain(claims));
+    }
+
+    /// Sets the CPU weight of a pod that the first release created with the highest weight, which would
+    /// starve newer pods.
+    pub(super) async fn set_cpu_weight(&self) {
+        let Some(pod) = self.pod.borrow().clone() else { return };
+        let containers = spec::weights(&pod);
+        let all = containers.iter().map(|(_, shares)| shares).sum();
+        if let Err(error) = self.host.runtime.weigh(&self.uid, all, containers).await {
+            warn!(pod = pod.name(), %error, "cannot update the pod's CPU weight");
+        }
+    }
+
+    /// Updates the files that running containers mount from ConfigMaps, Secrets, tokens and pod fields.
+    pub(super) async fn follow_files(&mut self, pod: &Object, state: Option<&PodState>) {
+        let containers = state.map(|state| state.containers.as_slice()).unwrap_or(&[]);
+        if containers.is_empty() {
+            return;
+        }
+        self.tokens.save();
+        if self.lookups.load_data_keys(pod).await.is_err() {
+            self.needs_retry = !fields::has_ended(pod);
+            return;
+        }
+
+        // The update in flight wakes this task when it ends.
+        let Ok(updating) = self.updating_files.clone().try_lock_owned() else { return };
+
+        let mut updates = Vec::new();
+        for container in containers.iter().filter(|one| matches!(one.status, ContainerStatus::Running(_))) {
+            let spec = fields::container(pod, container.name.as_str());
+            let found = self.lookups.with_context(pod, |context| volumes::changing(pod, spec, context));
+
+            let mut hasher = DefaultHasher::new();
+            found.hash(&mut hasher);
+            if self.file_hashes.insert(container.name.clone(), hasher.finish()) != Some(hasher.finish()) {
+                updates
+                    .extend(found.into_iter().map(|(volume, files)| (container.name.clone(), volume, files)));
+            }
+        }
+        if updates.is_empty() {
+            return;
+        }
+
+        let runtime = self.host.runtime.clone();
+        let uid = self.uid.clone();
+        let wake = self.wake.clone();
+        let title = self.title();
+        let group = spec::volume_group(pod);
+
+        // The runtime delays an update while it starts another container, which a stalled volume can block.
+        clock::spawn(async move {
+            for (container, volume, files) in updates {
+                if let Err(error) = runtime.replace_files(&uid, &container, &volume, files, group).await {
+                    warn!(pod = %title, %error, "cannot update the files of a volume");
+                }
+            }
+
+            drop(updating);
+            wake.notify_one();
+        });
+    }
+}

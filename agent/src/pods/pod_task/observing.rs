@@ -1,0 +1,123 @@
+//! Translates the runtime's state of a pod into the inputs of [`plan`] and of the probes.
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use runtime::state::{ContainerState, ContainerStatus, Exit, ExitReason, PodState};
+
+use crate::pods::plan;
+use crate::pods::plan::{ContainerFact, Facts};
+use crate::pods::probes::Running;
+use crate::pods::status;
+
+/// Whether a previous agent's sandbox is attached, which the fabric does at startup. Its host ports may have been
+/// rejected unless a container has been created, and attaching again is harmless.
+pub(super) fn attached_before(state: Option<&PodState>) -> bool {
+    state.is_none_or(|state| {
+        state.spec.port_mappings.is_empty() || state.containers.iter().any(|one| !one.is_unstarted())
+    })
+}
+
+pub(super) fn running_states(state: Option<&PodState>) -> impl Iterator<Item = &ContainerState> {
+    let containers = state.into_iter().flat_map(|state| &state.containers);
+
+    containers.filter(|container| matches!(container.status, ContainerStatus::Running(_)))
+}
+
+/// The running containers, with the probe results that the pod's status has for the same attempts.
+pub(super) fn running(pod: &Object, state: Option<&PodState>) -> Vec<Running> {
+    let running = running_states(state).map(|state| {
+        let reported = status::of_attempt(pod, state);
+        Running {
+            container: state.name.as_str().into(),
+            attempt: state.attempt,
+            was_started: reported.is_some_and(|status| status.started() == Some(true)),
+            was_ready: reported.is_some_and(|status| status.ready()),
+        }
+    });
+    running.collect()
+}
+
+pub(super) fn millis(time: runtime::clock::Timestamp) -> i64 {
+    time.nanos() / 1_000_000
+}
+
+pub(super) fn ran_for(exit: &Exit) -> i64 {
+    exit.started_at.map_or(0, |started| millis(exit.finished_at) - millis(started))
+}
+
+pub(super) fn facts(
+    pod: Option<&Object>,
+    state: Option<&PodState>,
+    streaks: &BTreeMap<String, u32>,
+    now: i64,
+) -> Facts {
+    let Some(state) = state else { return Facts { now, ..Facts::default() } };
+    // A container that was lost with its shim or node has not failed.
+    let is_lost = |status: &ContainerStatus| matches!(status, ContainerStatus::Exited(exit) if exit.reason == ExitReason::ShimLost);
+    let streak = |name: &str| streaks.get(name).copied().unwrap_or(0);
+    let ran = state
+        .containers
+        .iter()
+        .filter(|container| !pod.is_some_and(|pod| status::has_not_run(pod, container)));
+    let containers = ran.map(|container| ContainerFact {
+        name: container.name.as_str().into(),
+        attempt: container.attempt,
+        streak: if is_lost(&container.status) { 0 } else { streak(container.name.as_str()) },
+        started: false,
+        replaced: pod.is_some_and(|pod| status::is_replaced(pod, container)),
+        state: match &container.status {
+            ContainerStatus::Creating => plan::ContainerState::Stale,
+            ContainerStatus::Running(started) => {
+                plan::ContainerState::Running { since: millis(started.started_at) }
+            }
+            ContainerStatus::Exited(exit) => {
+                let finished = millis(exit.finished_at);
+                plan::ContainerState::Exited { code: exit.code, started: finished - ran_for(exit), finished }
+            }
+        },
+    });
+    Facts {
+        sandboxed: state.sandboxed,
+        known: true,
+        released: state.released,
+        prepared: state.containers.iter().any(|container| container.is_unstarted()),
+        containers: containers.collect(),
+        now,
+        ..Facts::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runtime::ids::{ContainerName, PodUid};
+    use runtime::spec::{PodSpec, PortMapping, PortProtocol};
+
+    use super::*;
+
+    #[test]
+    fn a_pod_with_host_ports_is_reattached_until_a_container_exists() {
+        let mapping = PortMapping {
+            protocol: PortProtocol::Tcp,
+            host_port: 8080,
+            container_port: 80,
+            host_address: None,
+        };
+        let created = ContainerState {
+            name: ContainerName::new("c").unwrap(),
+            attempt: 0,
+            image: images::Digest::of(b"image"),
+            image_name: None,
+            status: ContainerStatus::Creating,
+        };
+        let before = |port_mappings: &[PortMapping], containers: &[ContainerState]| {
+            let mut spec = PodSpec::new(PodUid::new("a-1").unwrap(), "default", "a");
+            spec.port_mappings = port_mappings.to_vec();
+            let containers = containers.to_vec();
+            attached_before(Some(&PodState { spec, sandboxed: true, released: false, containers }))
+        };
+        assert!(before(&[], &[]));
+        assert!(before(&[mapping], std::slice::from_ref(&created)));
+        assert!(!before(&[mapping], &[]));
+    }
+}

@@ -1,0 +1,409 @@
+//! Chooses the image that a container starts from.
+//!
+//! A container created by `skein run` keeps its image. For other pods, the pull policy determines whether to
+//! contact the registry, and failed pulls are retried with a back-off.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::typed::{Container, Image, Pod, PullPolicy};
+use api::{Object, containers};
+use images::Digest;
+use images::registry::Key;
+use runtime::ids::PodUid;
+use tokio::task::{JoinError, JoinHandle};
+
+use super::ActError;
+use super::lookups::Lookups;
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::disks::pinned::digest_reference;
+use crate::events::Report;
+use crate::images::copies::is_lost;
+use crate::images::pulls::PullRequest;
+use crate::images::{ImageError, find, has_digest, is_built_locally, named, platforms, private};
+use crate::objects::holds;
+use crate::objects::image_records::keys_of;
+use crate::pods::PodHost;
+use crate::pods::dependencies::pull_secrets;
+use crate::pods::fields::first_container;
+use crate::pods::status;
+use crate::pods::status::Reason;
+
+/// The back-off after the first failed pull. It doubles with each further failure.
+const WAIT_MS: u64 = 10_000;
+const WAIT_MAX_MS: u64 = 300_000;
+
+/// How long a start waits for a pull before it checks whether the pod or the cluster's images have changed.
+const SLICE: Duration = Duration::from_secs(1);
+
+/// One container's pulls, by the image's name.
+#[derive(Default)]
+struct Pulling {
+    running: BTreeMap<String, Pull>,
+    failed: BTreeMap<String, Failure>,
+    /// Failed proofs of access to the cluster's copy, by the name in its record.
+    denied: BTreeMap<String, Failure>,
+}
+
+struct Pull {
+    request: PullRequest,
+    began: u64,
+    /// The digest that the name resolved to before the pull.
+    before: Option<String>,
+    /// It outlives the pod, because other pods may need the image.
+    task: JoinHandle<Result<Object, ImageError>>,
+}
+
+struct Failure {
+    request: PullRequest,
+    why: String,
+    wait: u64,
+    until: u64,
+}
+
+impl Pulling {
+    /// The last error, during the back-off. A request with other credentials is not delayed.
+    fn refuses(&self, request: &PullRequest, now: u64) -> Option<ImageError> {
+        let failure = self
+            .failed
+            .get(&request.reference)
+            .filter(|failure| failure.request == *request && now < failure.until)?;
+        Some(ImageError::NotPulled { reference: request.reference.clone(), why: failure.why.clone() })
+    }
+
+    fn failed(&mut self, request: PullRequest, why: &str, now: u64) {
+        back_off(&mut self.failed, request, why, now);
+    }
+}
+
+fn back_off(failures: &mut BTreeMap<String, Failure>, request: PullRequest, why: &str, now: u64) {
+    let before = failures.get(&request.reference).filter(|failure| failure.request == request);
+    let wait = before.map_or(WAIT_MS, |failure| (failure.wait * 2).min(WAIT_MAX_MS));
+    let failure = Failure { why: why.into(), wait, until: now + wait, request };
+    failures.insert(failure.request.reference.clone(), failure);
+}
+
+/// Gets the images of one container.
+pub(super) struct Puller {
+    cluster: Arc<Cluster>,
+    host: Arc<PodHost>,
+    uid: PodUid,
+    lookups: Lookups,
+    pulling: Pulling,
+}
+
+impl Puller {
+    pub(super) fn new(host: Arc<PodHost>, uid: PodUid, lookups: Lookups) -> Puller {
+        Puller { cluster: host.cluster.clone(), host, uid, lookups, pulling: Pulling::default() }
+    }
+
+    /// `last_reason` is why the container's previous start failed.
+    pub(super) async fn image(
+        &mut self,
+        pod: &Object,
+        container: Container<'_>,
+        last_reason: Option<Reason>,
+    ) -> Result<Digest, ActError> {
+        let name = container.name();
+        let (reference, policy) =
+            (container.image(), container.image_pull_policy().or(PullPolicy::IfNotPresent));
+        let again = matches!(last_reason, Some(Reason::ErrImagePull | Reason::ImagePullBackOff));
+        let chosen = match self.pin(pod, name, reference).await {
+            Some(digest) => match self.pinned(pod, digest, reference, policy).await {
+                // The container has files here, and its image is gone from this disk and from every reachable node.
+                // An image that is loaded under the same name is the only way to start it with those files.
+                Err(ImageError::NoHolder { .. }) if self.last_image(pod, name, reference).await.is_some() => {
+                    let chosen = self.choose(pod, name, reference, policy).await;
+                    if let Some(other) = chosen.as_ref().ok().filter(|other| **other != digest) {
+                        let message = format!(
+                            "No reachable node has the container's image {digest}: starting it from {other}, the current {reference}"
+                        );
+                        Report::warning(Pod::KIND, pod, "ImageReplaced", &message).send_later(&self.cluster);
+                    }
+                    chosen
+                }
+                pinned => pinned,
+            },
+            None => self.choose(pod, name, reference, policy).await,
+        };
+        chosen.map_err(|error| {
+            let (reason, message) = match error {
+                ImageError::Pulling { .. } => return ActError::ImagePending,
+                ImageError::Never { .. } => (Reason::ErrImageNeverPull, error.to_string()),
+                error if again => {
+                    (Reason::ImagePullBackOff, format!("Back-off pulling image \"{reference}\": {error}"))
+                }
+                error => (Reason::ErrImagePull, error.to_string()),
+            };
+            ActError::Container { name: name.into(), reason, message }
+        })
+    }
+
+    /// The image that a container of `skein run` is pinned to. The runtime's record is newer than the pod's status.
+    async fn pin(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
+        if !containers::is(pod, containers::CONTAINER) || first_container(pod).name() != name {
+            return None;
+        }
+        self.last_image(pod, name, reference).await.or_else(|| containers::image(pod)?.parse().ok())
+    }
+
+    /// Gets exactly this image: from the cluster, from this node's disk, or else from its registry.
+    async fn pinned(
+        &mut self,
+        pod: &Object,
+        digest: Digest,
+        reference: &str,
+        policy: PullPolicy<'_>,
+    ) -> Result<Digest, ImageError> {
+        let by_digest = digest_reference(reference, &digest.to_string());
+        let image = match holds::record(&self.cluster.store.view(), &digest.to_string()) {
+            Some(image) => image,
+            None if self.is_local(digest).await => return Ok(digest),
+            None if policy == PullPolicy::Never => return Err(ImageError::Never { reference: by_digest }),
+            None => self.pull(pod, &by_digest, None).await?,
+        };
+        self.ensure(pod, &image, policy).await
+    }
+
+    async fn choose(
+        &mut self,
+        pod: &Object,
+        name: &str,
+        reference: &str,
+        policy: PullPolicy<'_>,
+    ) -> Result<Digest, ImageError> {
+        let known = find(&self.cluster.store.view(), reference);
+        // An image that the cluster has lost is pulled again.
+        let is_present =
+            |known: &Object| policy == PullPolicy::Never || (policy != PullPolicy::Always && !is_lost(known));
+        if let Some(known) = known.as_ref().filter(|known| is_present(known) || is_built_locally(known)) {
+            // The state may show the image before its pull has ended.
+            if !platforms::is_pending(known, api::ARCHITECTURE) {
+                for name in [reference, Image::of(known).spec().reference()] {
+                    if let Some(pull) = self.pulling.running.remove(name) {
+                        self.report_pulled(pod, &pull, known);
+                    }
+                }
+            }
+            return self.ensure(pod, known, policy).await;
+        }
+        // A container restarts from this node's copy if its image was removed from the cluster.
+        let own = if known.is_none() { self.has_run_from(pod, name, reference).await } else { None };
+        match (policy, own) {
+            (PullPolicy::IfNotPresent | PullPolicy::Never, Some(own)) => return Ok(own),
+            (PullPolicy::Never, None) => return Err(ImageError::Never { reference: reference.into() }),
+            _ => {}
+        }
+        let image = match (self.pull(pod, reference, known.as_ref()).await, own) {
+            (Err(error @ ImageError::Pulling { .. }), _) => return Err(error),
+            (Err(_), Some(own)) => return Ok(own),
+            (Err(error), None) => {
+                let Some(known) = known else { return Err(error) };
+                if let ImageError::NotPulled { why, .. } = error {
+                    let message = format!(
+                        "Using the cluster's copy of image \"{reference}\", which may be outdated: {why}"
+                    );
+                    Report::normal(Pod::KIND, pod, "Pulled", &message).send_later(&self.cluster);
+                }
+                known
+            }
+            (Ok(image), _) => image,
+        };
+        self.ensure(pod, &image, policy).await
+    }
+
+    /// Unpacks an image. Pulls this node's architecture first if the cluster had no such node when it got the image.
+    async fn ensure(
+        &mut self,
+        pod: &Object,
+        image: &Object,
+        policy: PullPolicy<'_>,
+    ) -> Result<Digest, ImageError> {
+        self.check_access(pod, image).await?;
+        let spec = Image::of(image).spec();
+        let mut completed = None;
+        if policy != PullPolicy::Never && platforms::is_pending(image, api::ARCHITECTURE) {
+            completed = match (self.pull(pod, spec.reference(), None).await, platforms::mismatch(image)) {
+                (Err(ImageError::NotPulled { why, .. }), Some(mismatch)) => {
+                    return Err(ImageError::PlatformNotPulled { mismatch: mismatch.into(), why });
+                }
+                // A container's image may have lost its name to another one.
+                (pulled, _) => {
+                    Some(pulled?).filter(|pulled| Image::of(pulled).spec().index() == spec.index())
+                }
+            };
+        }
+        let image = completed.as_ref().unwrap_or(image);
+        let digest = self.host.images.ensure(image).await?;
+        if let Some(mismatch) = platforms::mismatch(image) {
+            Report::warning(Pod::KIND, pod, "ImagePlatformMismatch", &mismatch.to_string())
+                .send_later(&self.cluster);
+        }
+        Ok(digest)
+    }
+
+    /// Fails if the image is another tenant's. A pod that has already run it may restart.
+    async fn check_access(&mut self, pod: &Object, image: &Object) -> Result<(), ImageError> {
+        if !private::needs_proof(&self.cluster.store.view(), image, pod.namespace()) {
+            return Ok(());
+        }
+        let state = self.host.runtime.pod(&self.uid).await;
+        if state
+            .iter()
+            .flat_map(|state| &state.containers)
+            .any(|one| has_digest(image, &one.image.to_string()))
+        {
+            return Ok(());
+        }
+        let reference = Image::of(image).spec().reference();
+        let private = |why| ImageError::Private { reference: reference.into(), why };
+        let request = PullRequest {
+            reference: reference.into(),
+            keys: self.pull_keys(pod).await.0,
+            ..Default::default()
+        };
+        let last = self.pulling.denied.get(reference);
+        if let Some(last) = last.filter(|last| last.request == request && clock::millis() < last.until) {
+            return Err(private(last.why.clone()));
+        }
+        let proof = self.host.images.prove_access(image, pod.namespace(), &request.keys).await;
+        proof
+            .inspect_err(|why| back_off(&mut self.pulling.denied, request, why, clock::millis()))
+            .map_err(private)
+    }
+
+    /// Pulls the image, unless it is in back-off. Must be called again while the pull is in flight.
+    async fn pull(
+        &mut self,
+        pod: &Object,
+        reference: &str,
+        known: Option<&Object>,
+    ) -> Result<Object, ImageError> {
+        let mut pull = match self.pulling.running.remove(reference) {
+            Some(pull) => pull,
+            None => self.begin(pod, reference, known).await?,
+        };
+        let Ok(pulled) = tokio::time::timeout(SLICE, &mut pull.task).await else {
+            self.pulling.running.insert(reference.into(), pull);
+            return Err(ImageError::Pulling { reference: reference.into() });
+        };
+
+        let broken =
+            |error: JoinError| ImageError::NotPulled { reference: reference.into(), why: error.to_string() };
+        let pulled = pulled.map_err(broken).flatten();
+        match &pulled {
+            Ok(image) => self.report_pulled(pod, &pull, image),
+            Err(ImageError::NotPulled { why, .. }) => self.pulling.failed(pull.request, why, clock::millis()),
+            _ => {}
+        }
+        pulled
+    }
+
+    fn report_pulled(&self, pod: &Object, pull: &Pull, image: &Object) {
+        if pull.before.as_deref() != Some(Image::of(image).spec().digest()) {
+            let took = Duration::from_millis(clock::millis().saturating_sub(pull.began));
+            let message = format!("Successfully pulled image \"{}\" in {took:.1?}", pull.request.reference);
+            Report::normal(Pod::KIND, pod, "Pulled", &message).send_later(&self.cluster);
+        }
+    }
+
+    async fn begin(
+        &mut self,
+        pod: &Object,
+        reference: &str,
+        known: Option<&Object>,
+    ) -> Result<Pull, ImageError> {
+        let (refresh, before) =
+            (known.is_some(), known.map(|known| Image::of(known).spec().digest().to_string()));
+        named(reference)?;
+        let (keys, useless) = self.pull_keys(pod).await;
+        let namespace = (!keys.is_empty()).then(|| pod.namespace().into());
+        let request = PullRequest { reference: reference.into(), keys, refresh, typed: false, namespace };
+        if let Some(error) = self.pulling.refuses(&request, clock::millis()) {
+            return Err(error);
+        }
+        for message in useless {
+            Report::warning(Pod::KIND, pod, "FailedToRetrieveImagePullSecret", &message)
+                .send_later(&self.cluster);
+        }
+        if !refresh {
+            let message = format!("Pulling image \"{reference}\"");
+            Report::normal(Pod::KIND, pod, "Pulling", &message).send_later(&self.cluster);
+        }
+        let (images, wanted) = (self.host.images.clone(), request.clone());
+        let task = clock::spawn(async move { images.pull(&wanted).await });
+        Ok(Pull { request, began: clock::millis(), before, task })
+    }
+
+    /// The credentials in the pod's pull secrets, and a warning for each unusable secret.
+    async fn pull_keys(&mut self, pod: &Object) -> (Vec<Key>, Vec<String>) {
+        let (mut keys, mut useless) = (Vec::new(), Vec::new());
+        let secrets = pull_secrets(pod, &self.cluster.store.view());
+        if secrets.is_empty() {
+            return (keys, useless);
+        }
+        let opened = self.lookups.load_data_keys(pod).await;
+        for name in &secrets {
+            let secret = self.lookups.with_context(pod, |context| (context.secret)(name));
+            if let Some(found) = secret.as_ref().and_then(keys_of) {
+                keys.extend(found);
+                continue;
+            }
+            let why = match (&opened, secret) {
+                (Err(error), _) => error.to_string(),
+                (_, None) => "it does not exist in the pod's namespace".into(),
+                (_, Some(_)) => "it has no valid .dockerconfigjson or .dockercfg".into(),
+            };
+            useless.push(format!("Cannot use the image pull secret {name}: {why}"));
+        }
+        (keys, useless)
+    }
+
+    /// The image of the container's last attempt, if it had this name and this node still has it.
+    async fn has_run_from(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
+        let image = self.last_image(pod, name, reference).await?;
+        self.is_local(image).await.then_some(image)
+    }
+
+    /// The image of the container's last attempt, if it had this name.
+    async fn last_image(&self, pod: &Object, name: &str, reference: &str) -> Option<Digest> {
+        let state = self.host.runtime.pod(&self.uid).await?;
+        let last = state.containers.iter().find(|state| state.name.as_str() == name)?;
+        status::image(pod, last).is_none_or(|image| image == reference).then_some(last.image)
+    }
+
+    async fn is_local(&self, image: Digest) -> bool {
+        let store = self.host.images.store.clone();
+        clock::blocking(move || store.unpacked(&image).is_ok()).await.unwrap_or(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_pulls_back_off_unless_the_credentials_change() {
+        let request = |refresh| PullRequest { reference: "a:1".into(), refresh, ..Default::default() };
+        let mut pulling = Pulling::default();
+        assert!(pulling.refuses(&request(false), 0).is_none());
+        pulling.failed(request(false), "gone", 0);
+        assert!(
+            pulling
+                .refuses(&request(false), 9_999)
+                .unwrap()
+                .to_string()
+                .starts_with("gone; image a:1 is not")
+        );
+        assert!(pulling.refuses(&request(true), 0).is_none(), "another request");
+        assert!(pulling.refuses(&request(false), 10_000).is_none());
+        pulling.failed(request(false), "gone", 10_000);
+        assert!(pulling.refuses(&request(false), 29_999).is_some());
+        for _ in 0..10 {
+            pulling.failed(request(false), "gone", 0);
+        }
+        assert!(pulling.refuses(&request(false), WAIT_MAX_MS).is_none());
+    }
+}

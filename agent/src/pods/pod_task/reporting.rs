@@ -1,0 +1,162 @@
+//! Writes a pod's status, as computed by [`status`], and records events about its failures.
+
+use std::time::Duration;
+
+use api::typed::{Pod, PodPhase};
+use api::{Object, containers, keys};
+use runtime::state::PodState;
+use serde_json::Value;
+use tracing::warn;
+
+use super::{ActError, PodTask, failed};
+use crate::clock;
+use crate::clock::comparison::Verdict;
+use crate::events::Report;
+use crate::pods::fields::has_ended;
+use crate::pods::plan;
+use crate::pods::plan::Facts;
+use crate::pods::status;
+use crate::pods::status::{Observed, Reason, Waiting};
+use crate::store::{TransactionBuilder, decode_object};
+
+/// A lasting failure is reported again after this time, because events expire.
+const REPEAT_MS: u64 = 300_000;
+
+impl PodTask {
+    /// Logs the failure of a step for one container or the whole pod, and records an event if it concerns the user.
+    pub(super) async fn record_failure(&mut self, container: Option<&str>, error: &ActError) {
+        if self.logged.insert(container.map(String::from), error.to_string()) != Some(error.to_string()) {
+            warn!(pod = %self.title(), container, %error, "pod sync failed; retrying");
+        }
+
+        if let (ActError::Sandbox(_) | ActError::Network(_) | ActError::Rejected(_), Some(pod)) =
+            (error, &self.last)
+            && let message = error.to_string()
+            && self.refused.as_ref() != Some(&message)
+        {
+            Report::warning(Pod::KIND, pod, "FailedCreatePodSandBox", &message).send(&self.cluster).await;
+            self.refused = Some(message);
+        }
+        let ActError::Container { name, reason, message } = error else { return };
+        let waiting = Waiting { reason: *reason, message: message.clone() };
+        let is_due =
+            self.reported_at.get(name).is_none_or(|reported| clock::millis() - reported >= REPEAT_MS);
+        if let Some(pod) = self.last.as_ref().filter(|_| is_due || self.waiting.get(name) != Some(&waiting)) {
+            let report = match *reason == Reason::ImagePullBackOff {
+                true => Report::normal(Pod::KIND, pod, "BackOff", message),
+                false => Report::warning(Pod::KIND, pod, "Failed", message),
+            };
+            report.send(&self.cluster).await;
+            self.reported_at.insert(name.clone(), clock::millis());
+        }
+        self.waiting.insert(name.clone(), waiting);
+    }
+
+    /// Records one event per restart attempt.
+    pub(super) fn report_back_off(&mut self, pod: &Object, facts: &Facts) {
+        for (name, attempt) in plan::backing_off(pod, facts) {
+            if self.backing_off.insert(name.into(), attempt) != Some(attempt) {
+                let of = format!("{}_{}({})", pod.name(), pod.namespace(), pod.uid());
+                let message = format!("Back-off restarting failed container {name} in pod {of}");
+                Report::warning(Pod::KIND, pod, "BackOff", &message).send_later(&self.cluster);
+            }
+        }
+    }
+
+    /// Writes the status if it has changed.
+    pub(super) async fn report(&mut self, pod: &Object, state: Option<&PodState>) {
+        // Each write would hold up the next step until it times out. The worker wakes this task when it has a quorum.
+        if !self.shared.is_confirmed() {
+            return;
+        }
+
+        // A pod that was terminated externally is reported until its containers have stopped.
+        let containers = state.map(|state| state.containers.as_slice()).unwrap_or(&[]);
+        if has_ended(pod) && status::shows_all_terminated(pod, containers) {
+            return;
+        }
+        if *Pod::of(pod).status().json() == self.status(pod, state) {
+            return;
+        }
+        if let Err(error) = self.write_status(pod, state).await {
+            warn!(pod = pod.name(), %error, "cannot write the pod's status; retrying on its next change");
+            // The next pass retries the write.
+            self.wake.notify_one();
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    fn status(&self, pod: &Object, state: Option<&PodState>) -> Value {
+        let host_network = Pod::of(pod).spec().host_network();
+        let host_ip = self.cluster.host_ip();
+        let address = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
+        let sandboxed = state.is_some_and(|state| state.sandboxed);
+        let pod_ip = if host_network { Some(host_ip.clone()) } else { address.filter(|_| sandboxed) };
+        let first = status::first(pod, state);
+        let seen = Observed {
+            containers: state.map(|state| state.containers.as_slice()).unwrap_or(&[]),
+            waiting: &self.waiting,
+            pod_ip,
+            host_ip: &host_ip,
+            earlier: &self.earlier,
+            probes: &self.probes,
+            health: first.and_then(|first| self.checking.as_ref()?.health_of(first)),
+            is_paused: first.is_some_and(|first| self.is_paused(first)),
+            now: clock::agreed(),
+            is_clock_trusted: clock::verdict() == Verdict::Trusted,
+        };
+        self.with_networks(pod, status::of(pod, &seen))
+    }
+
+    /// Marks the pod as failed. Its containers are stopped next.
+    pub(super) async fn fail(&self, pod: &Object, reason: &str, message: &str) {
+        let mut ended = pod.clone();
+        let mut edit = Pod::edit(&mut ended);
+        edit.status().phase().set(PodPhase::Failed);
+        edit.status().reason().set(reason);
+        edit.status().message().set(message);
+        let state = self.host.runtime.pod(&self.uid).await;
+        match self.write_status(&ended, state.as_ref()).await {
+            Ok(()) => Report::warning(Pod::KIND, pod, reason, message).send_later(&self.cluster),
+            Err(error) => warn!(pod = pod.name(), %error, "cannot write the pod's final status"),
+        }
+        let mut object = self.pod.clone();
+        let is_reported = |pod: &Option<Object>| pod.as_ref().is_none_or(plan::is_terminal);
+        let _ = tokio::time::timeout(Duration::from_secs(1), object.wait_for(is_reported)).await;
+    }
+
+    /// Writes the status on top of the stored conditions, which others may have changed since `pod` was read.
+    async fn write_status(&self, pod: &Object, state: Option<&PodState>) -> Result<(), ActError> {
+        let mut pod = pod.clone();
+        let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
+        for _ in 0..8 {
+            let view = self.cluster.store.view();
+            let Some(entry) = view.get(key.as_bytes()) else { return Ok(()) };
+            let mut current = decode_object(entry).map_err(failed)?.without_resource_version();
+            // The status of a finished run must not overwrite that of a newer run.
+            let is_other = current.uid() != pod.uid() || containers::run(&current) != containers::run(&pod);
+            Pod::edit(&mut pod).status().conditions().set(Pod::of(&current).status().conditions());
+            let status = self.status(&pod, state);
+            if is_other || *Pod::of(&current).status().json() == status {
+                return Ok(());
+            }
+            let old = current.clone();
+            Pod::edit(&mut current).status().set_json(status);
+            api::managed::system::record(Pod::KIND, &old, &mut current, crate::clock::wall());
+            let plan = TransactionBuilder::new()
+                .expect_revision(&key, entry.mod_revision().0)
+                .put(&key, current.to_vec());
+            match self.cluster.store.transact(plan.build(), None).await {
+                Ok(revision) => {
+                    let _ = self.cluster.store.at_least(revision).await;
+                    return Ok(());
+                }
+                Err(crate::store::TransactError::CompareFailed { actual: Some(actual), .. }) => {
+                    let _ = self.cluster.store.at_least(actual).await;
+                }
+                Err(error) => return Err(failed(error)),
+            }
+        }
+        Err(failed("the write conflicted with other writes eight times in a row"))
+    }
+}

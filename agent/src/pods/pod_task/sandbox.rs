@@ -1,0 +1,164 @@
+//! Creates a pod's sandbox and attaches it to the network.
+
+mod neighbours;
+mod networks;
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
+
+use api::containers::sandbox::Sandbox;
+use api::typed::{ContainerPort, DnsPolicy, Pod, Protocol};
+use api::{Object, containers};
+use control::features;
+use runtime::spec::PodSpec;
+use tracing::debug;
+
+use super::{ActError, PodTask, failed};
+use crate::clock;
+use crate::network;
+use crate::network::FabricError;
+use crate::network::resolv_conf;
+use crate::pods::fields::first_container;
+use crate::pods::host_ports;
+use crate::pods::host_ports::OwnPorts;
+use crate::pods::rejection;
+use crate::pods::rejection::Rejection;
+use crate::pods::spec;
+use crate::pods::status::Reason;
+
+/// Attempts whose failure is not reported, because a container that has just stopped may still hold the
+/// ports.
+const SANDBOX_TRIES: u32 = 2;
+const REGISTRY_PORT: u16 = 5000;
+
+impl PodTask {
+    pub(super) async fn sandbox(&mut self, pod: &Object) -> Result<(), ActError> {
+        self.attached = false;
+        rejection::check(pod).map_err(ActError::Rejected)?;
+
+        let sandbox = Sandbox::of(pod).map_err(ActError::Sandbox)?;
+        let before = self.host.addresses.leases(pod.uid());
+        let report = self.lease(pod, &sandbox).await;
+        if let Some(why) = report.failure {
+            return Err(ActError::Sandbox(why));
+        }
+        let refused = |error: &dyn std::fmt::Display| ActError::Sandbox(error.to_string());
+        let mut spec = self.named_spec(pod, &sandbox).map_err(ActError::Sandbox)?;
+        self.join(pod, &sandbox, &mut spec).await.map_err(ActError::Sandbox)?;
+        spec.shm_size = sandbox.shm_size;
+        spec.namespace_uid = crate::disks::deleted_logs::namespace_uid_of(&self.cluster.store.view(), pod);
+        let (mesh, vxlan) = (self.cluster.identity.member.address.port(), self.cluster.network().vxlan_port);
+        let taken = OwnPorts { api: self.cluster.config.api_port, mesh, vxlan };
+        spec.port_mappings = host_ports::mappings(pod, taken).map_err(|error| refused(&error))?;
+        self.set_limits(pod, &mut spec).await.map_err(|error| refused(&error))?;
+        let existed = self.host.runtime.pod(&self.uid).await.is_some_and(|state| state.sandboxed);
+        let made = self.host.runtime.create_pod(spec.clone()).await.map_err(not_created)?;
+        let leases = self.host.addresses.leases(pod.uid());
+        if existed && (leases != before || containers::is(pod, containers::CONTAINER)) {
+            self.host.runtime.update_hosts(&spec).await.map_err(failed)?;
+        }
+        if let Some(netns) = made.network_namespace {
+            let interfaces = network::local_pods(&spec, &leases, &netns);
+            let began = clock::millis();
+            self.host.fabric.attach_all(pod.uid(), interfaces).await.map_err(ActError::Network)?;
+            debug!(pod = %self.title(), took_ms = clock::millis().saturating_sub(began), "attached the pod to the network");
+        }
+        self.record(pod, report);
+        self.attached = true;
+        Ok(())
+    }
+
+    /// The sandbox of a pod on this node, with the names for its current addresses.
+    fn named_spec(&self, pod: &Object, sandbox: &Sandbox) -> Result<PodSpec, String> {
+        let leases = self.host.addresses.leases(pod.uid());
+        let first = leases.first().map(|lease| lease.address.to_string()).unwrap_or_default();
+        let (host_name, of_node) = (nix::unistd::gethostname().unwrap_or_default(), resolv_conf::read());
+        let made = spec::sandbox(pod, &first, &host_name.to_string_lossy(), &of_node, self.cluster.network());
+        let mut spec = made.map_err(|error| error.to_string())?;
+        spec.hosts
+            .extend(leases.iter().skip(1).map(|lease| (lease.address.into(), vec![spec.hostname.clone()])));
+        // Unlike the node's addresses in the networks, this one also serves published ports.
+        let node = self.cluster.identity.local_ip();
+        spec.hosts.extend(sandbox.gateway_names.iter().map(|name| (node, vec![name.clone()])));
+        // Older nodes would answer in this one's place without applying the container's settings.
+        if containers::is(pod, containers::CONTAINER)
+            && Pod::of(pod).spec().dns_policy() == DnsPolicy::ClusterFirst
+            && self.cluster.store.view().version() >= features::CONTAINERS
+        {
+            let cluster = self.cluster.network().dns_addresses().map(IpAddr::V4);
+            spec.dns = resolv_conf::of_container(Pod::of(pod).spec(), &of_node, &cluster);
+        }
+        Ok(spec)
+    }
+
+    async fn update_hosts(&self, pod: &Object, sandbox: &Sandbox) -> Result<(), String> {
+        let spec = self.named_spec(pod, sandbox)?;
+        self.host.runtime.update_hosts(&spec).await.map_err(|error| error.to_string())
+    }
+
+    /// Why a host port is unavailable. Publishing it would silently take over another program's connections.
+    fn refusal(&self, port: ContainerPort<'_>) -> Option<String> {
+        // A program on another address, such as cluster DNS or systemd-resolved, is not in the way.
+        let mut addresses = match port.host_ip().parse() {
+            Ok(Ipv4Addr::UNSPECIFIED) | Err(_) => self.host.fabric.published.borrow().clone(),
+            Ok(address) => return refusal(port, address, self.cluster.config.is_registry),
+        };
+        addresses.insert(Ipv4Addr::LOCALHOST);
+        addresses.into_iter().find_map(|address| refusal(port, address, self.cluster.config.is_registry))
+    }
+
+    /// Creates the sandbox. A rejected sandbox holds no ports.
+    pub(super) async fn sandbox_or_reason(&mut self, pod: &Object) -> Result<(), ActError> {
+        let mut error = match first_container(pod).ports().find_map(|port| self.refusal(port)) {
+            Some(message) => failed(message),
+            None => match self.sandbox(pod).await {
+                Ok(()) => return Ok(()),
+                Err(error) => error,
+            },
+        };
+        self.host.fabric.detach(self.uid.as_str()).await;
+        if self.failures < SANDBOX_TRIES {
+            return Err(failed(error));
+        }
+        // Users know a container by its name, not by its pod's UID.
+        if let ActError::Network(FabricError::Attach(netfabric::Reason::PortTaken { owner, .. })) = &mut error
+            && let Some(other) =
+                self.host.runtime.pods().await.iter().find(|other| other.spec.uid.as_str() == owner)
+        {
+            owner.clone_from(&other.spec.name);
+        }
+        let name = first_container(pod).name().into();
+        Err(ActError::Container { name, reason: Reason::CreatePodSandboxError, message: error.to_string() })
+    }
+}
+
+fn not_created(error: runtime::SandboxError) -> ActError {
+    let Some(cause) = error.refused_sysctl() else { return ActError::Sandbox(error.to_string()) };
+
+    ActError::Rejected(Rejection::Sysctl(format!("the kernel refuses the {cause}: correct or remove it")))
+}
+
+fn refusal(port: ContainerPort<'_>, address: Ipv4Addr, is_registry: bool) -> Option<String> {
+    let number = u16::try_from(port.host_port()).ok().filter(|number| *number > 0)?;
+    let is_udp = port.protocol() == Protocol::UDP;
+    let error = match is_udp {
+        true => UdpSocket::bind((address, number)).err()?,
+        false => TcpListener::bind((address, number)).err()?,
+    };
+    match error.kind() {
+        ErrorKind::AddrInUse if number == REGISTRY_PORT && is_registry && !is_udp => Some(format!(
+            "port {number} is in use by skein's built-in registry: publish another port, as in -p 5001:{}, or start this node's agent with --no-registry, which leaves the registry to the other nodes",
+            port.container_port()
+        )),
+        ErrorKind::AddrInUse if matches!(number, 80 | 443) => Some(format!(
+            "port {number} is in use by the Ingress proxy ('skein agent --no-ingress' frees it) or by another program: run 'ss -tlpn' on the node to see which"
+        )),
+        ErrorKind::AddrInUse => Some(format!(
+            "port {number} is in use by another program on the node: choose another port, or find the program with 'ss -tulpn' on the node"
+        )),
+        ErrorKind::AddrNotAvailable if port.host_ip() == address.to_string() => {
+            Some(format!("{address} is not an address of the node: remove it from -p"))
+        }
+        _ => None,
+    }
+}

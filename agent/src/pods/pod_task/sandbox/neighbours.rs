@@ -1,0 +1,100 @@
+//! Checks the pods whose namespaces a pod asks to join. Any user who may create pods can name any UID.
+
+use std::sync::Arc;
+
+use api::Object;
+use api::containers::names;
+use api::containers::sandbox::Sandbox;
+use api::pod_security::Level;
+use api::typed::{Pod, PodTemplateSpec};
+use runtime::ids::PodUid;
+use runtime::spec::PodSpec;
+use runtime::state::ContainerStatus;
+
+use crate::objects::guards::pod_security;
+use crate::objects::network::neighbours;
+use crate::pods::plan;
+use crate::pods::pod_task::PodTask;
+
+impl PodTask {
+    /// Makes `spec` use the namespaces of other pods. The network's owner also determines the names in it.
+    pub(super) async fn join(
+        &self,
+        pod: &Object,
+        sandbox: &Sandbox,
+        spec: &mut PodSpec,
+    ) -> Result<(), String> {
+        if sandbox.neighbours().next().is_none() {
+            return Ok(());
+        }
+        let view = self.cluster.store.view();
+        let (all, enforced) = (neighbours(&view, pod), pod_security::policy(&view, pod.namespace()).enforce);
+        for other in &all {
+            if let Some(found) = enforced.violation(PodTemplateSpec::of(other)) {
+                return Err(format!(
+                    "cannot share namespaces with container {}, which violates {found}",
+                    names::shown(&other.0)
+                ));
+            }
+        }
+        if let Some(other) = self.running(&all, "--network", sandbox.network_of.as_deref()).await? {
+            let mut owner = other.uid.to_string();
+            for _ in &all {
+                let Some(object) = all.iter().find(|object| object.uid() == owner) else { break };
+                let of_owner = Sandbox::of(object)?;
+                let named = self.named_spec(object, &of_owner)?;
+                (spec.hostname, spec.hosts, spec.dns) = (named.hostname, named.hosts, named.dns);
+                let Some(next) = of_owner.network_of else { break };
+                owner = next;
+            }
+            spec.host_network |= other.host_network;
+            spec.joined.network = Some(other.uid);
+        }
+        if let Some(other) = self.running(&all, "--ipc", sandbox.ipc_of.as_deref()).await? {
+            spec.host_ipc |= other.host_ipc;
+            spec.joined.ipc = Some(other.uid);
+        }
+        if let Some(other) = self.running(&all, "--pid", sandbox.pid_of.as_deref()).await? {
+            (spec.host_pid, spec.shared_pid) = (spec.host_pid || other.host_pid, false);
+            spec.joined.pid = Some(other.uid);
+        }
+        // The other pod may have these from a pod that no longer exists.
+        if enforced.level > Level::Privileged && (spec.host_network || spec.host_ipc || spec.host_pid) {
+            return Err(format!("sharing a namespace of the node violates PodSecurity \"{enforced}\""));
+        }
+        let is_of_node =
+            |name: &&String| if name.starts_with("net.") { spec.host_network } else { spec.host_ipc };
+        match spec.sysctls.keys().find(is_of_node) {
+            Some(name) => Err(format!("the sysctl {name} would affect the whole node: set it on the node")),
+            None => Ok(()),
+        }
+    }
+
+    /// The sandbox of one of the pod's neighbours, which must be running on this node.
+    async fn running(
+        &self,
+        all: &[Arc<Object>],
+        flag: &str,
+        uid: Option<&str>,
+    ) -> Result<Option<PodSpec>, String> {
+        let Some(uid) = uid else { return Ok(None) };
+        let Some(other) = all.iter().find(|other| other.uid() == uid) else {
+            let id = uid.replace('-', "");
+            return Err(format!(
+                "{flag}: container {id:.12} does not exist in this namespace: recreate this container"
+            ));
+        };
+        let (name, node) = (names::shown(&other.0), Pod::of(other).spec().node_name());
+        if node != self.cluster.name() {
+            return Err(format!("{flag}: container {name} is not on node {}", self.cluster.name()));
+        }
+        let state = self.host.runtime.pod(&PodUid::new(uid).map_err(|error| error.to_string())?).await;
+        let state = state.filter(|state| {
+            !plan::is_terminal(other)
+                && state.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)))
+        });
+        state
+            .map(|state| Some(state.spec))
+            .ok_or_else(|| format!("{flag}: container {name} is not running: start it first"))
+    }
+}

@@ -1,0 +1,174 @@
+//! Keeps a pod's interfaces in line with the networks that it asks for, also while it runs, and reports them.
+
+use std::time::Duration;
+
+use api::containers::sandbox::{self, Endpoint, Interface, NETWORKS_ATTACHED, Report, Sandbox};
+use api::network::{self, DEFAULT, Network};
+use api::typed::{ConditionStatus, Pod, PodCondition, PodStatus};
+use api::{Object, containers, duration, keys};
+use netfabric::Mac;
+use raft_store::View;
+use runtime::state::{ContainerStatus, PodState};
+use serde_json::{Value, json};
+
+use crate::clock;
+use crate::network;
+use crate::network::fixed;
+use crate::network::networks;
+use crate::network::networks::Networks;
+use crate::pods::addresses::Request;
+use crate::pods::plan;
+use crate::pods::pod_task::PodTask;
+
+/// The longest that a container's start waits for the node's DNS server to know it.
+const DNS_WAIT: Duration = Duration::from_secs(1);
+
+impl PodTask {
+    /// Allocates the pod's addresses and frees those that it no longer needs. A network that fails is left out.
+    pub(super) async fn lease(&self, pod: &Object, sandbox: &Sandbox) -> Report {
+        let view = self.cluster.store.view();
+        let (mut requests, mut known, mut failure) = (Vec::new(), Vec::new(), None);
+        for endpoint in self.endpoints(pod, sandbox, &view) {
+            match self.request(pod, &endpoint).await {
+                Ok((network, request)) => {
+                    let gateway = network.gateway.unwrap_or(network::overlay(request.block.range));
+                    known.push((network, gateway));
+                    requests.push(request);
+                }
+                Err(why) => failure = failure.or(Some(why)),
+            }
+        }
+        let assigned = self.host.addresses.assign(pod.uid(), &requests);
+        let interfaces = self.host.addresses.leases(pod.uid()).into_iter().filter_map(|lease| {
+            let (network, gateway) =
+                known.iter().find(|(network, _)| network.cidr.contains(lease.address))?;
+            let (address, prefix_length) = (lease.address, network.cidr.length());
+            Some(Interface { network: network.name.clone(), address, prefix_length, gateway: *gateway })
+        });
+        Report {
+            interfaces: interfaces.collect(),
+            failure: failure.or(assigned.err().map(|error| error.to_string())),
+        }
+    }
+
+    /// A pod that lists no networks stays in that of its address, even if its namespace has moved to another.
+    fn endpoints(&self, pod: &Object, sandbox: &Sandbox, view: &View) -> Vec<Endpoint> {
+        let mut all = sandbox.endpoints(pod, &networks::of_namespace(view, pod.namespace()));
+        if let (None, [only], Some(address)) =
+            (&sandbox.networks, &mut all[..], self.host.addresses.get(pod.uid()))
+            && !networks::named(view, &only.network).is_ok_and(|network| network.cidr.contains(address))
+            && let Some(actual) = Networks::in_view(view).of_address(address)
+        {
+            only.network.clone_from(&actual.name);
+        }
+        all
+    }
+
+    async fn request(&self, pod: &Object, endpoint: &Endpoint) -> Result<(Network, Request), String> {
+        let view = self.cluster.store.view();
+        let network = networks::named(&view, &endpoint.network)?;
+        let block = networks::block(&view, &network, self.cluster.identity.member.block)?;
+        let mac = endpoint.mac_bytes()?.map(Mac);
+        if let Some(address) = endpoint.address {
+            network.check_fixed(address)?;
+            fixed::claim(&self.cluster.store, self.cluster.name(), pod, address).await?;
+        }
+        let Network { cidr, is_internal, .. } = network;
+        let previous = sandbox::addresses(pod).into_iter().find(|address| cidr.contains(*address));
+        Ok((network, Request { cidr, is_internal, block, fixed: endpoint.address, previous, mac }))
+    }
+
+    /// Records what the pod's status is to say. Returns whether that has changed.
+    pub(super) fn record(&self, pod: &Object, report: Report) -> bool {
+        is_reported(pod, &report) && self.host.addresses.set_report(pod.uid(), report)
+    }
+
+    /// Connects a pod that has a sandbox to its new networks, and disconnects it from those that it has left.
+    pub(in crate::pods::pod_task) async fn follow_networks(
+        &mut self,
+        pod: &Object,
+        state: Option<&PodState>,
+    ) {
+        let is_live = self.attached && !plan::is_terminal(pod);
+        let Some(state) = state.filter(|state| is_live && state.sandboxed) else { return };
+        if state.spec.host_network || state.spec.joined.network.is_some() {
+            return;
+        }
+        // Admission rejects an invalid one.
+        let Ok(sandbox) = Sandbox::of(pod) else { return };
+        let addresses = &self.host.addresses;
+        let (before, known) = (addresses.leases(pod.uid()), addresses.report(pod.uid()));
+        let mut report = self.lease(pod, &sandbox).await;
+        let leases = addresses.leases(pod.uid());
+        if leases != before || known.as_ref().is_some_and(|known| known.failure.is_some()) {
+            let netns = self.cluster.config.run.join("netns").join(pod.uid());
+            let attached = self
+                .host
+                .fabric
+                .attach_all(pod.uid(), network::local_pods(&state.spec, &leases, &netns))
+                .await;
+            report.failure = report.failure.or(attached.err().map(|error| error.to_string()));
+        }
+        if leases != before
+            && let Err(why) = self.update_hosts(pod, &sandbox).await
+        {
+            tracing::warn!(pod = %self.title(), why, "cannot update the pod's /etc/hosts");
+        }
+        self.needs_retry |= report.failure.is_some();
+        if self.record(pod, report) {
+            self.wake.notify_one();
+        }
+        let runs =
+            state.containers.iter().any(|container| matches!(container.status, ContainerStatus::Running(_)));
+        if known.is_some() && !runs {
+            self.await_names(pod).await;
+        }
+    }
+
+    /// The DNS server learns from the pod's status which names it sees and where its other queries go.
+    async fn await_names(&self, pod: &Object) {
+        let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
+        let revision = self.cluster.store.view().get(key.as_bytes()).map(|entry| entry.mod_revision());
+        if let Some(revision) = revision {
+            let _ = tokio::time::timeout(DNS_WAIT, self.host.fabric.named(revision)).await;
+        }
+    }
+
+    /// Adds the pod's networks to its status.
+    pub(in crate::pods::pod_task) fn with_networks(&self, pod: &Object, mut status: Value) -> Value {
+        let Some(report) = self.host.addresses.report(pod.uid()) else { return status };
+        let holds = if report.failure.is_none() { ConditionStatus::True } else { ConditionStatus::False };
+        let mut old = Pod::of(pod).status().conditions();
+        let before = old.find(|one| one.type_() == NETWORKS_ATTACHED && one.status() == holds);
+        let since = before
+            .map_or_else(|| json!(duration::rfc3339(clock::wall())), |one| one.last_transition_time().into());
+        let mut own =
+            json!({"type": NETWORKS_ATTACHED, "status": holds.as_str(), "lastTransitionTime": since});
+        PodCondition::edit_json(&mut own).message().set_or_omit(report.message().as_str());
+        let mut all: Vec<Value> = PodStatus::new(&status).conditions().map(Value::from).collect();
+        match all.iter_mut().find(|one| PodCondition::new(one).type_() == NETWORKS_ATTACHED) {
+            Some(place) => *place = own,
+            None => all.push(own),
+        }
+        PodStatus::edit_json(&mut status).conditions().set_json(all);
+        status
+    }
+
+    /// Where the node reaches the pod. Empty if it cannot.
+    pub(in crate::pods::pod_task) fn reachable_address(&self, pod: &Object) -> String {
+        if Pod::of(pod).spec().host_network() {
+            return self.cluster.host_ip();
+        }
+        let other = Sandbox::of(pod).ok().and_then(|sandbox| sandbox.network_of);
+        let address = self.host.addresses.get(other.as_deref().unwrap_or(pod.uid()));
+        address.map(|address| address.to_string()).unwrap_or_default()
+    }
+}
+
+/// The status of an ordinary pod in the default network has only what Kubernetes defines.
+fn is_reported(pod: &Object, report: &Report) -> bool {
+    containers::is(pod, containers::CONTAINER)
+        || containers::said(pod, sandbox::SANDBOX).is_some()
+        || Report::of(pod).is_some()
+        || report.interfaces.iter().any(|interface| interface.network != DEFAULT)
+}

@@ -1,0 +1,325 @@
+//! Stops each container in a task of its own: drains the pod's connections and runs the `preStop` hook, then
+//! sends the stop signal. [`plan`] decides which containers stop, and in which order.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Object;
+use api::typed::Pod;
+use nix::sys::signal::Signal;
+use runtime::ids::{ContainerName, PodUid};
+use runtime::state::{ContainerState, PodState};
+use tokio::sync::{OnceCell, watch};
+use tracing::{debug, warn};
+
+use super::hooks::{Hook, HookKind};
+use super::observing::running_states;
+use super::{ActError, PodTask, failed, retry_delay};
+use crate::clock;
+use crate::events::Report;
+use crate::network::draining;
+use crate::pods::plan;
+use crate::pods::plan::Activity;
+use crate::pods::probes::Input;
+use crate::pods::{PodHost, fields};
+
+/// The minimum time between the stop signal and the kill, however long the hook took.
+const AFTER_HOOK: Duration = Duration::from_secs(2);
+
+/// When a container gets its stop signal, once its hook has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Turn {
+    Now,
+    /// A sidecar waits for the containers that may need it, at most until its grace period ends.
+    AfterOthers,
+}
+
+/// The terms of a stop, which can only become stricter.
+#[derive(Debug, Clone, Copy)]
+struct Order {
+    turn: Turn,
+    grace_seconds: i64,
+    /// When the grace period ends, by the monotonic clock.
+    deadline_ms: u64,
+}
+
+impl Order {
+    fn new(turn: Turn, grace_seconds: i64, now_ms: u64) -> Order {
+        let grace_ms = u64::try_from(grace_seconds).unwrap_or(0).saturating_mul(1_000);
+
+        Order { turn, grace_seconds, deadline_ms: now_ms.saturating_add(grace_ms) }
+    }
+
+    fn update(&mut self, pod: Option<&Object>, newer: Order) {
+        if newer.turn == Turn::Now {
+            self.turn = Turn::Now;
+        }
+        if plan::shortens_grace(pod, self.grace_seconds) {
+            self.grace_seconds = self.grace_seconds.min(newer.grace_seconds);
+            self.deadline_ms = self.deadline_ms.min(newer.deadline_ms);
+        }
+    }
+
+    fn grace(self) -> Duration {
+        Duration::from_secs(u64::try_from(self.grace_seconds).unwrap_or(0))
+    }
+
+    fn remaining(self, now_ms: u64) -> Duration {
+        Duration::from_millis(self.deadline_ms.saturating_sub(now_ms))
+    }
+
+    /// The time from a stop signal that is sent now until the kill.
+    fn until_kill(self, now_ms: u64) -> Duration {
+        self.remaining(now_ms).max(AFTER_HOOK.min(self.grace()))
+    }
+}
+
+/// Dropping it ends its task.
+struct Stop {
+    attempt: u32,
+    order: watch::Sender<Order>,
+    /// The container's `postStart` hook did not succeed.
+    is_abandoned: bool,
+}
+
+/// The stops in flight.
+#[derive(Default)]
+pub(super) struct Stops {
+    by_name: BTreeMap<String, Stop>,
+    /// The containers share one wait for the pod to leave its Services.
+    drained: Arc<OnceCell<()>>,
+}
+
+impl Stops {
+    /// Ends the stops of the containers that have exited.
+    pub(super) fn follow(&mut self, state: Option<&PodState>) {
+        self.by_name.retain(|name, stop| {
+            running_states(state).any(|one| one.name.as_str() == name && one.attempt == stop.attempt)
+        });
+
+        if self.by_name.is_empty() && self.drained.initialized() {
+            self.drained = Arc::default();
+        }
+    }
+
+    pub(super) fn activities(&self) -> impl Iterator<Item = (String, Activity)> {
+        self.by_name.keys().map(|name| (name.clone(), Activity::Stopping))
+    }
+
+    pub(super) fn probe_inputs(&self) -> impl Iterator<Item = Input> {
+        self.by_name.iter().map(|(name, stop)| {
+            if stop.is_abandoned { Input::Abandoned(name.clone()) } else { Input::Stopping(name.clone()) }
+        })
+    }
+}
+
+impl PodTask {
+    /// Begins to stop a running container, or updates its stop.
+    pub(super) fn stop(
+        &mut self,
+        pod: Option<&Object>,
+        container: &ContainerState,
+        grace_seconds: i64,
+        turn: Turn,
+    ) {
+        let name = container.name.as_str();
+        let order = Order::new(turn, grace_seconds, clock::millis());
+        if let Some(stop) = self.stops.by_name.get(name) {
+            stop.order.send_modify(|current| current.update(pod, order));
+            return;
+        }
+
+        debug!(pod = %self.title(), container = name, grace_seconds, "stopping a container");
+        if let Some(pod) = pod {
+            let message = format!("Stopping container {name}");
+            Report::normal(Pod::KIND, pod, "Killing", &message).send_later(&self.cluster);
+        }
+
+        let order = watch::Sender::new(order);
+        let task = StopTask {
+            host: self.host.clone(),
+            uid: self.uid.clone(),
+            name: container.name.clone(),
+            pod: pod.cloned(),
+            stored: self.pod.clone(),
+            hook: pod.and_then(|pod| self.hook(pod, name, HookKind::PreStop)),
+            drained: self.stops.drained.clone(),
+            order: order.subscribe(),
+        };
+        clock::spawn(task.run());
+
+        self.stops
+            .by_name
+            .insert(name.into(), Stop { attempt: container.attempt, order, is_abandoned: false });
+        // The plan can now continue with the other containers.
+        self.wake.notify_one();
+    }
+
+    /// Stops a container whose `postStart` hook did not succeed.
+    pub(super) async fn abandon(&mut self, pod: &Object, name: &str) {
+        let state = self.host.runtime.pod(&self.uid).await;
+        if let Some(container) = running_states(state.as_ref()).find(|one| one.name.as_str() == name) {
+            self.stop(Some(pod), container, fields::termination_grace(pod), Turn::Now);
+        }
+
+        if let Some(stop) = self.stops.by_name.get_mut(name) {
+            stop.is_abandoned = true;
+        }
+    }
+}
+
+struct StopTask {
+    host: Arc<PodHost>,
+    uid: PodUid,
+    name: ContainerName,
+    /// The pod when the stop began.
+    pod: Option<Object>,
+    stored: watch::Receiver<Option<Object>>,
+    hook: Option<Hook>,
+    drained: Arc<OnceCell<()>>,
+    order: watch::Receiver<Order>,
+}
+
+impl StopTask {
+    async fn run(self) {
+        // A failure is retried before the signal.
+        let _ = self.resume().await;
+
+        let stop = async {
+            tokio::select! {
+                biased;
+                () = self.grace_expired() => {}
+                () = self.prepare() => {}
+            }
+            self.signal_until_exit().await;
+        };
+
+        let mut order = self.order.clone();
+        let exited = async { while order.changed().await.is_ok() {} };
+
+        // The exit comes first, so that no signal reaches the container's next attempt.
+        tokio::select! {
+            biased;
+            () = exited => {}
+            () = stop => {}
+        }
+    }
+
+    fn order(&self) -> Order {
+        *self.order.borrow()
+    }
+
+    async fn until_order(&self, is_met: impl FnMut(&Order) -> bool) {
+        let is_closed = self.order.clone().wait_for(is_met).await.is_err();
+        if is_closed {
+            std::future::pending().await
+        }
+    }
+
+    async fn grace_expired(&self) {
+        loop {
+            let order = self.order();
+            let remaining = order.remaining(clock::millis());
+            if remaining.is_zero() {
+                return;
+            }
+
+            let shortened = self.until_order(|newer| newer.deadline_ms < order.deadline_ms);
+            let _ = tokio::time::timeout(remaining, shortened).await;
+        }
+    }
+
+    /// Everything that precedes the stop signal.
+    async fn prepare(&self) {
+        let Some(pod) = &self.pod else { return };
+
+        let drain = async {
+            if plan::is_terminal(pod) {
+                let leave =
+                    || draining::left(&self.host.cluster, &self.host.fabric, pod, self.order().grace());
+                self.drained.get_or_init(leave).await;
+            }
+        };
+        let hook = async {
+            if let Some(hook) = &self.hook {
+                hook.run(&self.host, pod).await;
+            }
+        };
+
+        tokio::join!(drain, hook, self.until_order(|order| order.turn == Turn::Now));
+    }
+
+    async fn signal_until_exit(&self) {
+        let mut failures = 0;
+        loop {
+            let order = self.order();
+            let stopped = tokio::select! {
+                stopped = self.signal(order) => stopped,
+                () = self.until_order(|newer| newer.deadline_ms < order.deadline_ms) => continue,
+            };
+            let Err(error) = stopped else { return };
+
+            failures += 1;
+            if failures == 1 {
+                warn!(pod = %self.uid, container = %self.name, %error, "cannot stop the container; retrying");
+            }
+
+            // Until the pod is deleted, its unsent writes wait for the server to return.
+            let is_deleted = self.stored.borrow().as_ref().is_none_or(Object::is_deleting);
+            if is_deleted {
+                self.host.runtime.abort_nfs_requests(&self.uid).await;
+            }
+            tokio::time::sleep(retry_delay(failures)).await;
+        }
+    }
+
+    async fn signal(&self, order: Order) -> Result<(), ActError> {
+        self.resume().await?;
+
+        let grace = order.until_kill(clock::millis());
+        self.host.runtime.stop_container(&self.uid, &self.name, grace).await.map_err(failed)?;
+        Ok(())
+    }
+
+    /// A paused container cannot handle a signal, and on cgroup v1 it cannot even be killed.
+    async fn resume(&self) -> Result<(), ActError> {
+        let runtime = &self.host.runtime;
+        if !runtime.is_paused(&self.uid, &self.name) {
+            return Ok(());
+        }
+
+        if self.order().grace().is_zero() {
+            // It must not run again before it is killed. A failure is handled by the stop.
+            let _ = runtime.signal(&self.uid, &self.name, Signal::SIGKILL as i32).await;
+        }
+        runtime.set_paused(&self.uid, &self.name, false).await.map_err(failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_stop_is_shortened_by_a_new_grace_period_and_never_extended() {
+        // A stop with 30 s of grace is updated by a deletion.
+        let until_kill = |grace_seconds: i64, now_ms| {
+            let metadata = json!({"deletionTimestamp": "2027-01-01T00:00:00Z", "deletionGracePeriodSeconds": grace_seconds});
+            let pod = Object(json!({"metadata": metadata}));
+
+            let mut order = Order::new(Turn::Now, 30, 0);
+            order.update(Some(&pod), Order::new(Turn::AfterOthers, grace_seconds, now_ms));
+            assert_eq!(order.turn, Turn::Now);
+            order.until_kill(now_ms).as_secs()
+        };
+
+        assert_eq!(until_kill(30, 10_000), 20);
+        assert_eq!(until_kill(25, 10_000), 20);
+        assert_eq!(until_kill(5, 10_000), 5);
+        assert_eq!(until_kill(0, 10_000), 0);
+        assert_eq!(until_kill(30, 30_000), 2, "after a hook that used all of it");
+    }
+}

@@ -1,0 +1,177 @@
+//! Translates a pod spec into the runtime's sandbox: host name, namespaces, sysctls and DNS.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use api::network::ClusterNetwork;
+use api::typed::{DnsPolicy, Pod};
+use api::{Object, containers};
+use runtime::ids::PodUid;
+use runtime::spec::{DnsConfig, PodSpec};
+
+use super::{SpecError, strings, weights};
+use crate::network::resolv_conf;
+use crate::pods::fields::non_empty;
+
+/// The sandbox of a pod on a node with this host name and resolv.conf.
+pub fn sandbox(
+    pod: &Object,
+    pod_ip: &str,
+    host_name: &str,
+    resolv_conf: &str,
+    network: &ClusterNetwork,
+) -> Result<PodSpec, SpecError> {
+    let uid = PodUid::new(pod.uid()).map_err(|error| SpecError::Invalid(error.to_string()))?;
+    let mut spec = PodSpec::new(uid, pod.namespace(), pod.name());
+    let wanted = Pod::of(pod).spec();
+    let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(wanted.hostname());
+    let name = non_empty(hostname).unwrap_or(pod.name());
+    spec.hostname = name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).to_string();
+    (spec.host_network, spec.host_pid, spec.host_ipc) =
+        (wanted.host_network(), wanted.host_pid(), wanted.host_ipc());
+    spec.shared_pid = wanted.share_process_namespace() == Some(true);
+    spec.sysctls = sysctls(pod)?;
+    spec.cpu_shares = Some(weights(pod).iter().map(|(_, shares)| shares).sum());
+    let mut names = vec![spec.hostname.clone()];
+    if let Some(subdomain) = non_empty(wanted.subdomain()) {
+        let full = format!("{}.{subdomain}.{}.svc.cluster.local", spec.hostname, pod.namespace());
+        if wanted.set_hostname_as_fqdn() == Some(true) {
+            spec.hostname = full.clone();
+        }
+        names.insert(0, full);
+    }
+    match pod_ip.parse::<IpAddr>() {
+        _ if spec.host_network && containers::is(pod, containers::CONTAINER) && !hostname.is_empty() => {}
+        // A pod on the host's network has the node's host name.
+        _ if spec.host_network => spec.hostname = host_name.into(),
+        Ok(address) => spec.hosts.push((address, names)),
+        Err(_) => {}
+    }
+    for alias in wanted.host_aliases() {
+        if let Ok(address) = alias.ip().parse() {
+            spec.hosts.push((address, strings(alias.hostnames())));
+        }
+    }
+    spec.dns = dns(pod, spec.host_network, resolv_conf, network);
+    Ok(spec)
+}
+
+/// Whether a sysctl belongs to one of the pod's own namespaces. The list is Docker's.
+fn is_namespaced(sysctl: &str, pod: Pod<'_>) -> bool {
+    let of_ipc = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
+    match sysctl.starts_with("net.") {
+        true => !pod.spec().host_network(),
+        false => !pod.spec().host_ipc() && of_ipc.iter().any(|prefix| sysctl.starts_with(prefix)),
+    }
+}
+
+pub fn sysctls(pod: &Object) -> Result<BTreeMap<String, String>, SpecError> {
+    let sysctls = Pod::of(pod).spec().security_context().sysctls().map(|sysctl| {
+        let name = sysctl.name().replace('/', ".");
+        match is_namespaced(&name, Pod::of(pod)) {
+            true => Ok((name, sysctl.value().to_string())),
+            false => Err(SpecError::Invalid(format!(
+                "the sysctl {name} affects the whole node: set it on the node. A pod may set only namespaced sysctls, such as net.* and kernel.shm*"
+            ))),
+        }
+    });
+    sysctls.collect()
+}
+
+/// `host` is the node's resolv.conf.
+fn dns(pod: &Object, host_network: bool, host: &str, network: &ClusterNetwork) -> DnsConfig {
+    let (own, mut node) = (Pod::of(pod).spec().dns_config(), resolv_conf::parse(host));
+    let cluster: Vec<IpAddr> = network.dns_addresses().map(IpAddr::V4).into();
+    let mut config = match (Pod::of(pod).spec().dns_policy(), host_network) {
+        (DnsPolicy::None, _) => DnsConfig::default(),
+        (DnsPolicy::Default | DnsPolicy::ClusterFirst, true) => {
+            if own.json().as_object().is_none_or(serde_json::Map::is_empty) {
+                // The runtime copies the node's file.
+                return DnsConfig::default();
+            }
+            node
+        }
+        (DnsPolicy::Default, false) => {
+            // The cluster's DNS forwards to a local resolver, such as systemd-resolved's, and so keeps its routing by domain.
+            node.servers.retain(resolv_conf::is_reachable_from_pods);
+            if node.servers.is_empty() { DnsConfig { servers: cluster, ..node } } else { node }
+        }
+        _ => {
+            let namespace = format!("{}.svc.cluster.local", pod.namespace());
+            let mut search = vec![namespace, "svc.cluster.local".into(), "cluster.local".into()];
+            resolv_conf::inherit_search(&mut search, node.search);
+            DnsConfig { servers: cluster, search, options: vec!["ndots:5".into(), "timeout:2".into()] }
+        }
+    };
+    add_new(&mut config.servers, own.nameservers().filter_map(|text| text.parse().ok()));
+    add_new(&mut config.search, strings(own.searches()));
+    resolv_conf::set_options(&mut config, own);
+    config
+}
+
+fn add_new<T: PartialEq>(list: &mut Vec<T>, more: impl IntoIterator<Item = T>) {
+    for item in more {
+        if !list.contains(&item) {
+            list.push(item);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_host_network_pod_has_the_nodes_name_and_no_own_address() {
+        let made = |host_network: bool| {
+            let alias = json!({"ip": "10.0.0.9", "hostnames": ["alias"]});
+            let spec = json!({"hostNetwork": host_network, "hostAliases": [alias]});
+            let pod = Object(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}));
+            sandbox(&pod, "10.42.0.2", "machine", "", &ClusterNetwork::default())
+                .map(|made| (made.hostname, made.hosts.len()))
+                .unwrap()
+        };
+        assert_eq!((made(false), made(true)), (("p".into(), 2), ("machine".into(), 1)));
+    }
+
+    #[test]
+    fn dns_config_is_merged_into_the_dns_policy() {
+        let host = "# by hand\nnameserver 9.9.9.9\nsearch old\nsearch lan\noptions ndots:2 edns0\n";
+        let own = json!({
+            "nameservers": ["1.1.1.1", "9.9.9.9"], "searches": ["lan", "own"],
+            "options": [{"name": "ndots", "value": "3"}, {"name": "rotate"}],
+        });
+        let made = |policy: &str, own: &Value, host_network| {
+            let pod = Object(json!({"spec": {"dnsPolicy": policy, "dnsConfig": own}}));
+            let dns = dns(&pod, host_network, host, &ClusterNetwork::default());
+            let servers = dns.servers.iter().map(ToString::to_string).collect::<Vec<_>>();
+            [servers, dns.search, dns.options].map(|words| words.join(" "))
+        };
+        let merged = ["9.9.9.9 1.1.1.1", "lan own", "edns0 ndots:3 rotate"];
+        assert_eq!(made("Default", &own, false), merged);
+        assert_eq!(made("ClusterFirst", &own, true), merged);
+        assert_eq!(made("None", &own, false), ["1.1.1.1 9.9.9.9", "lan own", "ndots:3 rotate"]);
+        assert_eq!(made("Default", &Value::Null, true), ["", "", ""], "the node's file is copied");
+        assert!(made("ClusterFirst", &Value::Null, false)[1].ends_with(" cluster.local lan"));
+        let [servers, search, _] = made("ClusterFirst", &own, false);
+        assert!(
+            servers.starts_with("10.43.0.10") && servers.ends_with("9.9.9.9") && search.ends_with("lan own")
+        );
+    }
+
+    #[test]
+    fn pods_get_no_loopback_resolver_and_no_overlong_search_list() {
+        let made = |policy: &str, host: &str| {
+            dns(&Object(json!({"spec": {"dnsPolicy": policy}})), false, host, &Default::default())
+        };
+        let stub = "nameserver 127.0.0.53\noptions edns0\nsearch .\n";
+        assert_eq!(made("Default", stub).servers, made("ClusterFirst", stub).servers);
+        assert_eq!((made("Default", stub).search.len(), made("ClusterFirst", stub).search.len()), (0, 3));
+        let mixed = made("Default", "nameserver ::1\nnameserver 9.9.9.9\ndomain lan.");
+        assert_eq!((mixed.servers, mixed.search), (vec![IpAddr::from([9; 4])], vec!["lan".to_string()]));
+        let long = made("ClusterFirst", &format!("search {} lan", "a".repeat(220)));
+        assert_eq!(long.search[3..], ["lan"]);
+    }
+}

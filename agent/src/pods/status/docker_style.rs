@@ -1,0 +1,52 @@
+//! The conditions that report what only a Docker-style container has: created, paused, its health and its PID.
+
+use api::Object;
+use api::containers::lifecycle::{self, CREATED, HEALTH_CHECK, HEALTHY, Health, PAUSED, PROCESS};
+use api::containers::{self, CONTAINER};
+use api::typed::{Pod, PodCondition};
+use runtime::state::{ContainerState, ContainerStatus};
+use serde_json::{Value, json};
+
+use super::{Observed, condition};
+use crate::pods::fields::first_container;
+use crate::pods::probes::health;
+
+/// Whether the runtime's record is that of a created container, even of one whose creation was interrupted.
+pub fn has_not_run(pod: &Object, state: &ContainerState) -> bool {
+    let has_no_start = matches!(&state.status, ContainerStatus::Exited(exit) if exit.started_at.is_none());
+    state.is_unstarted() || has_no_start && lifecycle::is_unstarted(pod)
+}
+
+/// Replaces these conditions in the list.
+pub(super) fn update(list: &mut Vec<Value>, pod: &Object, seen: &Observed<'_>) {
+    if !containers::is(pod, CONTAINER) {
+        return;
+    }
+    list.retain(|found| ![CREATED, PROCESS, PAUSED, HEALTHY].contains(&PodCondition::new(found).type_()));
+    let name = first_container(pod).name();
+    let state = seen.containers.iter().find(|state| state.name.as_str() == name);
+    let mut add = |name, holds, message: String| {
+        let mut added = condition(Pod::of(pod).status(), name, holds, "", seen.now);
+        PodCondition::edit_json(&mut added).message().set_or_omit(&message);
+        list.push(added);
+    };
+    if state.is_some_and(ContainerState::is_unstarted) {
+        add(CREATED, true, String::new());
+    }
+    if let Some(ContainerStatus::Running(started)) = state.map(|state| &state.status) {
+        add(PROCESS, true, started.pid.to_string());
+        if seen.is_paused {
+            add(PAUSED, true, String::new());
+        }
+    }
+    // As in Docker, a container that is paused or has exited is unhealthy.
+    let unchecked = || {
+        let has_run = state.is_some_and(|state| !has_not_run(pod, state));
+        let is_checked = has_run && containers::said(pod, HEALTH_CHECK).is_some();
+        let last = lifecycle::health(pod).or_else(|| is_checked.then(Health::default))?;
+        Some(Health { status: health::UNHEALTHY.into(), ..last })
+    };
+    if let Some(found) = seen.health.cloned().or_else(unchecked) {
+        add(HEALTHY, found.status == health::HEALTHY, json!(found).to_string());
+    }
+}

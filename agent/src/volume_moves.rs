@@ -1,0 +1,285 @@
+//! Moves volumes between nodes: starts and cancels moves, and carries out this node's part of each.
+//!
+//! `control::moves` decides. A move lives in the store, so each node continues its part after a restart.
+
+pub(crate) mod jobs;
+mod record;
+mod replacements;
+mod source;
+mod stream;
+mod target;
+pub(crate) mod tree;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use api::errors::ApiError;
+use api::skein_v1::{MovePhase, MoveRequest, MoveStatus, VolumeMove};
+use api::typed::{Node, PersistentVolume};
+use control::Now;
+use control::features;
+use control::health::Health;
+use control::moves::{self, Action, Facts, Readiness};
+use runtime::Runtime;
+use serde_json::Value;
+use tracing::warn;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::events::Report;
+use crate::identity::roster;
+use crate::images::Images;
+use crate::mesh::wire::{Request, Response};
+use crate::objects::{Freshness, Objects};
+use crate::store::Subscription;
+use crate::volumes;
+use crate::volumes::jobs::Remove;
+use record::object;
+pub use source::serve;
+use target::Target;
+
+/// How often a move in progress is checked, and the pause before a failed step is repeated.
+const TICK: Duration = Duration::from_millis(500);
+/// The same for the removal of its discarded directories.
+const REMOVAL_TICK: Duration = Duration::from_secs(30);
+/// How often a request is planned again after a conflict.
+const ATTEMPTS: usize = 5;
+
+/// A directory to fill with the data of an origin.
+pub struct Filling {
+    pub origin: Value,
+    pub claim: String,
+    pub directory: PathBuf,
+}
+
+/// Fills an empty directory durably. It must stop writing when its future is dropped.
+pub type Fill =
+    Arc<dyn Fn(Filling) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>> + Send + Sync>;
+
+pub struct Mover {
+    cluster: Arc<Cluster>,
+    objects: Objects,
+    images: Arc<Images>,
+    runtime: Arc<Runtime>,
+    fill: OnceLock<Fill>,
+    /// The moves that have a task on this node.
+    tasks: Mutex<BTreeMap<String, Arc<Target>>>,
+}
+
+fn not_found(id: &str) -> ApiError {
+    ApiError::NotFound { resource: "volumemoves.skein.dev".into(), name: id.into() }
+}
+
+impl Mover {
+    pub fn new(images: Arc<Images>, runtime: Arc<Runtime>) -> Mover {
+        let (cluster, objects) = (images.cluster.clone(), images.objects.clone());
+        Mover { cluster, objects, images, runtime, fill: OnceLock::new(), tasks: Mutex::default() }
+    }
+
+    /// Sets the source of data for moves that have an origin.
+    pub fn set_fill(&self, fill: Fill) {
+        let _ = self.fill.set(fill);
+    }
+
+    fn tasks(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Target>>> {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Checks a request and records its move. With an `origin`, the data comes from the [`Fill`].
+    pub async fn start(&self, request: MoveRequest, origin: Option<Value>) -> Result<VolumeMove, ApiError> {
+        let (id, epoch) = (format!("{:012x}", clock::random_u64() >> 16), self.cluster.identity.epoch);
+        let blank = VolumeMove { id, epoch, origin, started: clock::agreed(), ..VolumeMove::default() };
+        for _ in 0..ATTEMPTS {
+            let view = self.objects.view(Freshness::Linearizable).await?;
+            if view.version() < features::VOLUME_MOVES {
+                let why = "volumes can be moved once all nodes are upgraded: see 'skein cluster status'";
+                return Err(ApiError::BadRequest(why.into()));
+            }
+            let setting = (Now { millis: clock::millis(), wall: clock::agreed() }, *self.cluster.network());
+            let (state, asked, blank) = (view.clone(), request.clone(), blank.clone());
+            let planned = clock::blocking(move || moves::plan(&state, setting, &asked, blank)).await;
+            let planned = planned.map_err(|error| ApiError::Internal(error.to_string()))?;
+            let planned = planned.map_err(ApiError::BadRequest)?;
+            if let Readiness::Refused(reason) = replacements::check(self, &view, &planned).await? {
+                return Err(ApiError::BadRequest(reason));
+            }
+            if request.dry_run || record::write(&self.cluster, &view, &planned).await? {
+                return Ok(planned);
+            }
+        }
+        Err(record::contended())
+    }
+
+    /// Fails a move unless it has ended. Returns it as it is then.
+    pub async fn cancel(&self, id: &str) -> Result<VolumeMove, ApiError> {
+        for _ in 0..ATTEMPTS {
+            let view = self.objects.view(Freshness::Linearizable).await?;
+            let found = moves::get(&view, id).ok_or_else(|| not_found(id))?;
+            if found.phase.has_ended() {
+                return Ok(found);
+            }
+            let failed = moves::failed(&found, "it was cancelled");
+            if record::write(&self.cluster, &view, &failed).await? {
+                return Ok(failed);
+            }
+        }
+        Err(record::contended())
+    }
+
+    pub async fn list(&self) -> Result<Vec<VolumeMove>, ApiError> {
+        Ok(moves::all(&self.objects.view(Freshness::Linearizable).await?).collect())
+    }
+
+    /// A move, with the progress that its target reports.
+    pub async fn status(&self, id: &str) -> Result<MoveStatus, ApiError> {
+        let view = self.objects.view(Freshness::Linearizable).await?;
+        let record = moves::get(&view, id).ok_or_else(|| not_found(id))?;
+        let target = self.cluster.roster.by_name(&record.to).filter(|_| !record.phase.has_ended());
+        let response = match target.map(|member| member.node_id()) {
+            Some(node) if node == self.cluster.me() => Some(self.progress(id)),
+            Some(node) => self.cluster.mesh.request(node, Request::MoveProgress { id: id.into() }).await.ok(),
+            None => None,
+        };
+        let Some(Response::Usage(bytes)) = response else { return Ok(MoveStatus { record, progress: None }) };
+        Ok(MoveStatus { record, progress: serde_json::from_slice(&bytes).ok() })
+    }
+
+    /// Answers `Request::MoveProgress`.
+    pub fn progress(&self, id: &str) -> Response {
+        let progress = self.tasks().get(id).map(|target| target.progress());
+        Response::Usage(serde_json::to_vec(&progress).unwrap_or_default())
+    }
+}
+
+/// Runs a task for each open move, until the process ends.
+pub async fn run(mover: Arc<Mover>) {
+    let mut changes = mover.cluster.store.subscribe().prefix(moves::PREFIX);
+    loop {
+        for open in moves::all(&changes.view()).filter(|record| !record.is_closed) {
+            if mover.tasks().contains_key(&open.id) {
+                continue;
+            }
+            let (mover, target) = (mover.clone(), Arc::new(Target::default()));
+            mover.tasks().insert(open.id.clone(), target.clone());
+            clock::spawn(async move {
+                drive(&mover, &open.id, &target).await;
+                mover.tasks().remove(&open.id);
+            });
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Performs the current action until it is done or another one replaces it.
+async fn drive(mover: &Mover, id: &str, target: &Target) {
+    // A replica that is catching up shows phases that are long over.
+    while mover.cluster.store.linearizable().await.is_none() {
+        tokio::time::sleep(TICK).await;
+    }
+    let changes = mover.cluster.store.subscribe().key(moves::key(id));
+    let mut observer = Observer { cluster: &mover.cluster, id, changes, absent_since: [None; 2] };
+    while let Some((record, action)) = observer.decide() {
+        let work = async {
+            perform(mover, target, &record, &action).await;
+            tokio::time::sleep(if record.phase.has_ended() { REMOVAL_TICK } else { TICK }).await;
+        };
+        tokio::select! {
+            () = work => {}
+            () = observer.until_other_than(&record, &action) => {}
+        }
+    }
+}
+
+async fn perform(mover: &Mover, target: &Target, record: &VolumeMove, action: &Action) {
+    let after = match action {
+        Action::Wait => return,
+        Action::Fill | Action::Finish => return target.work(mover, record).await,
+        Action::StopUsers => match source::stop_users(mover, record).await {
+            Ok(()) => VolumeMove { phase: MovePhase::Finishing, ..record.clone() },
+            Err(reason) => moves::failed(record, &reason),
+        },
+        Action::Fail(reason) => moves::failed(record, reason),
+        Action::Remove(paths) => {
+            target.release();
+            remove(mover, record, paths).await;
+            VolumeMove { is_closed: true, ..record.clone() }
+        }
+        Action::Close(closed) => (**closed).clone(),
+    };
+    record::advance(&mover.cluster, record, after).await;
+}
+
+/// Removes the discarded directories of an ended move, retrying until they are gone.
+async fn remove(mover: &Mover, record: &VolumeMove, paths: &[String]) {
+    let cluster = &mover.cluster;
+    for (moved, path) in record.volumes.iter().zip(paths) {
+        loop {
+            // Removal is irreversible, so it is decided from a linearizable read.
+            let Some(view) = cluster.store.linearizable().await else {
+                tokio::time::sleep(TICK).await;
+                continue;
+            };
+            if moves::is_volume(&view, cluster.name(), path) {
+                break;
+            }
+
+            let Err(error) = volumes::run_job(Remove(path.into())).await else { break };
+            warn!(path, %error, "cannot remove the discarded directory of a moved volume");
+            if let Some(volume) = object(&view, PersistentVolume::KIND, "", &moved.volume) {
+                let message = format!("{path} on {}: {error}", cluster.name());
+                Report::warning(PersistentVolume::KIND, &volume, "VolumeFailedDelete", &message)
+                    .send_later(cluster);
+            }
+            tokio::time::sleep(REMOVAL_TICK).await;
+        }
+    }
+}
+
+/// Gathers the facts for the state machine.
+struct Observer<'a> {
+    cluster: &'a Cluster,
+    id: &'a str,
+    changes: Subscription,
+    /// When the source and the target were first seen to be unreachable.
+    absent_since: [Option<u64>; 2],
+}
+
+impl Observer<'_> {
+    /// `None` once the move is closed.
+    fn decide(&mut self) -> Option<(VolumeMove, Action)> {
+        let (view, now, node) = (self.changes.view(), clock::millis(), self.cluster.name());
+        let record = moves::get(&view, self.id).filter(|record| !record.is_closed)?;
+        for (since, name) in self.absent_since.iter_mut().zip([&record.from, &record.to]) {
+            let is_up =
+                object(&view, Node::KIND, "", name).is_some_and(|node| Health::of(&node) == Health::Healthy);
+            *since = (!is_up).then(|| since.unwrap_or(now));
+        }
+        let [source_absent_ms, target_absent_ms] = self.absent_since.map(|since| now - since.unwrap_or(now));
+        let takes_part = !record.phase.has_ended() && (node == record.from || node == record.to);
+        let facts = Facts {
+            node: node.into(),
+            epoch: self.cluster.identity.epoch,
+            source_absent_ms,
+            target_absent_ms,
+            obstacle: takes_part.then(|| moves::obstacle(&view, &record)).flatten(),
+            is_keeper_removed: view.get(roster::key(moves::keeper(&record)).as_bytes()).is_none(),
+        };
+        let action = moves::next(&record, &facts);
+        Some((record, action))
+    }
+
+    async fn until_other_than(&mut self, record: &VolumeMove, action: &Action) {
+        let tick = if record.phase.has_ended() { REMOVAL_TICK } else { TICK };
+        while self.decide().is_some_and(|(now, next)| now.phase == record.phase && next == *action) {
+            tokio::select! {
+                Ok(()) = self.changes.changed() => {}
+                () = tokio::time::sleep(tick) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The part of a move on the node that has the volumes: serves their files, and stops the pods that use them.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use api::errors::ApiError;
+use api::skein_v1::{MovedVolume, VolumeMove};
+use api::typed::{PersistentVolume, Pod};
+use control::directory::DIRECTORY_FINALIZER;
+use control::moves::{self, STOP_MARGIN_MS, STOPPED_PATIENCE_MS};
+use quinn::{RecvStream, SendStream};
+use raft_store::{NodeId, View};
+use runtime::state::ContainerStatus;
+
+use super::jobs::{SendVolume, unreadable};
+use super::record::object;
+use super::{Mover, replacements, stream, tree};
+use crate::clock;
+use crate::mesh::wire;
+use crate::objects::Target;
+use crate::objects::delete::DeleteOptions;
+use crate::pods::{claims, plan};
+use crate::volumes;
+use crate::volumes::jobs::Prepare;
+
+/// The interval between checks whether the pods have stopped.
+const POLL: Duration = Duration::from_millis(25);
+
+/// Answers `Request::CopyVolume`.
+pub async fn serve(
+    mover: &Mover,
+    from: NodeId,
+    id: &str,
+    volume: &str,
+    mut send: SendStream,
+    receive: RecvStream,
+) {
+    // The target tries again if the stream just ends.
+    let Some(view) = mover.cluster.store.linearizable().await else { return };
+    let located = locate(mover, &view, from, id, volume);
+    drop(view);
+
+    let served = match located {
+        Ok((path, is_new)) => {
+            let served = serve_directory(mover, Path::new(&path), is_new, &mut send, receive).await;
+            served.map_err(|error| unreadable(Path::new(&path), &error))
+        }
+        Err(refusal) => Err(refusal),
+    };
+
+    if let Err(why) = served {
+        let mut frame = Vec::new();
+        wire::put_frame(&tree::Message::Failed(why), &mut frame);
+        let _ = send.write_all(&frame).await;
+    }
+}
+
+async fn serve_directory(
+    mover: &Mover,
+    path: &Path,
+    is_new: bool,
+    send: &mut SendStream,
+    receive: RecvStream,
+) -> io::Result<()> {
+    let prepare = |is_new| volumes::run_job(Prepare { path: path.into(), is_new, group: None });
+    match prepare(false).await {
+        Err(error) if is_new && error.kind() == io::ErrorKind::NotFound => prepare(true).await?,
+        found => found?,
+    }
+
+    let config = &mover.cluster.config;
+    let job = SendVolume { path: path.into(), data: config.data.clone(), run: config.run.clone() };
+    stream::serve(job, send, receive).await
+}
+
+/// The directory that a node may copy, and whether no pod has used it yet.
+fn locate(
+    mover: &Mover,
+    view: &View,
+    peer: NodeId,
+    id: &str,
+    volume: &str,
+) -> Result<(String, bool), String> {
+    let (cluster, refused) = (&mover.cluster, "the source has no such move in progress");
+    let record = moves::get(view, id).filter(|record| {
+        let is_target = cluster.roster.get(peer).is_some_and(|member| member.name == record.to);
+        is_target && record.from == cluster.name() && !record.phase.has_ended()
+    });
+    let moved = record.ok_or(refused)?.volumes.into_iter().find(|moved| moved.volume == volume);
+    let stored = object(view, PersistentVolume::KIND, "", volume).ok_or(refused)?;
+    Ok((moved.ok_or(refused)?.from_path, !stored.finalizers().contains(&DIRECTORY_FINALIZER)))
+}
+
+/// Deletes the pods, and returns once none of their containers can write to the volumes. No new one starts,
+/// because this node has seen the phase.
+pub async fn stop_users(mover: &Mover, record: &VolumeMove) -> Result<(), String> {
+    // The copy may have taken hours, so the check at the start of the move is outdated.
+    replacements::until_recreatable(mover, record).await?;
+
+    let (began, mut longest_grace_ms) = (clock::millis(), 0);
+    loop {
+        let (view, waited) = (mover.cluster.store.view(), clock::millis() - began);
+        if let Some(reason) = moves::obstacle(&view, record) {
+            return Err(reason);
+        }
+        for pod in moves::users(&view, record) {
+            let seconds = Pod::of(&pod).spec().termination_grace_period_seconds().unwrap_or(0);
+            longest_grace_ms = longest_grace_ms.max(seconds.unsigned_abs().saturating_mul(1000));
+        }
+        match delete_users(mover, &view, record, false).await {
+            Err(reason) if waited > STOPPED_PATIENCE_MS => return Err(reason),
+            Ok(0) if record.abandons_source || !is_in_use(mover, record).await => return Ok(()),
+            _ if waited > longest_grace_ms.saturating_add(STOP_MARGIN_MS) => {
+                return Err(format!("the pods on {} did not stop in time", record.from));
+            }
+            _ => tokio::time::sleep(POLL).await,
+        }
+    }
+}
+
+/// Returns the number of pods that were still to be deleted.
+pub async fn delete_users(
+    mover: &Mover,
+    view: &View,
+    record: &VolumeMove,
+    dry_run: bool,
+) -> Result<usize, String> {
+    let pods = moves::to_stop(view, record);
+    for pod in &pods {
+        let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
+        let (uid, evicts) = (Some(pod.uid().into()), record.respects_budgets);
+        match mover
+            .objects
+            .delete(target, &DeleteOptions { uid, evicts, dry_run, ..Default::default() })
+            .await
+        {
+            Ok(_) | Err(ApiError::NotFound { .. } | ApiError::Conflict { .. }) => {}
+            Err(ApiError::Disruption(detail)) => {
+                return Err(format!("a disruption budget protects pod {}: {detail}", pod.name()));
+            }
+            Err(error) => return Err(format!("cannot delete pod {}: {error}", pod.name())),
+        }
+    }
+    Ok(pods.len())
+}
+
+/// Whether a pod on this node has a container on the volumes, or may be about to start one.
+async fn is_in_use(mover: &Mover, record: &VolumeMove) -> bool {
+    let here = mover.runtime.pods().await;
+    let view = mover.cluster.store.view();
+    here.iter().any(|state| {
+        let stored = object(&view, Pod::KIND, &state.spec.namespace, &state.spec.name);
+        let stored = stored.filter(|pod| pod.uid() == state.spec.uid.as_str());
+        let has_ended = stored.as_ref().is_some_and(|pod| !pod.is_deleting() && plan::is_terminal(pod));
+        let is_active = state.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)))
+            || (state.sandboxed && !state.released && !has_ended);
+        let may_use =
+            |moved: &MovedVolume| claims::may_use(&mover.runtime, state, &record.namespace, &moved.claim);
+        is_active
+            && stored.map_or_else(|| record.volumes.iter().any(may_use), |pod| moves::mounts(record, &pod))
+    })
+}

@@ -1,0 +1,262 @@
+//! The part of a move on the node that gets the volumes: fills the new directories, and commits the switch.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use api::skein_v1::{MovePhase, MoveProgress, MovedVolume, VolumeMove};
+use api::typed::Pod;
+use control::moves;
+use runtime::helper::Job;
+use tracing::{info, warn};
+
+use super::jobs::{Command, Survey};
+use super::stream::{Download, on_target};
+use super::tree::{CopyError, Progress};
+use super::{Filling, Mover, record, source};
+use crate::clock;
+use crate::mesh::Class;
+use crate::mesh::wire::Request;
+use crate::volumes::jobs::{Prepare, Remove, SyncFileSystem};
+use crate::{images, volumes};
+
+/// After a pass that took less, the pods are stopped.
+const SHORT_PASS_MS: u64 = 1_000;
+const MAX_LIVE_PASSES: u32 = 5;
+/// The pause before a broken stream is opened again.
+const RECONNECT: Duration = Duration::from_millis(500);
+/// How long the copy waits for each image of the pods.
+const IMAGE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The pause between passes while the pods may not be stopped.
+const BLOCKED: Duration = Duration::from_secs(2);
+
+/// What the target keeps from one phase to the next.
+#[derive(Default)]
+pub struct Target {
+    /// Between passes, one for each volume, or none. A pass takes them, so that its failure or cancellation ends them.
+    downloads: Mutex<Vec<Download>>,
+    progress: Progress,
+    passes: AtomicU32,
+    waiting: Mutex<String>,
+}
+
+/// Whether another pass would not shorten the pods' downtime by much.
+fn has_converged(passes: u32, previous_ms: u64, last_ms: u64) -> bool {
+    last_ms < SHORT_PASS_MS || passes >= MAX_LIVE_PASSES || last_ms > previous_ms / 4 * 3
+}
+
+impl Target {
+    pub fn progress(&self) -> MoveProgress {
+        MoveProgress {
+            bytes: self.progress.bytes.load(Relaxed),
+            files: self.progress.files.load(Relaxed),
+            total_bytes: self.progress.total_bytes.load(Relaxed),
+            total_files: self.progress.total_files.load(Relaxed),
+            passes: self.passes.load(Relaxed),
+            waiting: self.waiting.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        }
+    }
+
+    fn wait_for(&self, what: &str) {
+        *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = what.into();
+    }
+
+    fn downloads(&self) -> MutexGuard<'_, Vec<Download>> {
+        self.downloads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Closes the streams and kills their helpers. The next job on a new directory waits until its helper has exited.
+    pub fn release(&self) {
+        self.downloads().clear();
+    }
+
+    /// Does the work of `Copying` or `Finishing`, and enters the next phase.
+    pub async fn work(&self, mover: &Mover, seen: &VolumeMove) {
+        // A switch that an earlier attempt or agent has proposed must not be applied while this one writes.
+        let own = VolumeMove { attempt: seen.attempt + 1, ..seen.clone() };
+        if !record::advance(&mover.cluster, seen, own.clone()).await {
+            return;
+        }
+        if own.phase == MovePhase::Copying {
+            self.wait_for("fetching the pods' images");
+            fetch_images(mover, &own).await;
+            self.wait_for("");
+        }
+        let (result, phase) = match (own.phase, &own.origin) {
+            (MovePhase::Copying, None) => (self.copy_live(mover, &own).await, MovePhase::Stopping),
+            (MovePhase::Copying, Some(_)) => (self.fill(mover, &own).await, MovePhase::Stopping),
+            (_, None) => (self.pass(mover, &own, true).await, MovePhase::Moved),
+            (_, Some(_)) => (each_directory(&own, SyncFileSystem).await, MovePhase::Moved),
+        };
+        if result.is_err() || phase == MovePhase::Moved {
+            self.release();
+        }
+        let next = match result {
+            Ok(()) => VolumeMove { phase, ..own.clone() },
+            Err(error) => {
+                warn!(id = own.id, %error, "a volume move has failed");
+                // If the disk is full, the store may need this space to record the failure.
+                if own.origin.is_none() || own.phase == MovePhase::Copying {
+                    let _ = each_directory(&own, Remove).await;
+                }
+                moves::failed(&own, &error.to_string())
+            }
+        };
+        record::advance(&mover.cluster, &own, next).await;
+    }
+
+    async fn fill(&self, mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
+        let fill =
+            mover.fill.get().ok_or_else(|| CopyError::Failed("this agent cannot restore volumes".into()))?;
+        each_directory(record, Remove).await?;
+        each_directory(record, |path| Prepare { path, is_new: true, group: None }).await?;
+
+        for MovedVolume { claim, to_path, .. } in &record.volumes {
+            let filling = Filling {
+                origin: record.origin.clone().unwrap_or_default(),
+                claim: claim.clone(),
+                directory: to_path.into(),
+            };
+            fill(filling).await.map_err(CopyError::Failed)?;
+        }
+        Ok(())
+    }
+
+    /// Repeats passes while they get shorter, and until the pods may be stopped.
+    async fn copy_live(&self, mover: &Mover, record: &VolumeMove) -> Result<(), CopyError> {
+        let mut previous_ms = u64::MAX;
+        loop {
+            let began = clock::millis();
+            self.pass(mover, record, false).await?;
+            let (passes, took_ms) = (self.passes.fetch_add(1, Relaxed) + 1, clock::millis() - began);
+            let view = mover.cluster.store.view();
+            // Without pods, nothing changes and nobody waits.
+            if has_converged(passes, previous_ms, took_ms) || moves::to_stop(&view, record).is_empty() {
+                let Err(reason) = source::delete_users(mover, &view, record, true).await else { break };
+                self.wait_for(&reason);
+                tokio::time::sleep(BLOCKED).await;
+            }
+            previous_ms = took_ms;
+        }
+        self.wait_for("");
+        Ok(())
+    }
+
+    /// One pass over all volumes. It continues on new streams as long as each interruption is short.
+    async fn pass(&self, mover: &Mover, record: &VolumeMove, is_final: bool) -> Result<(), CopyError> {
+        let mut lost_since = None;
+        loop {
+            let began = clock::millis();
+            for counter in [&self.progress.bytes, &self.progress.files] {
+                counter.store(0, Relaxed);
+            }
+            let passed = self.try_pass(mover, record, is_final).await;
+            let (bytes, now) = (self.progress.bytes.load(Relaxed), clock::millis());
+            let Err(CopyError::Lost(why)) = passed else {
+                info!(
+                    id = record.id,
+                    is_final,
+                    bytes,
+                    took_ms = now - began,
+                    "a pass of a volume move has ended"
+                );
+                return passed;
+            };
+            let since = lost_since.filter(|_| is_final || bytes == 0).unwrap_or(now);
+            let why = format!("the connection from {} to {} is lost: {why}", record.to, record.from);
+            if now - since > moves::patience_ms(record.phase) {
+                return Err(CopyError::Failed(why));
+            }
+            lost_since = Some(since);
+            self.wait_for(&why);
+            tokio::time::sleep(RECONNECT).await;
+        }
+    }
+
+    async fn try_pass(&self, mover: &Mover, record: &VolumeMove, is_final: bool) -> Result<(), CopyError> {
+        let mut downloads = std::mem::take(&mut *self.downloads());
+        if downloads.is_empty() {
+            downloads = self.connect(mover, record).await?;
+        }
+
+        for download in &mut downloads {
+            download.run::<()>(Command::Pass { is_final }, &self.progress).await?;
+        }
+        *self.downloads() = downloads;
+        Ok(())
+    }
+
+    /// Opens the streams, and checks that the volumes fit.
+    async fn connect(&self, mover: &Mover, record: &VolumeMove) -> Result<Vec<Download>, CopyError> {
+        let source = mover.cluster.roster.by_name(&record.from);
+        let source = source.ok_or_else(|| CopyError::Failed(format!("node {} was removed", record.from)))?;
+
+        let mut downloads = Vec::new();
+        for moved in &record.volumes {
+            let request = Request::CopyVolume { id: record.id.clone(), volume: moved.volume.clone() };
+            let opened = mover.cluster.mesh.open(source.node_id(), Class::Bulk, &request).await;
+            let (send, receive) = opened.map_err(|error| CopyError::Lost(error.to_string()))?;
+            downloads.push(Download::start(Path::new(&moved.to_path), send, receive).await?);
+        }
+
+        let mut total_bytes = 0;
+        let mut total_files = 0;
+        let mut needed_by_disk = BTreeMap::new();
+        for download in &mut downloads {
+            let survey: Survey = download.run(Command::Survey, &self.progress).await?;
+            total_bytes += survey.bytes;
+            total_files += survey.files;
+
+            let needed = needed_by_disk.entry(survey.device).or_insert(0);
+            *needed += survey.allocated_bytes;
+            download.run::<()>(Command::CheckSpace { bytes: *needed }, &self.progress).await?;
+        }
+
+        self.progress.total_bytes.store(total_bytes, Relaxed);
+        self.progress.total_files.store(total_files, Relaxed);
+        self.wait_for("");
+        Ok(downloads)
+    }
+}
+
+/// Runs a job on each new directory.
+async fn each_directory<J: Job<Output = ()>>(
+    record: &VolumeMove,
+    job: fn(PathBuf) -> J,
+) -> Result<(), CopyError> {
+    for moved in &record.volumes {
+        let path = Path::new(&moved.to_path);
+        volumes::run_job(job(path.into())).await.map_err(|error| on_target(path, &error))?;
+    }
+    Ok(())
+}
+
+/// Unpacks the pods' images, so that this is not part of their downtime. The pods report any failure later.
+async fn fetch_images(mover: &Mover, record: &VolumeMove) {
+    let view = mover.cluster.store.view();
+    for pod in moves::to_stop(&view, record) {
+        let spec = Pod::of(&pod).spec();
+        for image in
+            spec.containers().chain(spec.init_containers()).filter_map(|one| images::find(&view, one.image()))
+        {
+            let images = mover.images.clone();
+            let _ =
+                tokio::time::timeout(IMAGE_TIMEOUT, clock::spawn(async move { images.ensure(&image).await }))
+                    .await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passes_are_repeated_only_while_they_are_long_and_get_shorter() {
+        assert!(!has_converged(1, u64::MAX, 60_000) && !has_converged(2, 60_000, 5_000));
+        assert!(has_converged(1, u64::MAX, 300) && has_converged(3, 5_000, 4_500));
+        assert!(has_converged(MAX_LIVE_PASSES, 60_000, 5_000));
+    }
+}

@@ -1,0 +1,97 @@
+//! `skein address-pool`: manages the addresses for LoadBalancer Services.
+//!
+//! Chooses a default name for a pool, and warns if its addresses may be unreachable.
+
+use api::balancer;
+use api::prefix::Ipv4Net;
+use clap::Subcommand;
+use hyper::Method;
+use serde_json::json;
+
+use crate::client::Client;
+use crate::commands::CommandError;
+use crate::commands::kubernetes::resources;
+use crate::output;
+
+#[derive(Debug, Subcommand)]
+pub enum AddressPool {
+    /// Add a pool of unused addresses from the nodes' subnet, outside any DHCP range.
+    #[command(visible_alias = "create")]
+    Add {
+        /// A range (FIRST-LAST), a CIDR such as 192.0.2.96/28, or a single address.
+        #[arg(required = true)]
+        addresses: Vec<String>,
+        /// Name of the pool [default: derived from its first address].
+        #[arg(long)]
+        name: Option<String>,
+    },
+    /// List pools, and the Service and node of each allocated address.
+    #[command(visible_alias = "list")]
+    Ls,
+    /// Remove pools that have no allocated addresses.
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// Pool names, or the address ranges as they were added.
+        #[arg(required = true)]
+        names: Vec<String>,
+    },
+}
+
+impl AddressPool {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        match self {
+            AddressPool::Add { addresses, name } => add(client, &addresses, name).await,
+            AddressPool::Ls => list(client).await,
+            AddressPool::Rm { names } => {
+                let pools = resources::all(client, "addresspools").await?;
+                for word in &names {
+                    let added = pools.iter().find(|pool| pool.list("/spec/addresses") == [json!(word)]);
+                    resources::remove(client, "addresspools", added.map_or(word, |pool| pool.name())).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Result<(), CommandError> {
+    let firsts: Vec<_> = addresses.iter().filter_map(|text| Some(*balancer::range(text)?.start())).collect();
+    let name = name.or(firsts.first().map(ToString::to_string)).unwrap_or("pool".into());
+    let body = json!({"metadata": {"name": name}, "spec": {"addresses": addresses}}).to_string();
+    let kind = resources::kind("addresspools")?;
+    client.ask(Method::POST, &kind.path(None), "application/json", body.into_bytes()).await?;
+    println!("{} created", resources::title(kind, &name));
+    let subnets: Vec<String> = client.fetch("/skein/v1/network/subnets").await?;
+    let subnets: Vec<Ipv4Net> = subnets.iter().filter_map(|subnet| subnet.parse().ok()).collect();
+    for first in firsts.iter().filter(|first| !subnets.iter().any(|subnet| subnet.contains(**first))) {
+        output::warn(&format!(
+            "{first} is not in any subnet of this node: clients need a route for it to the nodes' network segment"
+        ));
+    }
+    Ok(())
+}
+
+async fn list(client: &Client) -> Result<(), CommandError> {
+    let (pools, services) =
+        (resources::all(client, "addresspools").await?, resources::all(client, "services").await?);
+    let mut rows = Vec::new();
+    for pool in &pools {
+        let mut used = services.iter().filter_map(|service| {
+            let (address, holder) = balancer::given(service)?;
+            let is_its = balancer::ranges(pool).any(|range| range.contains(&address));
+            is_its.then(|| {
+                [address.to_string(), format!("{}/{}", service.namespace(), service.name()), holder.into()]
+            })
+        });
+        let addresses: Vec<&str> =
+            pool.list("/spec/addresses").iter().filter_map(|one| one.as_str()).collect();
+        let own = [pool.name().to_string(), addresses.join(",")];
+        rows.push([&own[..], &used.next().unwrap_or_default()].concat());
+        rows.extend(used.map(|used| [&own[..], &used].concat()));
+    }
+    output::print(&output::layout(
+        &["NAME", "ADDRESSES", "IN USE", "SERVICE", "HOLDER"].map(String::from),
+        &rows,
+    ));
+    Ok(())
+}

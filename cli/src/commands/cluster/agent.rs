@@ -1,0 +1,195 @@
+//! `skein agent`: parses the agent's flags and runs it in the foreground.
+
+use std::io::IsTerminal;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use ::agent::config::{ChecksumOffload, PublishAddresses};
+use clap::{Args, ValueEnum};
+use nix::sys::stat::{Mode, umask};
+
+use crate::commands::CommandError;
+
+/// The crate that logs two lines for every DNS query.
+const TALKATIVE: &str = "hickory_server";
+
+/// Writes pass through one thread, so further workers would only add memory.
+const MAX_WORKERS: usize = 16;
+
+#[derive(Debug, Args)]
+pub struct Agent {
+    /// Data directory; must be on a persistent file system.
+    #[arg(long, default_value = "/var/lib/skein")]
+    data: PathBuf,
+    /// Runtime state directory; should be on a tmpfs.
+    #[arg(long, default_value = "/run/skein")]
+    run: PathBuf,
+    /// This node's IP address on one of its interfaces [default: auto-detected].
+    #[arg(long)]
+    address: Option<IpAddr>,
+    /// IP address at which other nodes reach this node through 1:1 NAT. It is remembered; to remove it, give the
+    /// interface's address [default: the same as --address].
+    #[arg(long, value_name = "IP", aliases = ["node-external-ip", "advertise-addr"])]
+    advertise_address: Option<IpAddr>,
+    /// UDP port for communication between nodes.
+    #[arg(long, default_value_t = ::agent::config::MESH_PORT)]
+    mesh_port: u16,
+    /// TCP port of the Kubernetes API.
+    #[arg(long, default_value_t = ::agent::config::API_PORT)]
+    api_port: u16,
+    /// Disable the built-in registry on this node, leaving TCP port 5000 free.
+    #[arg(long)]
+    no_registry: bool,
+    /// Make /var/run/docker.sock a link to skein's Docker API, so that clients need no DOCKER_HOST.
+    #[arg(long)]
+    docker_socket: bool,
+    /// Disable the Ingress proxy on this node, leaving TCP ports 80 and 443 free.
+    #[arg(long)]
+    no_ingress: bool,
+    /// Addresses on which published ports and NodePorts answer, besides 127.0.0.1: 'all', 'primary' (the node's cluster
+    /// address), or comma-separated addresses and CIDR ranges [default: all; primary in a cluster created before 0.2.0].
+    #[arg(long, value_name = "ADDRESSES")]
+    publish_addresses: Option<PublishAddresses>,
+    /// TX checksum offload of the VXLAN devices; 'auto' turns it off on VMware's vmxnet3 network cards.
+    #[arg(long, value_name = "MODE", default_value = "auto")]
+    vxlan_checksum_offload: Offload,
+    /// Parent cgroup of all containers, in every hierarchy.
+    #[arg(long, default_value = "/skein")]
+    cgroup_parent: String,
+    /// Maximum processes and threads of each new pod; -1 for no limit [default: a quarter of the kernel's limit, at most 32768].
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    pod_max_pids: Option<i64>,
+    /// On cgroup v2, kill only the chosen process of a pod's container that runs out of memory, not all of its processes.
+    #[arg(long)]
+    single_process_oom_kill: bool,
+    /// Do not evict pods for ephemeral-storage limits or under disk pressure, and ignore ephemeral-storage requests.
+    #[arg(long)]
+    no_storage_eviction: bool,
+    /// How long the logs of deleted pods stay readable, such as 30m or 7d; 0 erases them with the pod.
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = crate::commands::durations::lifetime)]
+    keep_deleted_logs: u64,
+    /// Do not limit connections and uploads per client, or close idle and stalled connections (see docs/reference/limits.md).
+    #[arg(long)]
+    no_client_limits: bool,
+    /// Keep running pods and serving clients after this node has been removed from the cluster.
+    #[arg(long)]
+    serve_after_removal: bool,
+    /// Node name [default: the hostname].
+    #[arg(long)]
+    name: Option<String>,
+    /// DNS servers for names outside the cluster [default: from /etc/resolv.conf].
+    #[arg(long)]
+    upstream_dns: Vec<IpAddr>,
+    /// Lifetime, in seconds, of the node certificates that this node signs as leader.
+    #[arg(long, hide = true, default_value_t = ::agent::timing::CERTIFICATE_LIFETIME.as_secs())]
+    certificate_lifetime_s: u64,
+    /// Interval, in seconds, between replica consistency checks while this node is the leader.
+    #[arg(long, hide = true, default_value_t = ::agent::timing::COMPARE_STATES.as_secs())]
+    compare_states_s: u64,
+    /// Only answer liveness probes while the agent with the same flags restarts (used by 'skein upgrade').
+    #[arg(long, hide = true)]
+    stand_in: bool,
+    /// Log level (error, warn, info, debug) or a filter such as info,agent=debug; hickory_server=info logs every DNS
+    /// query.
+    #[arg(long, env = "SKEIN_LOG", default_value = "info")]
+    log: String,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Offload {
+    Auto,
+    On,
+    Off,
+}
+
+impl Agent {
+    pub fn run(self) -> Result<ExitCode, CommandError> {
+        let filter = tracing_subscriber::EnvFilter::try_new(filter(&self.log))
+            .map_err(|error| CommandError::Usage(format!("--log {}: {error}", self.log)))?;
+        tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_writer(std::io::stderr)
+            .with_ansi(false)
+            .init();
+        if std::io::stderr().is_terminal() {
+            eprintln!(
+                "The agent logs to this terminal until Ctrl-C. To run it in the background: 'skein agent 2>>/var/log/skein.log &'"
+            );
+        }
+        // A panic in one task would leave a partly working agent, so exit and let the supervisor restart it.
+        let tell = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            tell(panic);
+            std::process::abort();
+        }));
+        // Whether container users can read a file must not depend on the invoking shell's umask.
+        umask(Mode::from_bits_truncate(0o022));
+        let config = ::agent::Config {
+            data: self.data,
+            run: self.run,
+            address: self.address,
+            advertise_address: self.advertise_address,
+            mesh_port: self.mesh_port,
+            api_port: self.api_port,
+            is_registry: !self.no_registry,
+            links_docker_socket: self.docker_socket,
+            is_ingress: !self.no_ingress,
+            publish_addresses: self.publish_addresses,
+            checksum_offload: match self.vxlan_checksum_offload {
+                Offload::Auto => ChecksumOffload::Auto,
+                Offload::On => ChecksumOffload::On,
+                Offload::Off => ChecksumOffload::Off,
+            },
+            cgroup_parent: self.cgroup_parent,
+            pod_max_pids: self.pod_max_pids,
+            single_process_oom_kill: self.single_process_oom_kill,
+            evicts_for_storage: !self.no_storage_eviction,
+            keep_deleted_logs: Duration::from_secs(self.keep_deleted_logs),
+            limits_clients: !self.no_client_limits,
+            serves_after_removal: self.serve_after_removal,
+            name: self.name,
+            upstream_dns: self.upstream_dns,
+            certificate_lifetime: Duration::from_secs(self.certificate_lifetime_s),
+            compare_states: Duration::from_secs(self.compare_states_s),
+            commit: crate::commands::COMMIT,
+            built: option_env!("SKEIN_BUILD_TIME")
+                .and_then(|seconds| jiff::Timestamp::from_second(seconds.parse().ok()?).ok()),
+        };
+        config.apply_client_limits();
+        let workers = std::thread::available_parallelism().map_or(0, usize::from).clamp(2, MAX_WORKERS);
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
+        if self.stand_in {
+            let ended = runtime.block_on(::agent::mesh::stand_in::run(&config.data));
+            ended.map_err(|error| CommandError::Environment(error.to_string()))?;
+        } else {
+            runtime.block_on(::agent::run(config))?;
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// Adds a directive that suppresses per-query DNS logs, unless the filter names that crate or already
+/// excludes warnings.
+fn filter(wanted: &str) -> String {
+    let is_stricter = wanted.split(',').any(|part| ["error", "off"].contains(&part.trim()));
+    match is_stricter || wanted.contains(TALKATIVE) {
+        true => wanted.to_owned(),
+        false => format!("{TALKATIVE}=warn,{wanted}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::filter;
+
+    #[test]
+    fn dns_queries_are_logged_only_on_request_and_verbosity_never_increases() {
+        assert_eq!(filter("info"), "hickory_server=warn,info");
+        assert_eq!(filter("error"), "error");
+        assert_eq!(filter("off"), "off");
+        assert_eq!(filter("info,hickory_server=info"), "info,hickory_server=info");
+    }
+}

@@ -1,0 +1,111 @@
+//! The flags that name a repository. Secrets come from files or the environment, never from arguments.
+
+use std::path::{Path, PathBuf};
+
+use api::skein_v1::{BackupCredentials, BackupRepository};
+use clap::Args;
+
+use crate::commands::CommandError;
+use crate::commands::cluster::recovery::read_secret;
+
+const KEY_NAMES: [&str; 2] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
+const TOKEN: &str = "AWS_SESSION_TOKEN";
+
+#[derive(Debug, Args)]
+pub struct Repository {
+    /// An absolute path, or a bucket as s3:https://HOST/BUCKET/PREFIX.
+    #[arg(long = "repository", value_name = "LOCATION")]
+    location: Option<String>,
+    /// File with the password that encrypts the repository; '-' reads standard input [default: $RESTIC_PASSWORD].
+    #[arg(long, value_name = "FILE", requires = "location")]
+    password_file: Option<PathBuf>,
+    /// File with the lines AWS_ACCESS_KEY_ID=... and AWS_SECRET_ACCESS_KEY=... [default: these variables].
+    #[arg(long, value_name = "FILE", requires = "location")]
+    s3_credentials: Option<PathBuf>,
+    /// The bucket's region [default: $AWS_DEFAULT_REGION].
+    #[arg(long, value_name = "REGION", requires = "location")]
+    s3_region: Option<String>,
+    /// File with the certificate of the S3 server's CA, if the nodes do not trust it.
+    #[arg(long, value_name = "FILE", requires = "location")]
+    s3_ca: Option<PathBuf>,
+}
+
+impl Repository {
+    pub fn read(self) -> Result<Option<BackupRepository>, CommandError> {
+        let Some(location) = self.location else { return Ok(None) };
+        let read = |path: Option<PathBuf>| path.as_deref().map(read_secret).transpose();
+        let password = read(self.password_file)?.or_else(|| std::env::var("RESTIC_PASSWORD").ok());
+        let missing =
+            || CommandError::Usage("give the repository's password with --password-file FILE".into());
+        let for_s3 = |name: &str| std::env::var(name).ok().filter(|_| location.starts_with("s3:"));
+        let [access_key_id, secret_access_key] = match &self.s3_credentials {
+            Some(path) => keys(&read_secret(path)?, path)?,
+            None if for_s3(TOKEN).is_some() => return Err(expiring()),
+            None => KEY_NAMES.map(|name| for_s3(name).unwrap_or_default()),
+        };
+        let credentials = BackupCredentials {
+            password: password.ok_or_else(missing)?,
+            access_key_id,
+            secret_access_key,
+            region: self.s3_region.or_else(|| for_s3("AWS_DEFAULT_REGION")).unwrap_or_default(),
+            ca_certificate: read(self.s3_ca)?.unwrap_or_default(),
+        };
+        Ok(Some(BackupRepository { location, credentials }))
+    }
+}
+
+fn expiring() -> CommandError {
+    CommandError::Input(format!("credentials with an {TOKEN} expire: use a permanent access key"))
+}
+
+/// Reads an environment file, or AWS's credentials file with one profile.
+fn keys(text: &str, path: &Path) -> Result<[String; 2], CommandError> {
+    let values = |wanted: &str| {
+        let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
+        let own = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
+        own.map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_string()).collect::<Vec<_>>()
+    };
+    match KEY_NAMES.map(|name| <[String; 1]>::try_from(values(name))) {
+        _ if !values(TOKEN).is_empty() => Err(expiring()),
+        [Ok([id]), Ok([secret])] => Ok([id, secret]),
+        _ => Err(CommandError::Input(format!(
+            "{} must set {} once each",
+            path.display(),
+            KEY_NAMES.join(" and ")
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_file_may_hold_any_text() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "correct horse\n").unwrap();
+        let flags = Repository {
+            location: Some("/srv/backup".into()),
+            password_file: Some(file.path().into()),
+            s3_credentials: None,
+            s3_region: None,
+            s3_ca: None,
+        };
+
+        let repository = flags.read().unwrap().unwrap();
+        assert_eq!(repository.credentials.password, "correct horse");
+    }
+
+    #[test]
+    fn a_credentials_file_holds_one_permanent_key() {
+        let read = |text: &str| keys(text, Path::new("f")).ok();
+        let profile = "[default]\naws_access_key_id = a\naws_secret_access_key = b=\n";
+        assert_eq!(read(profile).unwrap(), ["a", "b="]);
+        assert_eq!(read("export AWS_ACCESS_KEY_ID='a'\nAWS_SECRET_ACCESS_KEY=b").unwrap(), ["a", "b"]);
+        for wrong in
+            ["AWS_ACCESS_KEY_ID=a".into(), profile.repeat(2), format!("{profile}aws_session_token=c")]
+        {
+            assert_eq!(read(&wrong), None, "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,391 @@
+//! An installed cluster as a scenario sees it: faults are drills, and outside is this machine.
+//!
+//! Its methods block, so they must not be called on the runtime's thread.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use agent::mesh::wire::ExecFrame;
+use agent::server::pod_streams::read_frame;
+use api::skein_v1::{DrillKind, DrillRequest, member_state};
+use hyper::Method;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use scenario::clock;
+use scenario::cluster::{Applied, Cluster, Failure, NodeState, NodeStatus};
+use scenario::fault::{Fault, Target};
+use scenario::process::{self, End, Output};
+use scenario::report::terminal;
+use scenario::session::{COMMAND_LIMIT, items, lock, text};
+use serde_json::Value;
+use tokio::runtime::Handle;
+
+use super::endpoints::Endpoints;
+use super::objects::Objects;
+use super::plan::{self, Change, Facts, Plan, PlannedDrill};
+use crate::client::{Client, build, decode, escape, full};
+use crate::commands::CommandError;
+use crate::commands::cluster::chaos;
+use crate::commands::cluster::{ClusterStatus, STATUS_PATH};
+use crate::output;
+
+const QUERY_LIMIT: Duration = Duration::from_secs(3);
+const LEADER_LIMIT: Duration = Duration::from_secs(15);
+const RETURN_LIMIT: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(200);
+const LONGEST_OUTPUT: usize = 8 << 20;
+
+pub struct Installed {
+    runtime: Handle,
+    facts: Facts,
+    objects: Objects,
+    endpoints: Endpoints,
+    interrupted: Arc<AtomicBool>,
+    /// The drills that are still to start.
+    planned: Mutex<VecDeque<PlannedDrill>>,
+    /// This run's drills, by node.
+    running: Mutex<BTreeMap<String, Running>>,
+    /// The nodes that have had a drill. They may still be recovering.
+    disturbed: Mutex<Vec<String>>,
+    /// By node: its prober pod, as last seen.
+    probers: Mutex<BTreeMap<String, String>>,
+}
+
+#[derive(Clone, Copy)]
+struct Running {
+    kind: DrillKind,
+    /// It does not end by itself before this.
+    end: Instant,
+    is_in_effect: bool,
+}
+
+impl Installed {
+    pub fn new(
+        facts: Facts,
+        plan: &Plan,
+        objects: Objects,
+        endpoints: Endpoints,
+        interrupted: Arc<AtomicBool>,
+    ) -> Installed {
+        let (runtime, planned) = (Handle::current(), Mutex::new(plan.drills.iter().cloned().collect()));
+        let (running, disturbed, probers) = Default::default();
+        Installed { runtime, facts, objects, endpoints, interrupted, planned, running, disturbed, probers }
+    }
+
+    fn wait<T, E: Into<Failure>>(
+        &self,
+        limit: Duration,
+        request: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, Failure> {
+        let response = self.runtime.block_on(async { tokio::time::timeout(limit, request).await });
+        response.map_err(|_| format!("no response from the API within {limit:?}"))?.map_err(Into::into)
+    }
+
+    fn has_drill(&self, node: &str) -> bool {
+        lock(&self.running).contains_key(node)
+    }
+
+    /// A node that has had no drill, or else the one whose drill was longest ago.
+    fn api(&self) -> &Client {
+        let disturbed = lock(&self.disturbed).clone();
+        let recovered = || {
+            disturbed
+                .iter()
+                .filter(|node| !self.has_drill(node))
+                .find_map(|old| self.endpoints.find(|node| node == old))
+        };
+        let spared = self.endpoints.find(|node| !disturbed.iter().any(|old| old == node));
+        spared.or_else(recovered).unwrap_or(&self.endpoints.any)
+    }
+
+    fn status(&self) -> Result<ClusterStatus, Failure> {
+        self.wait(QUERY_LIMIT, async { decode(self.api().poll(STATUS_PATH).await?) })
+    }
+
+    fn is_ready(&self, client: &Client) -> bool {
+        let Ok(request) = build(Method::GET, "/readyz").body(full("")) else { return false };
+        self.wait(QUERY_LIMIT, client.send(request)).is_ok()
+    }
+
+    fn choose(&self, target: &Target, rng: &mut StdRng) -> Result<String, Failure> {
+        let leader = || {
+            let found =
+                clock::poll(LEADER_LIMIT, PAUSE, || self.leader().filter(|node| !self.has_drill(node)));
+            found.ok_or("the cluster has no leader: name a node instead")
+        };
+        let excluded = match target {
+            Target::Name(name) => return Ok(name.clone()),
+            Target::Leader => return Ok(leader()?),
+            Target::Follower => Some(leader()?),
+            Target::Random => None,
+        };
+        let alive = self.status()?.members.into_iter().filter(|member| member.state == member_state::ALIVE);
+        let mut nodes: Vec<String> = alive.map(|member| member.name).collect();
+        nodes.retain(|node| {
+            !self.has_drill(node) && ![&excluded, &self.facts.own].contains(&&Some(node.clone()))
+        });
+        nodes.sort();
+        // A follower is a voter if there is one.
+        if excluded.is_some() && nodes.iter().any(|node| self.facts.voters.contains(node)) {
+            nodes.retain(|node| self.facts.voters.contains(node));
+        }
+        Ok(nodes
+            .choose(rng)
+            .cloned()
+            .ok_or_else(|| format!("no other node matches the target '{target}'"))?)
+    }
+
+    fn start(&self, kind: DrillKind, target: &Target, rng: &mut StdRng) -> Result<Applied, Failure> {
+        let planned = lock(&self.planned).pop_front().ok_or("this drill is not in the plan")?;
+        let node = self.choose(target, rng)?;
+        if self.has_drill(&node) {
+            return Err(format!("{node} already has a drill").into());
+        }
+        if self.facts.own.as_ref() == Some(&node) && !planned.works_offline {
+            return Err(self.facts.own_node_is_needed().into());
+        }
+        let (seconds, force) = (planned.seconds, planned.loses_quorum);
+        let drill = Running { kind, end: clock::now() + Duration::from_secs(seconds), is_in_effect: false };
+        // From here on, requests and probes avoid the node.
+        lock(&self.running).insert(node.clone(), drill);
+        lock(&self.disturbed).retain(|old| *old != node);
+        lock(&self.disturbed).push(node.clone());
+        let request = DrillRequest { kind, node: node.clone(), seconds, force, dry_run: false };
+        let started = self.runtime.block_on(chaos::start(self.api(), &request));
+        // After any other error, the drill may have started.
+        if matches!(&started, Err(CommandError::Client(error)) if error.code().is_some_and(|code| code < 500))
+        {
+            lock(&self.running).remove(&node);
+        }
+        started?;
+        lock(&self.running).insert(node.clone(), Running { is_in_effect: true, ..drill });
+        Ok(Applied { description: format!("{kind} {node}"), nodes: vec![node] })
+    }
+
+    fn stop(&self, node: &str) -> Result<(), Failure> {
+        let Some(Running { kind, end, is_in_effect }) = lock(&self.running).get(node).copied() else {
+            return Ok(());
+        };
+        // Once it is over, the node may have somebody else's drill.
+        let was_running = clock::now() < end
+            && !self
+                .wait(COMMAND_LIMIT, chaos::stop(self.api(), Some(node)))
+                .map_err(|error| {
+                    let left = end.saturating_duration_since(clock::now()).as_secs();
+                    format!(
+                        "cannot stop the {kind} drill on {node}, which ends by itself in {left}s: {error}"
+                    )
+                })?
+                .is_empty();
+        lock(&self.running).remove(node);
+        let early = || {
+            format!(
+                "the {kind} drill on {node} was already over: it was stopped, or slow steps delayed the timeline"
+            )
+        };
+        if was_running || !is_in_effect { Ok(()) } else { Err(early().into()) }
+    }
+
+    /// Ends this run's drills. Returns what did not go as planned.
+    pub fn stop_drills(&self) -> Vec<String> {
+        let nodes: Vec<String> = lock(&self.running).keys().cloned().collect();
+        let stop = |node: &String| {
+            terminal::print(&format!("Ending the drill on {node}."));
+            self.stop(node).err().map(|error| error.to_string())
+        };
+        nodes.iter().filter_map(stop).collect()
+    }
+
+    pub fn creates_objects(&self) -> bool {
+        !self.objects.is_empty()
+    }
+
+    pub fn create_prober(&self) -> Result<(), Failure> {
+        self.wait(COMMAND_LIMIT, self.objects.create_prober(self.api()))
+    }
+
+    /// Why the run's workloads are not ready, or else the errors of `probe`.
+    pub fn problems(&self, probe: impl FnOnce() -> Vec<String>) -> Result<Vec<String>, Failure> {
+        let pods = self.pods("", COMMAND_LIMIT)?;
+        let mut problems = self.wait(COMMAND_LIMIT, self.objects.problems(self.api()))?;
+        if problems.is_empty() {
+            problems = probe();
+        }
+        if !problems.is_empty() {
+            problems.extend(items(&pods["items"]).filter_map(|pod| self.objects.pod_problem(pod)));
+        }
+        Ok(problems)
+    }
+
+    /// Waits for the nodes to return, and deletes what the run created.
+    pub fn clean_up(&self) {
+        let mut away = lock(&self.disturbed).clone();
+        away.retain(|node| !self.has_drill(node));
+        clock::poll(RETURN_LIMIT, PAUSE, || {
+            // A short drill may be over before the others notice it, so ask the node itself too.
+            let members = self.status().map(|status| status.members).unwrap_or_default();
+            away.retain(|node| {
+                let is_alive = members.iter().any(|m| m.name == *node && m.state == member_state::ALIVE);
+                !(is_alive
+                    && self.endpoints.find(|other| other == node).is_none_or(|client| self.is_ready(client)))
+            });
+            away.is_empty().then_some(())
+        });
+        for node in away {
+            output::warn(&format!("{node} has not returned after its drill: check 'skein node ls'"));
+        }
+        if self.creates_objects() {
+            terminal::print("Deleting what the run created.");
+        }
+        self.runtime.block_on(async {
+            self.objects.delete(self.api()).await.iter().for_each(|message| output::warn(message));
+        });
+    }
+
+    /// A program that talks to this cluster. Ctrl-C does not reach it, so that it is not mistaken for a failure.
+    fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+        let mut command = Command::new(program);
+        let (name, value) = &self.endpoints.variable;
+        command.env(name, value).process_group(0);
+        command
+    }
+
+    fn run_skein(&self, args: &[&str], input: &[u8], limit: Duration) -> Result<String, Failure> {
+        let mut command = self.command(std::env::current_exe()?);
+        command.arg(&self.endpoints.flag).args(args);
+        let is_cancelled = || self.interrupted.load(Ordering::Relaxed);
+        Ok(process::run_until(command, format!("skein {}", args.join(" ")), input, limit, is_cancelled)?
+            .ok()?)
+    }
+}
+
+impl Cluster for Installed {
+    fn nodes(&self) -> Vec<NodeStatus> {
+        let (mut nodes, running) = (self.facts.nodes.clone(), lock(&self.running));
+        for node in &mut nodes {
+            match running.get(&node.name).map(|drill| drill.kind) {
+                Some(DrillKind::Kill) => node.state = NodeState::Down,
+                Some(DrillKind::StopAgent) => node.state = NodeState::AgentStopped,
+                Some(DrillKind::Isolate) | None => {}
+            }
+        }
+        nodes
+    }
+
+    fn leader(&self) -> Option<String> {
+        self.is_observable().then_some(())?;
+        let leader = self.status().ok()?.leader?;
+        let is_stopped = |drill: &Running| drill.is_in_effect && drill.kind != DrillKind::Isolate;
+        (self.is_observable() && !lock(&self.running).get(&leader).is_some_and(is_stopped)).then_some(leader)
+    }
+
+    fn is_observable(&self) -> bool {
+        self.facts.own.as_ref().is_none_or(|own| !self.has_drill(own))
+    }
+
+    fn injects_late(&self) -> bool {
+        true
+    }
+
+    fn pods(&self, _leader: &str, limit: Duration) -> Result<Value, Failure> {
+        let list = self.wait(limit, self.api().poll("/api/v1/pods"))?;
+        let probers = items(&list["items"])
+            .filter(|pod| self.objects.is_prober(pod) && pod["metadata"]["deletionTimestamp"].is_null());
+        *lock(&self.probers) = probers
+            .map(|pod| (text(pod, "/spec/nodeName").into(), text(pod, "/metadata/name").into()))
+            .collect();
+        Ok(list)
+    }
+
+    fn inject(&self, fault: &Fault, rng: &mut StdRng) -> Result<Applied, Failure> {
+        let ending = match plan::change(fault, self.facts.nodes.len())? {
+            Change::Start(kind, target) => return self.start(kind, &target, rng),
+            Change::End(ending) => ending,
+        };
+        let running = lock(&self.running).clone().into_iter();
+        let nodes: Vec<String> = running
+            .filter(|(node, drill)| ending.covers(drill.kind, Some(node)))
+            .map(|(node, _)| node)
+            .collect();
+        if let (Fault::Start { target: Some(node) }, []) = (fault, &nodes[..]) {
+            return Err(format!("{node} is already running").into());
+        }
+        let was_offline = !self.is_observable();
+        nodes.iter().try_for_each(|node| self.stop(node))?;
+        if was_offline && self.is_observable() {
+            // The next step needs this machine's agent.
+            clock::poll(RETURN_LIMIT, PAUSE, || self.is_ready(self.api()).then_some(()));
+        }
+        Ok(Applied { description: fault.to_string(), nodes })
+    }
+
+    fn apply(&self, manifest: &str) -> Result<(), Failure> {
+        for object in self.objects.parse("the manifest", manifest)? {
+            if self.wait(COMMAND_LIMIT, self.objects.create(self.api(), &object))? {
+                self.run_skein(&["apply", "-f", "-"], object.value.to_string().as_bytes(), COMMAND_LIMIT)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn skein(&self, args: &[&str], limit: Duration) -> Result<String, Failure> {
+        self.run_skein(args, b"", limit)
+    }
+
+    fn connect(&self, to: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
+        TcpStream::connect_timeout(&to, limit)
+    }
+
+    fn run_outside(&self, argv: &[&str]) -> io::Result<Output> {
+        let (program, args) = argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        let mut command = self.command(program);
+        command.args(args);
+        process::run(command, argv.join(" "), b"", COMMAND_LIMIT)
+    }
+
+    fn run_inside(&self, node: &str, argv: &[&str], limit: Duration) -> Result<Output, Failure> {
+        let pod = lock(&self.probers).get(node).cloned();
+        let pod = pod.ok_or_else(|| format!("the prober pod is not running on {node}"))?;
+        let seconds = limit.as_secs_f64().ceil().to_string();
+        let words = [&["busybox", "timeout", "-s", "KILL", &seconds, "busybox"], argv].concat();
+        let words: String = words.iter().map(|word| format!("&command={}", escape(word))).collect();
+        let namespace = escape(self.namespace());
+        let path = format!("/skein/v1/exec/{namespace}/{pod}?container=prober&stdin=false&tty=false{words}");
+        // Through the node itself, the attempt does not depend on another node that a drill may hit.
+        let client = self.endpoints.find(|other| other == node).unwrap_or_else(|| self.api());
+        let (begun, mut stdout, mut stderr) = (clock::now(), Vec::new(), Vec::new());
+        let exec = async {
+            let mut stream = client.upgrade(&path, "skein-exec").await?;
+            loop {
+                match read_frame(&mut stream).await {
+                    Some(ExecFrame::Stdout(bytes)) if stdout.len() < LONGEST_OUTPUT => stdout.extend(bytes),
+                    Some(ExecFrame::Stderr(bytes)) if stderr.len() < LONGEST_OUTPUT => stderr.extend(bytes),
+                    Some(ExecFrame::Exit(code)) => return Ok(End::Code(code)),
+                    Some(ExecFrame::Failed(why)) => return Err(Failure::from(why)),
+                    Some(_) => {}
+                    None => return Err("the connection to the prober pod broke".into()),
+                }
+            }
+        };
+        let ended = self.runtime.block_on(async { tokio::time::timeout(limit, exec).await });
+        let timed_out = ended.is_err();
+        let end = ended.unwrap_or(Ok(End::Signal(nix::libc::SIGKILL)))?;
+        let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        Ok(Output { command: argv.join(" "), end, stdout, stderr, took: begun.elapsed(), timed_out })
+    }
+
+    /// The way into a pod leads through its node's agent.
+    fn can_run_inside(&self, node: &str) -> bool {
+        self.facts.is_up(node) && !self.has_drill(node)
+    }
+
+    fn namespace(&self) -> &str {
+        self.objects.namespace()
+    }
+}

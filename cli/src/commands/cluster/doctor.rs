@@ -1,0 +1,118 @@
+//! `skein doctor`: checks that nodes meet the cluster's requirements.
+//!
+//! The agents run the checks, because they know their own flags. If no agent is running, this process runs them.
+
+mod bundle;
+mod redact;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use agent::doctor::{self, Finding};
+use clap::Args;
+
+use crate::client::{Client, ClientError};
+use crate::commands::CommandError;
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct Doctor {
+    /// Before joining: also test connectivity to this node, given as for 'skein join'.
+    address: Option<String>,
+    /// Write the results and other diagnostics, without secrets, to a new .tar.gz file.
+    #[arg(long, value_name = "FILE")]
+    bundle: Option<PathBuf>,
+}
+
+impl Doctor {
+    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+        if client.is_remote() && self.address.is_some() {
+            let why = "an address is checked from this machine: omit --kubeconfig and --context";
+            return Err(CommandError::Usage(why.into()));
+        }
+        if !client.is_remote() && !nix::unistd::geteuid().is_root() {
+            return Err(CommandError::Environment(
+                "these checks require root: run the command with 'sudo', or check a cluster with --kubeconfig".into(),
+            ));
+        }
+        let member = self.address.as_deref().map(super::member_at).transpose()?;
+        if let Some(path) = &self.bundle {
+            let checks =
+                async { Ok(report(&Self::check(client, member).await.map_err(|error| error.to_string())?)) };
+            bundle::write(client, path, checks).await?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        let machines = Self::check(client, member).await?;
+        output::print(&report(&machines));
+        let has_faults = machines.iter().flat_map(|(_, findings)| findings).any(|finding| finding.is_fault);
+        Ok(u8::from(has_faults).into())
+    }
+
+    async fn check(
+        client: &Client,
+        member: Option<SocketAddr>,
+    ) -> Result<Vec<(String, Vec<Finding>)>, CommandError> {
+        let config = agent::Config::default();
+        let mut machines = match of_members(client, false).await {
+            Ok(machines) => machines,
+            Err(error) if client.is_remote() => return Err(error.into()),
+            Err(error) if error.code() == Some(404) => {
+                let old = "the agent is older than this command, so only this node is checked: run 'skein upgrade FILE'";
+                let mut machines = doctor::check_unjoined(&config, Err(old.into())).await;
+                // The running agent holds the ports.
+                machines[0].1.retain(|finding| finding.topic != "ports");
+                machines
+            }
+            Err(error) => doctor::check_unjoined(&config, Err(error.to_string().replace("\n ", ";"))).await,
+        };
+        machines.sort_by(|one, other| one.0.cmp(&other.0));
+        if let Some(mesh) = member {
+            let peer = doctor::Peer {
+                name: mesh.ip().to_string(),
+                mesh,
+                api_port: config.api_port,
+                overlay: None,
+                has_ingress: false,
+            };
+            machines.push((format!("this machine to {}", mesh.ip()), peer.examine().await));
+        }
+        Ok(machines)
+    }
+}
+
+fn report(machines: &[(String, Vec<Finding>)]) -> String {
+    let mut report = String::new();
+    for (name, findings) in machines {
+        report += &format!("{name}\n");
+        for Finding { topic, is_fault, is_note, text } in findings {
+            let verdict = match (is_fault, is_note) {
+                (true, _) => "FAULT",
+                (false, true) => "note",
+                (false, false) => "ok",
+            };
+            report += &format!("  {verdict:<5} {topic:<9} {}\n", with_line_apart(text));
+        }
+    }
+    report
+}
+
+/// Warns about problems between a newly joined node and the others.
+pub async fn after_joining(client: &Client) {
+    for (name, findings) in of_members(client, true).await.unwrap_or_default() {
+        let is_urgent =
+            |finding: &&Finding| finding.is_fault || (finding.is_note && finding.topic == "latency");
+        findings.iter().filter(is_urgent).for_each(|finding| {
+            output::warn(&format!("seen from {name}: {}", with_line_apart(&finding.text)))
+        });
+    }
+}
+
+/// Puts a long command on its own line, so that it can be copied.
+fn with_line_apart(text: &str) -> String {
+    text.replacen(" with: ", " with:\n        ", 1)
+}
+
+async fn of_members(client: &Client, is_new: bool) -> Result<Vec<(String, Vec<Finding>)>, ClientError> {
+    client.fetch(&format!("/skein/v1/doctor?joined={is_new}")).await
+}

@@ -1,0 +1,356 @@
+//! `skein upgrade`: installs a binary on every node, one node at a time.
+//!
+//! Decides the order, and when to continue with the next node. The binary is distributed as an image and installed by a pod
+//! (`upgrade/step.sh`): agents of every release support both, and a pod outlives an agent that fails to start.
+
+mod image;
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use agent::clock;
+use agent::members::upgrading;
+use api::fitness::Cause;
+use api::skein_v1::member_state::{ALIVE, DEAD};
+use clap::Args;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::recovery;
+use super::{ClusterStatus, STATUS_PATH};
+use crate::client::{Client, decode, escape};
+use crate::commands::{CommandError, pods};
+
+const PODS: &str = "/api/v1/namespaces/kube-system/pods";
+/// All steps use the same pod name, so two upgrades cannot work on two nodes at once.
+const POD: &str = "skein-upgrade";
+/// From this cluster version on, a node whose agent is down does not count as dead. Older clusters need a stand-in.
+const KNOWS_AWAY: u32 = 4;
+/// Seconds allowed for pulling the image and for a rollback.
+const EXTRA_S: u64 = 180;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Args)]
+pub struct Upgrade {
+    /// The new binary, or a .deb or .tar.gz that contains it. A mixed cluster needs one file for each architecture.
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Seconds to wait for each new agent before its node is rolled back.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    timeout: u64,
+    /// Directory for the snapshot that is taken before the upgrade.
+    #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/skein/backups")]
+    backups: PathBuf,
+}
+
+impl Upgrade {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let binaries = self.files.iter().map(|file| image::binary(file)).collect::<Result<Vec<_>, _>>()?;
+        let refused = |why| CommandError::Conflict(format!("nothing was upgraded: {why}"));
+        make_way(client).await.map_err(refused)?;
+        let status = within(10, async || healthy_status(client).await).await.map_err(refused)?;
+        let architectures = architectures(client, &status).await?;
+        let mut archives = BTreeMap::new();
+        for (architecture, binary) in self.assign(&architectures, &binaries).map_err(refused)? {
+            // The stand-in is this command's own binary, which is known to work.
+            let own = needs_stand_in(&status).then(|| std::fs::read("/proc/self/exe")).transpose()?;
+            let own =
+                own.filter(|own| own != binary && image::fits(own, architecture)).map(|own| ("own", own));
+            let mut programs =
+                vec![("skein", binary.to_vec()), ("step.sh", include_bytes!("upgrade/step.sh").into())];
+            programs.extend(own);
+            archives.insert(architecture, image::of(architecture, &programs)?);
+        }
+        self.back_up(client, archives.values().next().map_or("", |(id, _)| id)).await?;
+        let (local, mut images) = (&status.node, BTreeMap::new());
+        for (architecture, (id, archive)) in archives {
+            let image = format!("localhost/{POD}:{id:.12}");
+            self.mark(client, local).await.map_err(refused)?;
+            let loaded = client.ask(Method::POST, &image_path(&image), "application/x-tar", archive).await;
+            unmark(client, local).await;
+            loaded?;
+            images.insert(architecture, image);
+        }
+        let pod = |node: &str| {
+            let architecture = architectures[node].as_str();
+            self.pod(client, (node, architecture), &images[architecture], needs_stand_in(&status))
+        };
+        let rolled = tokio::select! {
+            rolled = self.roll(client, &status, pod) => rolled,
+            Ok(()) = tokio::signal::ctrl_c() => {
+                let why = "interrupted: the current node finishes its upgrade by itself. Run the same command again to resume";
+                return Err(CommandError::Incomplete(why.into()));
+            }
+        };
+        // Otherwise another upgrade is running and needs its image.
+        if make_way(client).await.is_ok() {
+            remove_images(client).await;
+        }
+        rolled
+    }
+
+    /// The binary for each architecture of these nodes.
+    fn assign<'a>(
+        &self,
+        nodes: &'a BTreeMap<String, String>,
+        binaries: &'a [Vec<u8>],
+    ) -> Result<BTreeMap<&'a str, &'a [u8]>, String> {
+        let mut assigned = BTreeMap::new();
+        for (node, architecture) in nodes {
+            let fitting: Vec<_> =
+                binaries.iter().filter(|binary| image::fits(binary, architecture)).collect();
+            match fitting[..] {
+                [binary] => assigned.insert(architecture.as_str(), binary.as_slice()),
+                [] => {
+                    return Err(format!(
+                        "{node} needs a binary for {architecture}: build it with 'make package ARCH={architecture}', and pass one file for each architecture"
+                    ));
+                }
+                _ => return Err(format!("several files are for {architecture}: pass only one of them")),
+            };
+        }
+        for (file, binary) in self.files.iter().zip(binaries) {
+            if !assigned.values().any(|used| used == binary) {
+                crate::output::warn(&format!("{} is not used: no node has its architecture", file.display()));
+            }
+        }
+        Ok(assigned)
+    }
+
+    async fn back_up(&self, client: &Client, id: &str) -> Result<(), CommandError> {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.backups)?;
+        let end = format!("-{id:.12}");
+        let earlier = self.backups.read_dir()?.flatten().map(|entry| entry.path());
+        let first = earlier.filter(|path| path.to_string_lossy().ends_with(&end)).min();
+        let name = format!("before-upgrade-{}{end}", clock::wall().strftime("%Y%m%d-%H%M%S"));
+        recovery::save_snapshot(client, &self.backups.join(name)).await?;
+        if let Some(first) = first {
+            println!("The snapshot from before the first attempt with this binary is {}.", first.display());
+        }
+        Ok(())
+    }
+
+    async fn roll(
+        &self,
+        client: &Client,
+        status: &ClusterStatus,
+        pod: impl Fn(&str) -> Value,
+    ) -> Result<(), CommandError> {
+        // The leader is last, so that there is only one election.
+        let mut names: Vec<&str> = status.members.iter().map(|member| member.name.as_str()).collect();
+        names.sort_by_key(|name| (status.leader.as_deref() == Some(*name), *name));
+        for (done, name) in names.iter().enumerate() {
+            let back = if done > 0 { ", or run it with the old file to roll back" } else { "" };
+            let stopped = |why| {
+                CommandError::Incomplete(format!(
+                    "{name}: {why}\nStopped after {done} of {} nodes. Run the same command again to resume{back}",
+                    names.len()
+                ))
+            };
+            eprintln!("Node {} of {}, {name}…", done + 1, names.len());
+            let pod = pod(name);
+            self.mark(client, name).await.map_err(stopped)?;
+            let upgraded = async {
+                println!("{name}: {}", self.step(client, &pod).await?);
+                within(self.recovery_timeout(), async || healthy_status(client).await).await
+            };
+            let upgraded = upgraded.await;
+            unmark(client, name).await;
+            upgraded.map_err(stopped)?;
+        }
+        if names.len() > 1 {
+            println!("All {} nodes run the new binary.", names.len());
+        }
+        Ok(())
+    }
+
+    /// Seconds to wait for a node's upgrade pod.
+    fn step_timeout(&self) -> u64 {
+        2 * self.timeout + EXTRA_S
+    }
+
+    /// Seconds to wait for a healthy cluster after that.
+    fn recovery_timeout(&self) -> u64 {
+        self.timeout.max(30)
+    }
+
+    /// Gives a node more time before it counts as dead. The mark outlasts the longest step, which continues if this command is
+    /// interrupted, and then expires.
+    async fn mark(&self, client: &Client, node: &str) -> Result<(), String> {
+        let until = clock::wall() + Duration::from_secs(self.step_timeout() + self.recovery_timeout());
+        let marked = annotate(client, node, json!(format!("{until:.0}"))).await;
+        marked.map_err(|error| format!("could not mark {node} as being upgraded: {error}"))
+    }
+
+    /// Runs a node's upgrade pod and returns its output.
+    async fn step(&self, client: &Client, pod: &Value) -> Result<String, String> {
+        let path = &format!("{PODS}/{POD}");
+        make_way(client).await?;
+        let made: Value = match client.post(PODS, pod).await {
+            Ok(made) => made,
+            Err(error) => return make_way(client).await.and(Err(error.to_string())),
+        };
+        let ended = within(self.step_timeout(), async || match client.poll(path).await {
+            Ok(pod) if pod["metadata"]["uid"] != made["metadata"]["uid"] => Ok(None),
+            Ok(pod) if has_ended(&pod) => Ok(Some(pod)),
+            Ok(pod) => Err(pods::trouble(&pod)
+                .unwrap_or("timed out waiting for the node: check 'journalctl -u skein' on it".into())),
+            Err(error) if error.code() == Some(404) => Ok(None),
+            Err(error) => Err(error.to_string()),
+        });
+        let pod = ended.await?.ok_or(
+            "the upgrade pod was deleted, manually or by another upgrade: check the node with 'skein node ls'",
+        )?;
+        let said = within(10, async || {
+            client.bytes(&format!("{path}/log")).await.map_err(|error| error.to_string())
+        })
+        .await;
+        let said = said.map_or_else(|why| why, |said| String::from_utf8_lossy(&said).trim().into());
+        let _ = make_way(client).await;
+        match pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"].as_str() {
+            _ if pod["status"]["phase"] == "Succeeded" => Ok(said),
+            message => Err(said + message.unwrap_or("")),
+        }
+    }
+
+    /// The upgrade pod. It uses the node's own programs, because the image has none.
+    fn pod(
+        &self,
+        client: &Client,
+        (node, architecture): (&str, &str),
+        image: &str,
+        has_stand_in: bool,
+    ) -> Value {
+        // Only amd64 has its dynamic loader in /lib64.
+        let names = ["usr", "bin", "lib", "lib64", "machine"].into_iter();
+        let names = names.filter(|name| *name != "lib64" || architecture == "amd64");
+        let volume = |name: &str| json!({"name": name, "hostPath": {"path": format!("/{}", name.replace("machine", ""))}});
+        let volumes: Value = names.clone().map(volume).collect();
+        let mounts: Value =
+            names.map(|name| json!({"name": name, "mountPath": format!("/{name}")})).collect();
+        let line = r#"own=/own; [ -e $own ] || own=/skein; exec chroot /machine sh -c "`cat /step.sh`" step "$0" "$@" </skein 3<$own 2>&1"#;
+        let container = json!({
+            "name": "step", "image": image, "imagePullPolicy": "Never", "securityContext": {"privileged": true}, "volumeMounts": mounts,
+            "command": ["/bin/sh", "-c", line, client.socket().map(|path| path.to_string_lossy()), self.timeout.to_string(), has_stand_in.to_string()],
+        });
+        let spec = json!({
+            "nodeName": node, "restartPolicy": "Never", "hostNetwork": true, "hostPID": true, "tolerations": [{"operator": "Exists"}],
+            "containers": [container], "volumes": volumes,
+        });
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": POD}, "spec": spec})
+    }
+}
+
+/// The CPU architecture of each member.
+async fn architectures(
+    client: &Client,
+    status: &ClusterStatus,
+) -> Result<BTreeMap<String, String>, CommandError> {
+    let mut all = BTreeMap::new();
+    for name in status.members.iter().map(|member| &member.name) {
+        let node = client.get(&format!("/api/v1/nodes/{}", escape(name))).await?;
+        let unknown =
+            || CommandError::Conflict(format!("nothing was upgraded: {name} is still joining; try again"));
+        all.insert(
+            name.clone(),
+            node["status"]["nodeInfo"]["architecture"].as_str().ok_or_else(unknown)?.into(),
+        );
+    }
+    Ok(all)
+}
+
+/// Removes the mark, unless an upgrade pod is still running and may need it.
+async fn unmark(client: &Client, node: &str) {
+    if make_way(client).await.is_ok() {
+        // If this fails, the mark expires.
+        let _ = annotate(client, node, Value::Null).await;
+    }
+}
+
+async fn annotate(client: &Client, node: &str, until: Value) -> Result<(), String> {
+    let path = format!("/api/v1/nodes/{}", escape(node));
+    let patch = json!({"metadata": {"annotations": {upgrading::UNTIL: until}}}).to_string();
+    within(10, async || {
+        let patched = client.ask(Method::PATCH, &path, "application/merge-patch+json", patch.clone().into());
+        patched.await.map(drop).map_err(|error| error.to_string())
+    })
+    .await
+}
+
+fn image_path(image: &str) -> String {
+    format!("/skein/v1/images?name={}", escape(image))
+}
+
+/// Includes the images of interrupted upgrades.
+async fn remove_images(client: &Client) {
+    let list = client.get("/apis/skein.dev/v1/images").await.unwrap_or_default();
+    let names = list["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|image| image["spec"]["reference"].as_str());
+    for name in names.filter(|name| name.starts_with(&format!("localhost/{POD}:"))) {
+        let _ = client.ask(Method::DELETE, &image_path(name), "application/json", Vec::new()).await;
+    }
+}
+
+fn has_ended(pod: &Value) -> bool {
+    matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"))
+}
+
+/// Removes the pod of a finished step. Fails if a step is still running.
+async fn make_way(client: &Client) -> Result<(), String> {
+    let Ok(pod) = client.poll(&format!("{PODS}/{POD}")).await else { return Ok(()) };
+    if !has_ended(&pod) {
+        return Err(format!(
+            "{} is being upgraded: try again when that has finished. If it is stuck, run 'skein delete pod -n kube-system {POD}'",
+            pod["spec"]["nodeName"].as_str().unwrap_or("a node")
+        ));
+    }
+    let path = format!("{PODS}/{POD}?gracePeriodSeconds=0");
+    let _ = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
+    Ok(())
+}
+
+fn needs_stand_in(status: &ClusterStatus) -> bool {
+    status.version.cluster < KNOWS_AWAY
+}
+
+/// The cluster's status, if it is healthy enough to restart an agent.
+async fn healthy_status(client: &Client) -> Result<ClusterStatus, String> {
+    client.poll("/api/v1/namespaces/default").await.map_err(|error| error.to_string())?;
+    let status: ClusterStatus =
+        client.poll(STATUS_PATH).await.and_then(decode).map_err(|error| error.to_string())?;
+    if let Some(stalled) =
+        status.members.iter().find(|member| member.unfit_cause() == Some(Cause::StoreStalled))
+    {
+        return Err(format!("{} is unfit: {}", stalled.name, Cause::StoreStalled.message()));
+    }
+    let unhealthy = status.members.iter().find(|member| member.state != ALIVE || member.disk_full);
+    match unhealthy.map(|member| (&member.name, member.state.as_str())) {
+        Some((name, ALIVE)) => Err(format!("the disk of {name} is full: free some space on it")),
+        Some((name, DEAD)) => {
+            Err(format!("{name} is dead: start it, or run 'skein node rm {name}' if it is permanently lost"))
+        }
+        Some((name, _)) => {
+            Err(format!("the agent on {name} is not responding: run 'skein doctor' on that node"))
+        }
+        None if status.voters.len() < status.voters_wanted => {
+            Err("the cluster has too few voters: see 'skein cluster status'".into())
+        }
+        None => Ok(status),
+    }
+}
+
+/// Retries until the timeout. Returns the first success, or else the last failure.
+async fn within<T>(seconds: u64, look: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
+    let end = clock::millis() + seconds * 1000;
+    loop {
+        match look().await {
+            Err(_) if clock::millis() < end => tokio::time::sleep(POLL_INTERVAL).await,
+            found => return found,
+        }
+    }
+}

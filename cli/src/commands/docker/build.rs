@@ -1,0 +1,409 @@
+//! `skein build`: builds an image from a Dockerfile, with Docker's flags.
+//!
+//! Resolves the context, build arguments and secrets, and pulls base images with the user's credentials. The agent runs
+//! the build.
+
+mod context;
+mod destination;
+mod progress;
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use api::skein_v1::{BuildEvent, BuildOptions, BuildOutcome, BuildPlan, BuildRequest, ImageId, PrunedCache};
+use clap::{Args, Subcommand};
+use hyper::Method;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::images;
+use crate::client::{self, Client, Lines};
+use crate::commands::CommandError;
+use crate::output;
+use context::Context;
+use destination::{Destination, Kind};
+use progress::{Progress, Style};
+
+/// The size limit of a Dockerfile, a `.dockerignore` or a secret.
+const FILE_MAX: u64 = 500 << 10;
+/// Interval between redraws on a terminal.
+const TICK: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Args)]
+pub struct Build {
+    /// Build context: a directory, a Git URL, a tar archive or its URL, or '-' for an archive or a
+    /// Dockerfile on standard input.
+    #[arg(value_name = "CONTEXT")]
+    context: String,
+    /// Another context for FROM and --from: NAME=CONTEXT, or NAME=docker-image://IMAGE.
+    #[arg(long, value_name = "NAMED")]
+    build_context: Vec<String>,
+    /// Write the result's files to a directory, or use type=tar|docker|oci,dest=FILE.
+    #[arg(short, long, value_parser = destination::parse)]
+    output: Option<Destination>,
+    /// Add an entry to /etc/hosts for RUN instructions: NAME:ADDRESS or NAME:host-gateway.
+    #[arg(long, value_name = "HOST", value_parser = host_entry)]
+    add_host: Vec<(String, String)>,
+    /// Name of the image, as NAME:TAG (repeatable).
+    #[arg(short, long)]
+    tag: Vec<String>,
+    /// Path of the Dockerfile, or '-' for standard input [default: Dockerfile or Containerfile in the context].
+    #[arg(short, long)]
+    file: Option<PathBuf>,
+    /// Set a build argument: NAME=VALUE, or NAME to take the value from your environment.
+    #[arg(long, value_name = "VARIABLE")]
+    build_arg: Vec<String>,
+    /// Build stage to stop at.
+    #[arg(long, value_name = "STAGE")]
+    target: Option<String>,
+    /// Do not use the build cache.
+    #[arg(long)]
+    no_cache: bool,
+    /// Set a label on the image: KEY=VALUE.
+    #[arg(long)]
+    label: Vec<String>,
+    /// Secret for RUN --mount=type=secret: id=NAME,src=FILE or id=NAME,env=VARIABLE.
+    #[arg(long)]
+    secret: Vec<String>,
+    /// Always check for newer versions of the base images.
+    #[arg(long)]
+    pull: bool,
+    /// Push every tag of the image after the build.
+    #[arg(long, requires = "tag")]
+    push: bool,
+    /// Network for RUN instructions: a network name, 'host' or 'none'.
+    #[arg(long)]
+    network: Option<String>,
+    /// Print only the image ID.
+    #[arg(short, long)]
+    quiet: bool,
+    /// Write the image ID to this file.
+    #[arg(long, value_name = "FILE")]
+    iidfile: Option<PathBuf>,
+    /// Style of the progress output.
+    #[arg(long, value_enum, default_value = "auto")]
+    progress: Style,
+    /// Target platform; only this node's platform is supported.
+    #[arg(long, value_parser = own_platform)]
+    platform: Option<String>,
+    /// Accepted for Docker compatibility: the image is always loaded, and the containers of steps are always removed.
+    #[arg(long, aliases = ["force-rm", "load", "layers"], hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    rm: Vec<bool>,
+    /// Accepted for Docker compatibility: images have no attestations.
+    #[arg(long, alias = "sbom", hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    provenance: Vec<String>,
+    /// Accepted for Docker compatibility: the cluster has its own cache.
+    #[arg(long, alias = "cache-to", hide = true)]
+    cache_from: Vec<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Builder {
+    /// Build an image from a Dockerfile, like 'skein build'.
+    Build(Box<Build>),
+    /// Remove the cluster's build cache and this node's cache mounts.
+    Prune {
+        /// Do not prompt for confirmation.
+        #[arg(short, long)]
+        force: bool,
+        /// Accepted for Docker compatibility; the whole cache is always removed.
+        #[arg(short, long)]
+        all: bool,
+    },
+}
+
+fn own_platform(platform: &str) -> Result<String, String> {
+    let own = format!("linux/{}", api::ARCHITECTURE);
+    match platform.trim_end_matches("/v8") == own {
+        true => Ok(own),
+        false => Err(format!("this node builds only {own}: run the build on a node of the other platform")),
+    }
+}
+
+fn host_entry(text: &str) -> Result<(String, String), String> {
+    let entry = text.split_once(['=', ':']).map(|(name, address)| (name, address.trim_matches(['[', ']'])));
+    let is_address = |text: &str| text == "host-gateway" || text.parse::<std::net::IpAddr>().is_ok();
+    let entry = entry.filter(|(name, address)| api::network::is_name(name) && is_address(address));
+    entry
+        .map(|(name, address)| (name.into(), address.into()))
+        .ok_or("use NAME:ADDRESS or NAME:host-gateway".into())
+}
+
+impl Builder {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        match self {
+            Builder::Build(build) => build.run(client).await?,
+            Builder::Prune { force, .. } => {
+                if force || output::is_confirmed("This will remove the build cache.")? {
+                    let PrunedCache { steps } = client.delete("/skein/v1/build-cache").await?;
+                    println!("Cached steps removed: {steps}");
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Build {
+    pub async fn run(mut self, client: &Client) -> Result<(), CommandError> {
+        let Destination { kind, name, push } = self.output.take().unwrap_or_default();
+        self.tag.extend(name);
+        if push && self.tag.is_empty() {
+            return Err(CommandError::Usage("pushing needs a name for the image: add --tag".into()));
+        }
+        self.warn_about_ignored_flags();
+        let keeps_git = self
+            .build_arg
+            .iter()
+            .any(|arg| matches!(arg.strip_prefix("BUILDKIT_CONTEXT_KEEP_GIT_DIR="), Some("1" | "true")));
+        let context = Context::of(&self.context, keeps_git).await?;
+        let dockerfile = self.dockerfile(&context)?;
+        let mut request = self.request(&context, &dockerfile)?;
+        let _named = self.name_contexts(&mut request.options.contexts, keeps_git).await?;
+        let files = kind.wants_files().then(tempfile::NamedTempFile::new).transpose()?;
+        request.options.export = files.as_ref().map(|file| file.path().to_string_lossy().into());
+        let path = format!("/skein/v1/build-plan?inode={}", context.directory.metadata()?.ino());
+        let plan: BuildPlan = dockerfile.check(client.post(&path, &request).await?)?;
+        for name in plan.unused.into_iter().filter(|name| name != "BUILDKIT_CONTEXT_KEEP_GIT_DIR") {
+            output::warn(&format!("the Dockerfile has no ARG {}", json!(name)));
+        }
+        for (image, line) in plan.images {
+            let ready = images::ready(client, &image, if self.pull { "always" } else { "missing" }, false);
+            ready.await.map_err(|error| dockerfile.error_at(line, &error.to_string()))?;
+        }
+        let style = if self.quiet { Style::Quiet } else { self.progress };
+        let ImageId { id } = dockerfile.check(follow(client, &request, style).await?)?;
+        files.map(|file| kind.deliver(file.into_file())).transpose()?;
+        if let Kind::Archive(path) = &kind {
+            let names = if self.tag.is_empty() { vec![id.clone()] } else { self.tag.clone() };
+            images::Save { images: names, output: Some(path.clone()) }.run(client).await?;
+        }
+        match style {
+            _ if kind.is_stdout() || (kind.wants_files() && self.tag.is_empty()) => {}
+            Style::Quiet => println!("{id}"),
+            _ => eprintln!("Built {}", [&self.tag[..], std::slice::from_ref(&id)].concat().join(" ")),
+        }
+        if let Some(path) = self.iidfile {
+            std::fs::write(&path, id).map_err(|cause| CommandError::File { path, cause })?;
+        }
+        for tag in self.tag.into_iter().filter(|_| self.push || push) {
+            images::Push::of(tag, self.quiet).run(client).await?;
+        }
+        Ok(())
+    }
+
+    fn warn_about_ignored_flags(&self) {
+        let flags = [
+            (self.rm.contains(&false), "--rm, --force-rm, --load and --layers cannot be switched off"),
+            (
+                self.provenance.iter().any(|value| value != "false"),
+                "--provenance and --sbom have no effect: images get no attestations",
+            ),
+            (
+                !self.cache_from.is_empty(),
+                "--cache-from and --cache-to have no effect: all nodes share the cluster's build cache",
+            ),
+        ];
+        flags.into_iter().filter(|(is_given, _)| *is_given).for_each(|(_, warning)| output::warn(warning));
+    }
+
+    /// Adds the contexts of `--build-context`. Those that were fetched last as long as the result.
+    async fn name_contexts(
+        &self,
+        named: &mut BTreeMap<String, String>,
+        keeps_git: bool,
+    ) -> Result<Vec<Context>, CommandError> {
+        let mut contexts = Vec::new();
+        for text in &self.build_context {
+            let wrong = || {
+                CommandError::Usage(format!(
+                    "invalid --build-context {text:?}: use NAME=DIRECTORY, NAME=URL of a Git repository or tar archive, or NAME=docker-image://IMAGE"
+                ))
+            };
+            let (name, source) = text
+                .split_once('=')
+                .filter(|(_, source)| *source != "-" && !source.starts_with("oci-layout:"))
+                .ok_or_else(wrong)?;
+            if source.starts_with("docker-image://") {
+                named.insert(name.into(), source.into());
+                continue;
+            }
+            let context = Some(Context::of(source, keeps_git).await?)
+                .filter(|context| context.dockerfile.is_none())
+                .ok_or_else(wrong)?;
+            named.insert(name.into(), context.directory.to_string_lossy().into());
+            contexts.push(context);
+        }
+        Ok(contexts)
+    }
+
+    /// With a fetched context, `--file` is a path in it.
+    fn dockerfile(&self, context: &Context) -> Result<Dockerfile, CommandError> {
+        let usual = || {
+            ["Dockerfile", "dockerfile", "Containerfile"]
+                .into_iter()
+                .find(|name| context.directory.join(name).exists())
+        };
+        let missing = || {
+            CommandError::NotFound(format!(
+                "no Dockerfile found in {}: specify one with -f FILE",
+                self.context
+            ))
+        };
+        let (path, name) = match (self.file.clone(), &context.dockerfile) {
+            (Some(file), _)
+                if file == Path::new("-") && self.context == "-" && context.dockerfile.is_none() =>
+            {
+                return Err(CommandError::Usage(
+                    "standard input cannot be both the context and the Dockerfile".into(),
+                ));
+            }
+            (Some(file), Some(piped)) if file == Path::new("-") && self.context == "-" => {
+                (piped.clone(), file)
+            }
+            (None, Some(piped)) => (piped.clone(), self.context.clone().into()),
+            (Some(file), piped) if piped.is_some() || !context.is_fetched() || file == Path::new("-") => {
+                (file.clone(), file)
+            }
+            (file, _) => {
+                let name = file.or_else(|| usual().map(PathBuf::from)).ok_or_else(missing)?;
+                let own = Path::new(&self.context).join(&name);
+                if context.is_fetched() { (context.inner(&name)?, name) } else { (own.clone(), own) }
+            }
+        };
+        Ok(Dockerfile { text: text(&path)?, path, name })
+    }
+
+    fn request(&self, context: &Context, dockerfile: &Dockerfile) -> Result<BuildRequest, CommandError> {
+        let ignores = [
+            dockerfile.path.with_added_extension("dockerignore"),
+            context.directory.join(".dockerignore"),
+            context.directory.join(".containerignore"),
+        ];
+        let is_usable =
+            |path: &&PathBuf| if context.is_fetched() { context.inner(path).is_ok() } else { path.exists() };
+        let ignore = ignores.iter().find(is_usable).map_or(Ok(String::new()), |path| text(path))?;
+        let args = self.build_arg.iter().filter_map(|text| match text.split_once('=') {
+            Some((name, value)) => Some((name.into(), value.into())),
+            None => Some((text.clone(), std::env::var(text).ok()?)),
+        });
+        let labels = self.label.iter().map(|text| text.split_once('=').unwrap_or((text, "")));
+        let options = BuildOptions {
+            dockerfile: dockerfile.text.clone(),
+            context: context.directory.to_string_lossy().into(),
+            ignore,
+            args: args.collect(),
+            labels: labels.map(|(key, value)| (key.into(), value.into())).collect(),
+            secrets: self.secret.iter().map(|text| secret(text)).collect::<Result<_, _>>()?,
+            target: self.target.clone(),
+            no_cache: self.no_cache,
+            ..BuildOptions::default()
+        };
+        Ok(BuildRequest {
+            options,
+            tags: self.tag.clone(),
+            network: self.network.clone(),
+            hosts: self.add_host.clone(),
+        })
+    }
+}
+
+/// Runs the build and shows its progress.
+async fn follow(
+    client: &Client,
+    request: &BuildRequest,
+    style: Style,
+) -> Result<BuildOutcome<ImageId>, CommandError> {
+    let make =
+        || client::build(Method::POST, "/skein/v1/build").body(client::full(json!(request).to_string()));
+    let mut lines = Lines::new(client.send_patiently(make).await?.into_body());
+    let (mut progress, mut tick) = (Progress::new(style), tokio::time::interval(TICK));
+    let outcome = loop {
+        let line = tokio::select! {
+            line = lines.next() => line,
+            _ = tick.tick() => {
+                progress.redraw();
+                continue;
+            }
+        };
+        let Some(line) = line else {
+            let error = "the agent stopped during the build: run the build again; completed steps are cached";
+            break BuildOutcome::Failed { error: error.into(), line: 0 };
+        };
+        if let Ok(event) = BuildEvent::deserialize(&line) {
+            progress.show(event);
+        } else if let Ok(outcome) = BuildOutcome::deserialize(&line) {
+            break outcome;
+        }
+    };
+    progress.end(matches!(outcome, BuildOutcome::Failed { .. }));
+    Ok(outcome)
+}
+
+fn secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
+    let wrong = |why: &str| CommandError::Usage(format!("--secret {text}: {why}"));
+    let parts: BTreeMap<&str, &str> = text.split(',').filter_map(|part| part.split_once('=')).collect();
+    let id = *parts.get("id").ok_or_else(|| wrong("expected id=NAME,src=FILE or id=NAME,env=VARIABLE"))?;
+    let source = parts.get("src").or(parts.get("source"));
+    let value = match source.filter(|_| parts.get("type") != Some(&"env")) {
+        Some(file) => bytes(Path::new(file))?,
+        None => {
+            let name = parts.get("env").or(source).unwrap_or(&id);
+            std::env::var_os(name)
+                .ok_or_else(|| {
+                    wrong(&format!("environment variable {name} is not set; use 'sudo -E' to preserve it"))
+                })?
+                .into_encoded_bytes()
+        }
+    };
+    Ok((id.into(), value))
+}
+
+fn bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
+    let (mut bytes, failed) = (Vec::new(), |cause| CommandError::File { path: path.into(), cause });
+    let file: Box<dyn Read> = if path == Path::new("-") {
+        Box::new(std::io::stdin())
+    } else {
+        Box::new(std::fs::File::open(path).map_err(failed)?)
+    };
+    match file.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 {
+        0..=FILE_MAX => Ok(bytes),
+        _ => Err(CommandError::Input(format!("{} is larger than {} KiB", path.display(), FILE_MAX >> 10))),
+    }
+}
+
+fn text(path: &Path) -> Result<String, CommandError> {
+    let text = String::from_utf8(bytes(path)?).ok().filter(|text| !text.contains('\0'));
+    let text = text.map(|text| if text.contains('\n') { text } else { text.replace('\r', "\n") });
+    text.ok_or_else(|| {
+        CommandError::Input(format!("{} is not valid UTF-8: convert the file to UTF-8", path.display()))
+    })
+}
+
+struct Dockerfile {
+    path: PathBuf,
+    /// How errors refer to it.
+    name: PathBuf,
+    text: String,
+}
+
+impl Dockerfile {
+    fn check<T>(&self, outcome: BuildOutcome<T>) -> Result<T, CommandError> {
+        match outcome {
+            BuildOutcome::Failed { error, line } => Err(self.error_at(line, &error)),
+            BuildOutcome::Done(result) => Ok(result),
+        }
+    }
+
+    /// An error with the file and line in the format that editors recognize, and that line's text.
+    fn error_at(&self, line: usize, why: &str) -> CommandError {
+        let name = self.name.strip_prefix(".").unwrap_or(&self.name).display();
+        CommandError::Input(match (1usize..).zip(self.text.lines()).find(|(number, _)| line == *number) {
+            Some((number, text)) => format!("{name}:{number}: {why}\n{number:>5} | {text}"),
+            None => format!("{name}: {why}"),
+        })
+    }
+}

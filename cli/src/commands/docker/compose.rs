@@ -1,0 +1,65 @@
+//! `skein compose`: runs the installed Docker Compose against this node's Engine API.
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use clap::Args;
+
+use crate::client::Client;
+use crate::commands::CommandError;
+
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub struct Compose {
+    /// The arguments of 'docker compose'.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    arguments: Vec<OsString>,
+}
+
+/// The command that runs Compose: on its own, or as a plugin of Docker's CLI.
+pub fn program() -> Result<Command, CommandError> {
+    let candidates: [&[&str]; 4] = [
+        &["docker", "compose"],
+        &["docker-compose"],
+        &["/usr/libexec/docker/cli-plugins/docker-compose"],
+        &["/usr/local/lib/docker/cli-plugins/docker-compose"],
+    ];
+    let command = |words: &[&str]| {
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]);
+        command
+    };
+    let works = |words: &&[&str]| {
+        command(words)
+            .arg("version")
+            .stdin(Stdio::null())
+            .output()
+            .is_ok_and(|output| output.status.success())
+    };
+    candidates.into_iter().find(works).map(command).ok_or_else(|| {
+        CommandError::NotFound(
+            "Docker Compose is not installed: install version 2 or later, such as the package docker-compose (Debian 13), docker-compose-v2 (Ubuntu) or docker-compose-plugin. It needs no Docker daemon".into(),
+        )
+    })
+}
+
+impl Compose {
+    /// Replaces this process, so it returns only an error.
+    pub fn run(self, client: &Client) -> Result<(), CommandError> {
+        let socket = client.socket().map(|own| Path::new(own).with_file_name("docker.sock")).ok_or_else(|| {
+            CommandError::Usage("a Compose project runs on the node that has its files: run 'skein compose' there, as root".into())
+        })?;
+        let mut command = program()?;
+        command
+            .args(self.arguments)
+            .env("DOCKER_HOST", format!("unix://{}", socket.display()))
+            .env_remove("DOCKER_CONTEXT");
+        command.env_remove("DOCKER_TLS_VERIFY");
+        if std::env::var_os("DOCKER_BUILDKIT").is_none() {
+            command.env("DOCKER_BUILDKIT", "0");
+        }
+        Err(command.exec().into())
+    }
+}

@@ -1,0 +1,375 @@
+//! Docker-style commands for existing containers: `stop`, `start`, `restart`, `kill`, `pause`, `wait` and `port`.
+//!
+//! Each sends a request to the agent and waits for the result.
+
+mod commit;
+mod inspect;
+mod list;
+pub mod ports;
+mod prune;
+mod remove;
+mod rename;
+mod usage;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use api::Object;
+pub use api::containers::names;
+use api::containers::{REMOVE, is};
+use clap::{Args, Subcommand};
+use futures_util::{StreamExt, stream};
+use hyper::Method;
+use serde_json::{Value, json};
+
+pub use super::operations::needs_new_agent;
+use super::run::{Run, Status, StatusWatch, is_lost, select_node, status_of};
+use super::{cp, volume};
+use crate::client::{Client, ClientError, escape};
+use crate::commands::kubernetes::resources;
+use crate::commands::{CommandError, exec, logs, pods};
+use crate::output;
+pub use commit::{Commit, diff};
+pub use inspect::{Inspect, show};
+pub use list::Ps;
+pub use prune::{Prune, System};
+pub use remove::Rm;
+pub use rename::Rename;
+pub use usage::{Stats, Top};
+
+/// The length of an ID in lists.
+const SHORT: usize = 12;
+/// The number of containers that are stopped concurrently.
+const AT_ONCE: usize = 50;
+/// The timeout for a node's response when the command can proceed without it.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// A process that is blocked in the kernel cannot be frozen.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Containers by name or id, and the namespace that they are in.
+#[derive(Debug, Args)]
+pub struct Named {
+    /// Container names, IDs or ID prefixes.
+    #[arg(required = true)]
+    pub containers: Vec<String>,
+    /// Namespace to use.
+    #[arg(short = 'n', long, default_value = "default")]
+    pub namespace: String,
+}
+
+#[derive(Debug, Args)]
+pub struct Stop {
+    /// Seconds to wait before killing the container [default: its stop timeout].
+    #[arg(short, long, visible_alias = "timeout")]
+    time: Option<u32>,
+    #[command(flatten)]
+    named: Named,
+}
+
+#[derive(Debug, Args)]
+pub struct Start {
+    /// Attach to the container's output.
+    #[arg(short, long)]
+    attach: bool,
+    /// Pass standard input to the container.
+    #[arg(short, long)]
+    interactive: bool,
+    #[command(flatten)]
+    named: Named,
+}
+
+#[derive(Debug, Args)]
+pub struct Kill {
+    /// Signal to send.
+    #[arg(short, long, default_value = "KILL")]
+    signal: String,
+    #[command(flatten)]
+    named: Named,
+}
+
+/// Prints each argument as it completes. A failure does not stop the others.
+async fn each(
+    client: &Client,
+    named: &Named,
+    at_once: usize,
+    act: impl AsyncFn(Value) -> Result<(), CommandError>,
+) -> Vec<CommandError> {
+    let one = async |word: &String| {
+        act(pods::found(client, &named.namespace, word).await?).await.map(|()| word.clone())
+    };
+    let (mut all, mut failures) = (stream::iter(&named.containers).map(&one).buffered(at_once), Vec::new());
+    while let Some(done) = all.next().await {
+        match done {
+            Ok(word) => println!("{word}"),
+            Err(error) => failures.push(error),
+        }
+    }
+    failures
+}
+
+/// Reports all failures. The last one becomes the command's error.
+pub fn outcome(mut failures: Vec<CommandError>) -> Result<(), CommandError> {
+    let last = failures.pop();
+    failures.iter().for_each(|error| output::error(error));
+    last.map_or(Ok(()), Err)
+}
+
+fn place(pod: &Value) -> [&str; 2] {
+    ["namespace", "name"].map(|field| pod["metadata"][field].as_str().unwrap_or(""))
+}
+
+pub async fn request(client: &Client, pod: &Value, verb: &str) -> Result<Value, CommandError> {
+    let [namespace, name] = place(pod).map(escape);
+    let path = format!("/skein/v1/containers/{namespace}/{name}/{verb}");
+    match client.ask(Method::POST, &path, "application/json", Vec::new()).await {
+        // The message begins with the pod, which a user of containers does not know.
+        Err(ClientError::Api { code: 409, message, .. }) => {
+            Err(CommandError::Conflict(message.split_once("\": ").map_or(&*message, |(_, why)| why).into()))
+        }
+        answer => Ok(answer.map_err(needs_new_agent)?.value),
+    }
+}
+
+/// Requests a stop and waits for it.
+async fn end(client: &Client, pod: &Value, verb: &str) -> Result<(), CommandError> {
+    StatusWatch::of(client, &request(client, pod, verb).await?).await?.stopped().await
+}
+
+/// Requests a start and waits for it. A container that cannot start stays stopped, or with `--rm` is removed.
+async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<StatusWatch<'a>, CommandError> {
+    if let Some(node) = pod["spec"]["nodeName"].as_str()
+        && let Err(CommandError::NodeNotReady { .. } | CommandError::UnknownNode { .. }) =
+            select_node(client, Some(node)).await
+    {
+        let name = names::shown(pod);
+        return Err(CommandError::Conflict(format!(
+            "container {name} is on node {node}, which is not ready: wait for the node, or remove the container with 'skein rm -f {name}'"
+        )));
+    }
+    let mut watch = StatusWatch::of(client, &request(client, pod, verb).await?).await?;
+    if let Err(error) = watch.started().await {
+        // The start error matters more than a failure to remove or stop.
+        if is(&Object(pod.clone()), REMOVE) {
+            let _ = delete(client, pod, true).await;
+        } else if request(client, pod, "stop").await.is_ok() {
+            let settled = async { while let Ok(Status::Blocked(_)) = watch.next().await {} };
+            let _ = tokio::time::timeout(TIMEOUT, settled).await;
+        }
+        return Err(error);
+    }
+    Ok(watch)
+}
+
+/// Frees the container's name immediately, and never deletes a newer container with that name. Anonymous
+/// volumes are kept, unless `with_volumes` is set or the container was created with `--rm`.
+pub async fn delete(client: &Client, pod: &Value, with_volumes: bool) -> Result<(), CommandError> {
+    let ([namespace, name], object) = (place(pod), Object(pod.clone()));
+    let path = resources::path(resources::kind("pods")?, namespace, name);
+    let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}});
+    match client.ask(Method::DELETE, &path, "application/json", options.to_string().into_bytes()).await {
+        Err(error) if !matches!(error.code(), Some(404 | 409)) => Err(error.into()),
+        _ if with_volumes || is(&object, REMOVE) => {
+            volume::remove_anonymous(client, namespace, &object).await
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_up(pod: &Value) -> bool {
+    is_lost(pod) || matches!(status_of(pod), Status::Running | Status::Restarting(_))
+}
+
+impl Stop {
+    fn timed(&self, verb: &str) -> String {
+        self.time.map_or(verb.into(), |seconds| format!("{verb}?t={seconds}"))
+    }
+
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        outcome(
+            each(client, &self.named, AT_ONCE, async |pod| end(client, &pod, &self.timed("stop")).await)
+                .await,
+        )
+    }
+
+    pub async fn restart(self, client: &Client) -> Result<(), CommandError> {
+        let restart = async |pod| begin(client, &pod, &self.timed("restart")).await.map(drop);
+        outcome(each(client, &self.named, 1, restart).await)
+    }
+}
+
+impl Start {
+    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+        if !self.attach && !self.interactive {
+            let start = async |pod| begin(client, &pod, "start").await.map(drop);
+            return outcome(each(client, &self.named, 1, start).await).map(|()| ExitCode::SUCCESS);
+        }
+        let [word] = self.named.containers.as_slice() else {
+            return Err(CommandError::Usage("-a and -i can only be used with a single container".into()));
+        };
+        let pod = pods::found(client, &self.named.namespace, word).await?;
+        begin(client, &pod, "start?attach=true").await?.attach(exec::Streams::all(self.interactive)).await
+    }
+}
+
+impl Kill {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let kill = async |pod| match self.signal.to_uppercase().as_str() {
+            _ if !is_up(&pod) => {
+                Err(CommandError::Conflict(format!("container {} is not running", names::shown(&pod))))
+            }
+            "KILL" | "SIGKILL" | "9" => end(client, &pod, "kill").await,
+            signal => request(client, &pod, &format!("kill?signal={}", escape(signal))).await.map(drop),
+        };
+        outcome(each(client, &self.named, AT_ONCE, kill).await)
+    }
+}
+
+impl Named {
+    pub async fn pause(self, client: &Client, paused: bool) -> Result<(), CommandError> {
+        let pause = async |pod| {
+            let pod = request(client, &pod, if paused { "pause" } else { "unpause" }).await?;
+            let mut watch = StatusWatch::of(client, &pod).await?;
+            tokio::time::timeout(PAUSE_TIMEOUT, watch.paused(paused)).await.unwrap_or_else(|_| {
+                Err(CommandError::Incomplete(format!(
+                    "the node has not carried out the request for {} yet, and keeps trying: check its log with 'journalctl -u skein'",
+                    names::shown(&pod)
+                )))
+            })
+        };
+        outcome(each(client, &self, AT_ONCE, pause).await)
+    }
+
+    /// Waits for each container to exit and prints its exit code.
+    pub async fn wait(self, client: &Client) -> Result<(), CommandError> {
+        for word in &self.containers {
+            let pod = pods::found(client, &self.namespace, word).await?;
+            let mut watch = StatusWatch::of(client, &pod).await?;
+            let code = loop {
+                match watch.next().await? {
+                    Status::Ended(code) => break code,
+                    Status::Created => break 0,
+                    Status::Blocked(why) => return Err(CommandError::Remote(why)),
+                    Status::Removed => {
+                        return Err(CommandError::NotFound(format!("container {word} was removed")));
+                    }
+                    _ => {}
+                }
+            };
+            println!("{code}");
+        }
+        Ok(())
+    }
+
+    pub async fn port(self, client: &Client) -> Result<(), CommandError> {
+        // `port NAME 80`: the second word is a port.
+        let (word, wanted) = (&self.containers[0], self.containers.get(1));
+        let pod = pods::found(client, &self.namespace, word).await?;
+        let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
+        let nodes = ports::NodeAddresses::of(client, &[&pod]).await;
+        let mappings = containers.flat_map(|container| ports::each(container, nodes.for_pod(&pod)));
+        let lines = mappings.filter_map(|line| {
+            let (outer, inner) = line.split_once("->")?;
+            match wanted {
+                None => Some(format!("{inner} -> {outer}\n")),
+                Some(wanted) => {
+                    (inner == wanted || inner.split('/').next() == Some(wanted)).then(|| format!("{outer}\n"))
+                }
+            }
+        });
+        let text: String = lines.collect();
+        if let Some(wanted) = wanted.filter(|_| text.is_empty()) {
+            return Err(CommandError::NotFound(format!(
+                "port {wanted} is not published: 'skein port {word}' lists the published ports"
+            )));
+        }
+        output::print(&text);
+        Ok(())
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Container {
+    /// Create an image from a container's changes.
+    Commit(Commit),
+    /// List the files that a container has added, changed or deleted.
+    Diff(Named),
+    /// List containers.
+    #[command(visible_alias = "list", visible_alias = "ps")]
+    Ls(Ps),
+    /// Create a container without starting it.
+    Create(Box<super::run::Flags>),
+    /// Rename a container.
+    Rename(Rename),
+    /// Create and run a container from an image.
+    Run(Box<Run>),
+    /// Run a command in a running container.
+    Exec(exec::Exec),
+    /// Attach to the main process of a running container.
+    Attach(exec::Attach),
+    /// Print the logs of a container.
+    Logs(logs::Logs),
+    /// Copy files to and from containers.
+    Cp(cp::Cp),
+    /// Stop running containers.
+    Stop(Stop),
+    /// Start stopped containers.
+    Start(Start),
+    /// Restart containers.
+    Restart(Stop),
+    /// Send a signal to containers.
+    Kill(Kill),
+    /// Freeze all processes of containers.
+    Pause(Named),
+    /// Resume paused containers.
+    Unpause(Named),
+    /// Remove containers.
+    #[command(alias = "remove")]
+    Rm(Rm),
+    /// Wait for containers to exit, and print their exit codes.
+    Wait(Named),
+    /// List the published ports of a container.
+    Port(Named),
+    /// Show details of containers.
+    Inspect(Inspect),
+    /// List the processes of a container.
+    Top(Top),
+    /// Show the live CPU and memory usage of containers.
+    Stats(Stats),
+    /// Remove all stopped containers.
+    Prune(Prune),
+}
+
+impl Container {
+    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+        match self {
+            Container::Ls(ps) => ps.run(client).await?,
+            Container::Create(flags) => return Ok(flags.run(client).await),
+            Container::Rename(rename) => rename.run(client).await?,
+            Container::Run(run) => return Ok(run.run(client).await),
+            Container::Exec(exec) => return exec.run(client).await,
+            Container::Attach(attach) => return attach.run(client).await,
+            Container::Logs(logs) => logs.run(client).await?,
+            Container::Cp(cp) => cp.run(client).await?,
+            Container::Commit(commit) => commit.run(client).await?,
+            Container::Diff(named) => {
+                for name in &named.containers {
+                    diff(client, &named.namespace, name).await?;
+                }
+            }
+            Container::Stop(stop) => stop.run(client).await?,
+            Container::Start(start) => return start.run(client).await,
+            Container::Restart(stop) => stop.restart(client).await?,
+            Container::Kill(kill) => kill.run(client).await?,
+            Container::Pause(named) => named.pause(client, true).await?,
+            Container::Unpause(named) => named.pause(client, false).await?,
+            Container::Rm(rm) => rm.run(client).await?,
+            Container::Wait(named) => named.wait(client).await?,
+            Container::Port(named) => named.port(client).await?,
+            Container::Top(top) => top.run(client).await?,
+            Container::Stats(stats) => stats.run(client).await?,
+            Container::Inspect(inspect) => inspect.run(client).await?,
+            Container::Prune(prune) => prune.run(client).await?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}

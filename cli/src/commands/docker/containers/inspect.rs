@@ -1,0 +1,85 @@
+//! `skein inspect`: shows a container in Docker's format, or an image or volume if no container has that name.
+
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::{TIMEOUT, needs_new_agent, outcome, place};
+use crate::client::{Client, escape};
+use crate::commands::docker::template::Template;
+use crate::commands::docker::{images, volume};
+use crate::commands::{CommandError, pods};
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct Inspect {
+    /// Names or IDs of containers, images or volumes.
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Format the output with a Go template, such as '{{.State.Status}}' or '{{json .Mounts}}'.
+    #[arg(short, long)]
+    format: Option<String>,
+    /// Only look for objects of this type.
+    #[arg(long = "type", value_parser = ["container", "image", "volume"])]
+    kind: Option<String>,
+    /// Namespace to use.
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
+}
+
+impl Inspect {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        show(&self.names, self.format.as_deref(), async |name| match self.kind.as_deref() {
+            Some("image") => images::described_by(client, name).await,
+            Some("volume") => volume::described_by(client, &self.namespace, name).await,
+            kind => match pods::found(client, &self.namespace, name).await {
+                Ok(pod) => container(client, &pod).await,
+                Err(missing) if kind.is_some() => Err(missing),
+                Err(missing) => match images::described_by(client, name).await {
+                    // If nothing matches, the user most likely meant a container.
+                    Err(_) => volume::described_by(client, &self.namespace, name).await.map_err(|_| missing),
+                    image => image,
+                },
+            },
+        })
+        .await
+    }
+}
+
+/// Prints the objects with these names, as a list or each through a template.
+pub async fn show(
+    names: &[String],
+    format: Option<&str>,
+    find: impl AsyncFn(&str) -> Result<Value, CommandError>,
+) -> Result<(), CommandError> {
+    let template = format.filter(|format| *format != "json").map(Template::parse).transpose()?;
+    let (mut found, mut failures) = (Vec::new(), Vec::new());
+    for name in names {
+        match (find(name).await, &template) {
+            (Ok(one), Some(template)) => output::raw(&(template.fill(&one)? + "\n")),
+            (Ok(one), None) => found.push(one),
+            (Err(error), _) => failures.push(error),
+        }
+    }
+    if template.is_none() {
+        output::raw(&output::json(&json!(found)));
+    }
+    outcome(failures)
+}
+
+/// The `Config` of an image; empty if it is unavailable.
+pub async fn image_of(client: &Client, key: &str) -> Value {
+    // Describing an image needs a quorum.
+    if client.reads_locally() {
+        return Value::Null;
+    }
+
+    match tokio::time::timeout(TIMEOUT, images::described_by(client, key)).await {
+        Ok(Ok(mut image)) => image["Config"].take(),
+        _ => Value::Null,
+    }
+}
+
+async fn container(client: &Client, pod: &Value) -> Result<Value, CommandError> {
+    let [namespace, name] = place(pod).map(escape);
+    client.get(&format!("/skein/v1/containers/{namespace}/{name}")).await.map_err(needs_new_agent)
+}

@@ -1,0 +1,243 @@
+//! `skein ps`: lists and filters containers, and formats their status as Docker does.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use api::Object;
+use api::containers::sandbox;
+use clap::Args;
+use docker_compat::inspect::{command, image_key};
+use docker_compat::labels::of as labels;
+use docker_compat::state::{age, state};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::inspect::image_of;
+use super::{SHORT, names, ports};
+use crate::client::Client;
+use crate::commands::docker::images;
+use crate::commands::docker::run::select_node;
+use crate::commands::kubernetes::resources;
+use crate::commands::{CommandError, pods};
+use crate::output;
+use docker_compat::filters::{Filters, has_label, is_named};
+
+const TABLE: &str = r"table {{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t{{.Names}}\t{{.Node}}";
+
+#[derive(Debug, Args)]
+pub struct Ps {
+    /// Also show stopped containers.
+    #[arg(short, long)]
+    all: bool,
+    /// Print only IDs.
+    #[arg(short, long)]
+    quiet: bool,
+    /// Do not truncate the output.
+    #[arg(long)]
+    no_trunc: bool,
+    /// Show only the most recently created container.
+    #[arg(short, long)]
+    latest: bool,
+    /// Show only this many of the most recently created containers, in any state.
+    #[arg(long, value_name = "NUMBER")]
+    last: Option<usize>,
+    /// Filter by name=, id=, status=, exited=, ancestor=, label=, volume=, network=, health= or node= (repeatable).
+    #[arg(short, long)]
+    filter: Vec<String>,
+    /// Show only the containers of this node; without a name, of the node that you are on.
+    #[arg(long, num_args = 0..=1, default_missing_value = "", value_name = "NODE")]
+    node: Option<String>,
+    /// Show the size of each container's own files.
+    #[arg(short, long, hide = true)]
+    size: bool,
+    /// Output format: 'json' or a Go template, such as '{{.Names}}' or 'table {{.ID}}\t{{.Status}}'.
+    #[arg(id = "template", long = "format", value_name = "TEMPLATE")]
+    format: Option<String>,
+    /// Namespace to use.
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
+    /// List containers in all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+}
+
+impl Ps {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let client = &client.with_local_fallback();
+        let namespace = (!self.all_namespaces).then_some(self.namespace.as_str());
+        let list = client.get(&resources::kind("pods")?.path(namespace)).await?;
+        let now = ::agent::clock::wall();
+        let mut pods: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
+        if let Some(node) = &self.node {
+            let node = if node.is_empty() { select_node(client, None).await? } else { Some(node.clone()) };
+            let node = node
+                .ok_or_else(|| CommandError::Usage("with a kubeconfig, --node needs a node's name".into()))?;
+            pods.retain(|pod| pod["spec"]["nodeName"] == node);
+            if pods.is_empty()
+                && let Err(unknown @ CommandError::UnknownNode { .. }) =
+                    select_node(client, Some(&node)).await
+            {
+                return Err(unknown);
+            }
+        }
+        if self.size {
+            output::warn(
+                "--size is not supported and has no effect: 'skein diff NAME' lists a container's own files",
+            );
+        }
+        pods.sort_by_key(|pod| {
+            let revision =
+                pod["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse::<u64>().ok());
+            std::cmp::Reverse((pod["metadata"]["creationTimestamp"].as_str(), revision))
+        });
+        let filters = Filters::parse(
+            &self.filter,
+            &["name", "id", "status", "exited", "ancestor", "label", "volume", "network", "health", "node"],
+        )
+        .map_err(CommandError::Usage)?;
+        let mut known = BTreeMap::new();
+        for pod in pods.iter().filter(|_| !self.quiet).map(|pod| Object((*pod).clone())) {
+            for key in pod.list("/spec/containers").iter().map(|spec| image_key(&pod, spec)) {
+                if let Entry::Vacant(entry) = known.entry(key.to_string()) {
+                    let image = image_of(client, entry.key()).await;
+                    entry.insert(image);
+                }
+            }
+        }
+        // JSON and templates are read by programs, and keep showing the requested address.
+        let is_table = !self.quiet && self.format.as_deref().is_none_or(|format| format.starts_with("table"));
+        let nodes = ports::NodeAddresses::of(client, if is_table { &pods } else { &[] }).await;
+        let rows = pods.iter().flat_map(|pod| {
+            let rows = rows(pod, &known, nodes.for_pod(pod), now, self.no_trunc).into_iter();
+            rows.filter(|row| filters.hold(|field, wanted| matches(pod, row, field, wanted)))
+        });
+        let mut rows: Vec<Value> = rows.collect();
+        let states_asked = self.filter.iter().any(|filter| filter.starts_with("status="));
+        if !self.all && !self.latest && self.last.is_none() && !states_asked {
+            rows.retain(|row| !matches!(row["State"].as_str(), Some("exited" | "created")));
+        }
+        rows.truncate(if self.latest { 1 } else { self.last.unwrap_or(usize::MAX) });
+        if rows.is_empty() && self.namespace.parse::<usize>().is_ok() {
+            output::warn(&format!(
+                "-n selects the namespace {:?}: for the newest containers, use --last",
+                self.namespace
+            ));
+        }
+        if self.quiet {
+            rows.iter().for_each(|row| println!("{}", row["ID"].as_str().unwrap_or("")));
+            return Ok(());
+        }
+        let titles = [("IMAGE ID", "CONTAINER ID"), ("RUNNING FOR", "CREATED")];
+        output::print(&images::titled(self.format.as_deref().unwrap_or(TABLE), TABLE, &rows, &titles)?);
+        Ok(())
+    }
+}
+
+fn matches(pod: &Value, row: &Value, field: &str, wanted: &str) -> bool {
+    let text = |field: &str| row[field].as_str().unwrap_or("");
+    match field {
+        "name" => is_named(text("Names"), wanted),
+        "id" => pods::id(pod).starts_with(wanted),
+        "status" => text("State") == wanted,
+        "exited" => text("Status").starts_with(&format!("Exited ({wanted})")),
+        "ancestor" => {
+            text("Image") == images::short_name(wanted) || text("Image").starts_with(&format!("{wanted}:"))
+        }
+        "label" => has_label(&labels(pod), wanted),
+        "volume" => text("Mounts")
+            .split(',')
+            .any(|name| name == wanted || names::of_object(wanted).as_deref() == Ok(name)),
+        "network" => {
+            text("Networks").split(',').any(|name| name == wanted || (name, wanted) == ("default", "bridge"))
+        }
+        "health" => {
+            match ["starting", "unhealthy", "healthy"].into_iter().find(|word| text("Status").contains(word))
+            {
+                Some(health) => health == wanted,
+                None => wanted == "none",
+            }
+        }
+        _ => text("Node") == wanted,
+    }
+}
+
+/// A row for each container of a pod. `known` holds the images' metadata, and `addresses` are those
+/// of its published ports.
+fn rows(
+    pod: &Value,
+    known: &BTreeMap<String, Value>,
+    addresses: &[String],
+    now: Timestamp,
+    whole: bool,
+) -> Vec<Value> {
+    let text = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("");
+    let (id, object) = (pods::id(pod), Object(pod.clone()));
+    let specs = pod["spec"]["containers"].as_array().map_or(&[][..], Vec::as_slice);
+    let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+    let mounts: Vec<&str> = volumes
+        .filter_map(|one| {
+            one["persistentVolumeClaim"]["claimName"].as_str().or(one["hostPath"]["path"].as_str())
+        })
+        .collect();
+    let networks: Vec<String> =
+        sandbox::attached(&object).into_iter().map(|one| one.endpoint.network).collect();
+    let row = |spec: &Value| {
+        let name = spec["name"].as_str().unwrap_or("");
+        let statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
+        let status = statuses.clone().find(|status| status["name"] == name).cloned().unwrap_or_default();
+        let (state, words) = state(&object, &status, now);
+        let image = known.get(image_key(&object, spec)).unwrap_or(&Value::Null);
+        let command = command(spec, image).concat().join(" ").replace(['\n', '\t'], " ");
+        let command = if whole || command.chars().count() <= 20 {
+            command
+        } else {
+            command.chars().take(19).chain(['…']).collect()
+        };
+        let labels = labels(pod).into_iter();
+        let labels: Vec<String> =
+            labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
+        json!({
+            "ID": if whole { id.as_str() } else { &id[..SHORT.min(id.len())] },
+            "Image": images::short_name(spec["image"].as_str().unwrap_or("")), "Command": format!("\"{command}\""),
+            "RunningFor": format!("{} ago", age(Some(text("/metadata/creationTimestamp")), now)),
+            "CreatedAt": text("/metadata/creationTimestamp"), "State": state, "Status": words,
+            "Ports": if matches!(state, "running" | "paused") { ports::summary(spec, addresses).join(", ") } else { String::new() },
+            "Mounts": mounts.join(","), "Networks": networks.join(","), "Labels": labels.join(","), "Node": text("/spec/nodeName"),
+            "Names": if specs.len() > 1 { format!("{}/{name}", text("/metadata/name")) } else { names::shown(pod).into() },
+            "Namespace": text("/metadata/namespace"),
+        })
+    };
+    specs.iter().map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_is_listed_in_dockers_format() {
+        let now: Timestamp = "2026-01-01T00:10:00Z".parse().unwrap();
+        let pod = |state: Value| {
+            json!({
+                "metadata": {"name": "web", "uid": "0a1b2c3d-4e5f-6071-8293-a4b5c6d7e8f9", "creationTimestamp": "2026-01-01T00:00:00Z"},
+                "spec": {"nodeName": "host1", "containers": [{"name": "web", "image": "nginx", "args": ["sleep", "9"],
+                    "ports": [{"containerPort": 80, "hostPort": 8080, "protocol": "TCP"}]}]},
+                "status": {"containerStatuses": [{"name": "web", "state": state}]},
+            })
+        };
+        let row = &rows(
+            &pod(json!({"running": {"startedAt": "2026-01-01T00:05:00Z"}})),
+            &BTreeMap::new(),
+            &[],
+            now,
+            false,
+        )[0];
+        assert_eq!((&row["ID"], &row["Status"]), (&json!("0a1b2c3d4e5f"), &json!("Up 5 minutes")));
+        assert_eq!((&row["Ports"], &row["Command"]), (&json!("0.0.0.0:8080->80/tcp"), &json!("\"sleep 9\"")));
+        let ended = json!({"terminated": {"exitCode": 137, "finishedAt": "2026-01-01T00:09:00Z"}});
+        assert_eq!(
+            rows(&pod(ended), &BTreeMap::new(), &[], now, false)[0]["Status"],
+            "Exited (137) About a minute ago"
+        );
+    }
+}

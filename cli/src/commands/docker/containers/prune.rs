@@ -1,0 +1,78 @@
+//! `skein prune` and `skein system prune`: remove stopped containers and unused data.
+//!
+//! Pods that belong to a workload are never removed.
+
+use clap::{Args, Subcommand};
+use docker_compat::filters::{Filters, OF_PRUNE};
+use hyper::Method;
+
+use crate::client::{Client, escape};
+use crate::commands::CommandError;
+use crate::commands::docker::operations::{call, filter_query, report};
+use crate::commands::docker::{images, volume};
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct Prune {
+    /// Do not prompt for confirmation.
+    #[arg(short, long)]
+    force: bool,
+    /// Filter by label=KEY or label=KEY=VALUE.
+    #[arg(long)]
+    filter: Vec<String>,
+    /// Namespace to use.
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum System {
+    /// Remove stopped containers and unused dangling images.
+    Prune {
+        /// Remove all images that no pod or workload uses, not only dangling ones.
+        #[arg(short, long)]
+        all: bool,
+        /// Also remove unused anonymous volumes.
+        #[arg(long)]
+        volumes: bool,
+        /// Do not prompt for confirmation.
+        #[arg(short, long)]
+        force: bool,
+        /// Namespace to use.
+        #[arg(short = 'n', long, default_value = "default")]
+        namespace: String,
+    },
+}
+
+impl Prune {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        // A mistake is reported before the prompt.
+        Filters::parse(&self.filter, &OF_PRUNE).map_err(CommandError::Usage)?;
+        if !self.force && !output::is_confirmed("This will remove all stopped containers, on all nodes.")? {
+            return Ok(());
+        }
+
+        let route = format!("prune/containers/{}?{}", escape(&self.namespace), filter_query(&self.filter));
+        let pruned = call(client, Method::POST, &route, None).await?;
+        report(pruned, Some("Deleted Containers:"), |id: &String| println!("{id}"))
+    }
+}
+
+impl System {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let System::Prune { all, volumes, force, namespace } = self;
+        let warning = format!(
+            "This will remove, on all nodes:\n  - all stopped containers\n  - unused images{}{}",
+            if all { "" } else { " without a tag" },
+            if volumes { "\n  - unused anonymous volumes" } else { "" }
+        );
+        if !force && !output::is_confirmed(&warning)? {
+            return Ok(());
+        }
+        Prune { force: true, filter: Vec::new(), namespace: namespace.clone() }.run(client).await?;
+        if volumes {
+            volume::prune(client, &namespace, false, &[]).await?;
+        }
+        images::Prune { all, force: true }.run(client).await
+    }
+}

@@ -1,0 +1,127 @@
+//! `skein rm`: removes containers. On a terminal, it asks before a list reaches beyond this node's own containers.
+
+use std::io::{IsTerminal, stdin, stdout};
+
+use api::Object;
+use api::containers::lifecycle;
+use clap::Args;
+use docker_compat::lookup;
+use serde_json::Value;
+
+use super::{AT_ONCE, Named, TIMEOUT, delete, each, end, is_up, names, outcome};
+use crate::client::Client;
+use crate::commands::docker::run::{is_lost, select_node};
+use crate::commands::kubernetes::resources;
+use crate::commands::pods::is_container;
+use crate::commands::{CommandError, if_allowed};
+use crate::output;
+
+/// The number of containers that the question names.
+const NAMED: usize = 20;
+
+#[derive(Debug, Args)]
+pub struct Rm {
+    /// Remove the container even if it is running.
+    #[arg(short, long)]
+    force: bool,
+    /// Also remove the container's anonymous volumes.
+    #[arg(short, long)]
+    volumes: bool,
+    /// Do not ask before removing other nodes' containers or a workload's pods.
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    named: Named,
+}
+
+impl Rm {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        if !self.yes && stdin().is_terminal() && stdout().is_terminal() {
+            self.confirm(client).await?;
+        }
+        let mut failures =
+            each(client, &self.named, AT_ONCE, async |pod| self.remove(client, &pod).await).await;
+        failures.retain(|error| {
+            !(self.force && matches!(error, CommandError::Client(error) if error.code() == Some(404)))
+        });
+        outcome(failures)
+    }
+
+    async fn confirm(&self, client: &Client) -> Result<(), CommandError> {
+        let list = if_allowed(client.get(&resources::kind("pods")?.path(Some(&self.named.namespace))).await)?;
+        let pods = list.as_ref().and_then(|list| list["items"].as_array()).map_or(&[][..], Vec::as_slice);
+        let foreign = foreign(pods, &self.named.containers, select_node(client, None).await?.as_deref());
+        let mut lines: Vec<String> = foreign.iter().take(NAMED).map(|line| format!("\n  {line}")).collect();
+        lines.extend((foreign.len() > NAMED).then(|| format!("\n  and {} more", foreign.len() - NAMED)));
+        let question =
+            format!("This will remove containers of other nodes or of workloads:{}", lines.concat());
+        if foreign.is_empty() || output::is_confirmed(&question)? {
+            return Ok(());
+        }
+        Err(CommandError::Usage(
+            "nothing was removed: 'skein ps -aq --node' lists only this node's containers".into(),
+        ))
+    }
+
+    async fn remove(&self, client: &Client, pod: &Value) -> Result<(), CommandError> {
+        let name = names::shown(pod);
+        let node = pod["spec"]["nodeName"].as_str().unwrap_or("");
+        if is_lost(pod) && !self.force {
+            return Err(CommandError::Conflict(format!(
+                "container {name} is on node {node}, which is unreachable: wait for the node, or use 'skein rm -f {name}'"
+            )));
+        }
+        if is_up(pod) && !self.force {
+            let state = if lifecycle::is_paused(&Object(pod.clone())) { "paused" } else { "running" };
+            return Err(CommandError::Conflict(format!(
+                "container {name} is {state}: stop it with 'skein stop {name}', or use 'skein rm -f {name}'"
+            )));
+        }
+        if is_up(pod) && is_container(pod) {
+            // Free the ports and volumes for the next container.
+            let killed = tokio::time::timeout(TIMEOUT, end(client, pod, "kill")).await;
+            if killed.is_err() || is_lost(pod) {
+                output::warn(&format!(
+                    "node {node} has not confirmed that {name} has stopped: it may run until the node is reachable"
+                ));
+            }
+        }
+        delete(client, pod, self.volumes).await
+    }
+}
+
+/// Describes the named containers that belong to a workload or are not on `here`. One container that the user named
+/// explicitly needs no confirmation.
+fn foreign(pods: &[Value], words: &[String], here: Option<&str>) -> Vec<String> {
+    let found = words.iter().filter_map(|word| Some((word, lookup::find(pods.iter(), word).ok()??)));
+    let listed = found.filter(|(word, pod)| words.len() > 1 || !lookup::is_named(pod, word));
+    let described = listed.filter_map(|(_, pod)| {
+        let (name, owner) = (names::shown(pod), &pod["metadata"]["ownerReferences"][0]);
+        match (owner["kind"].as_str().zip(owner["name"].as_str()), pod["spec"]["nodeName"].as_str()) {
+            (Some((kind, owner)), _) => Some(format!("{name} of {kind} {owner}")),
+            (None, Some(node)) if here != Some(node) => Some(format!("{name} on {node}")),
+            _ => None,
+        }
+    });
+    described.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_list_with_foreign_containers_needs_confirmation() {
+        let pod = |name: &str, node: &str| json!({"metadata": {"name": name, "uid": format!("0{name}")}, "spec": {"nodeName": node}});
+        let mut pods = [pod("a", "host1"), pod("b", "host2"), pod("c", "host1")];
+        pods[2]["metadata"]["ownerReferences"] = json!([{"kind": "Job", "name": "fill"}]);
+        let asked = |words: &[&str]| {
+            foreign(&pods, &words.iter().map(ToString::to_string).collect::<Vec<_>>(), Some("host1"))
+        };
+        assert_eq!(asked(&["a", "b", "c", "none"]), ["b on host2", "c of Job fill"]);
+        assert_eq!(asked(&["0b"]), ["b on host2"]);
+        assert!(asked(&["b"]).is_empty() && asked(&["a", "0a"]).is_empty());
+    }
+}

@@ -1,0 +1,148 @@
+//! `skein top CONTAINER` and `skein stats`: the processes and resource usage of containers.
+//!
+//! As in Docker, CPU usage is a percentage of one CPU. It is computed from two samples taken a second apart.
+
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use api::tables::bytes;
+use clap::Args;
+use runtime::{Process, Usage};
+use serde_json::Value;
+
+use super::SHORT;
+use crate::client::{Client, escape};
+use crate::commands::kubernetes::resources;
+use crate::commands::{CommandError, pods};
+use crate::output;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+pub struct Top {
+    /// Container name or ID.
+    pub container: String,
+    /// Namespace to use.
+    #[arg(short = 'n', long, default_value = "default")]
+    pub namespace: String,
+}
+
+#[derive(Debug, Args)]
+pub struct Stats {
+    /// Container names or IDs [default: all running containers].
+    containers: Vec<String>,
+    /// Print one sample and exit.
+    #[arg(long)]
+    no_stream: bool,
+    /// Namespace to use.
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
+}
+
+async fn usage(client: &Client, pod: &Value, container: &str) -> Result<Usage, CommandError> {
+    let text = |name: &str| pod["metadata"][name].as_str().unwrap_or("");
+    let (namespace, name) = (escape(text("namespace")), escape(text("name")));
+    let path = format!("/skein/v1/containers/{namespace}/{name}/usage?container={}", escape(container));
+    Ok(client.fetch(&path).await?)
+}
+
+fn cells<const N: usize>(cells: [&str; N]) -> Vec<String> {
+    cells.map(String::from).into()
+}
+
+impl Top {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let name = pods::named(client, &self.namespace, &self.container).await?;
+        let pod = client.get(&resources::path(resources::kind("pods")?, &self.namespace, &name)).await?;
+        let container = pods::container(client, &self.namespace, &name, None).await?;
+        let processes = usage(client, &pod, &container).await?.processes;
+        if processes.is_empty() {
+            return Err(CommandError::Conflict(format!("container {name} is not running")));
+        }
+        let row = |Process { uid, pid, parent, cpu_seconds: seconds, command }: &Process| {
+            let time = format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
+            vec![uid.to_string(), pid.to_string(), parent.to_string(), time, command.clone()]
+        };
+        let rows: Vec<Vec<String>> = processes.iter().map(row).collect();
+        output::print(&output::layout(&cells(["UID", "PID", "PPID", "TIME", "CMD"]), &rows));
+        Ok(())
+    }
+}
+
+impl Stats {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let is_terminal = std::io::stdout().is_terminal();
+        let mut before = BTreeMap::new();
+        self.sample(client, &mut before).await?;
+        while !output::has_ended() {
+            tokio::time::sleep(SECOND).await;
+            let text = self.sample(client, &mut before).await?;
+            if !self.no_stream && is_terminal {
+                // Move the cursor home and clear the screen.
+                output::raw("\x1b[H\x1b[2J");
+            }
+            output::print(&text);
+            if self.no_stream {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// The current table; `before` holds each container's CPU time at the previous sample.
+    async fn sample(
+        &self,
+        client: &Client,
+        before: &mut BTreeMap<String, (u64, std::time::Instant)>,
+    ) -> Result<String, CommandError> {
+        let mut found = Vec::new();
+        for word in &self.containers {
+            found.push(pods::found(client, &self.namespace, word).await?);
+        }
+        if self.containers.is_empty() {
+            let list = client.get(&resources::kind("pods")?.path(Some(&self.namespace))).await?;
+            found = list["items"].as_array().cloned().unwrap_or_default();
+        }
+        let mut rows = Vec::new();
+        for pod in &found {
+            let running = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
+            for status in running.filter(|status| status["state"]["running"].is_object()) {
+                let container = status["name"].as_str().unwrap_or("");
+                // A container whose node does not respond is left out of this sample.
+                let Ok(usage) = usage(client, pod, container).await else { continue };
+                rows.push(row(pod, container, &usage, before));
+            }
+        }
+        let titles = cells(["CONTAINER ID", "NAME", "CPU %", "MEM USAGE / LIMIT", "MEM %", "PIDS", "NODE"]);
+        Ok(output::layout(&titles, &rows))
+    }
+}
+
+fn row(
+    pod: &Value,
+    container: &str,
+    usage: &Usage,
+    before: &mut BTreeMap<String, (u64, std::time::Instant)>,
+) -> Vec<String> {
+    let (id, now) = (pods::id(pod), ::agent::clock::monotonic());
+    let Usage { cpu_ns, memory_bytes: memory, .. } = *usage;
+    let last = before.insert(format!("{id}/{container}"), (cpu_ns, now));
+    let share = last.map_or(0.0, |(ns, at)| {
+        cpu_ns.saturating_sub(ns) as f64 / now.duration_since(at).as_nanos().max(1) as f64 * 100.0
+    });
+    let size = |count: u64| bytes(i64::try_from(count).unwrap_or(i64::MAX));
+    let (limit, part) = match usage.memory_limit_bytes {
+        Some(limit) => (size(limit), format!("{:.2}%", memory as f64 / limit.max(1) as f64 * 100.0)),
+        None => ("none".into(), "-".into()),
+    };
+    vec![
+        id.chars().take(SHORT).collect(),
+        super::names::shown(pod).into(),
+        format!("{share:.2}%"),
+        format!("{} / {limit}", size(memory)),
+        part,
+        usage.processes.len().to_string(),
+        pod["spec"]["nodeName"].as_str().unwrap_or("").into(),
+    ]
+}

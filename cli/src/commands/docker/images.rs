@@ -1,0 +1,203 @@
+//! Docker-style image commands: `tag`, `rmi`, and the lookup and formatting that all image commands share.
+
+mod inspect;
+mod list;
+mod load;
+mod logins;
+mod prune;
+mod save;
+mod transfer;
+
+use api::containers::CONTAINER;
+use api::reference::Reference;
+use api::skein_v1::RemovedImage;
+use clap::Args;
+use hyper::Method;
+use serde_json::Value;
+
+use crate::client::{Client, ClientError, escape};
+use crate::commands::CommandError;
+use crate::commands::kubernetes::resources;
+use crate::output;
+pub use docker_compat::image::short_name;
+use docker_compat::image::{familiar, familiar_name};
+pub use inspect::{History, Inspect, described_by};
+pub use list::{Images, titled};
+pub use load::Load;
+pub use logins::{Login, Logout};
+pub use prune::Prune;
+pub use save::Save;
+pub use transfer::{Pull, Push};
+
+#[derive(Debug, Args)]
+pub struct Tag {
+    /// Name or ID of the source image.
+    source: String,
+    /// New name, as NAME:TAG.
+    target: String,
+}
+
+#[derive(Debug, Args)]
+pub struct Rmi {
+    /// Image names or IDs.
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Remove a tag even if a container uses the image; for an image ID, remove all of its tags.
+    #[arg(short, long)]
+    force: bool,
+}
+
+fn full(name: &str) -> Result<Reference, CommandError> {
+    Reference::parse(name).map_err(|why| CommandError::Usage(format!("invalid image name {name:?}: {why}")))
+}
+
+impl Tag {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        full(&self.target)?;
+        let path =
+            format!("/skein/v1/images/tag?from={}&name={}", escape(&self.source), escape(&self.target));
+        let asked = client.ask(Method::POST, &path, "application/json", Vec::new()).await;
+        asked.map_err(missing)?;
+        Ok(())
+    }
+}
+
+/// Ensures that the cluster has an image before a container needs it, using the caller's credentials. Returns
+/// the reference for the pod, which differs from `name` only for an image ID.
+pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Result<String, CommandError> {
+    let list = client.get(&resources::kind("images")?.path(None)).await?;
+    let mut images = list["items"].as_array().into_iter().flatten();
+    let id = format!("sha256:{}", name.trim_start_matches("sha256:"));
+    if let Some(image) =
+        images.clone().find(|image| name.len() >= 12 && text(image, "/spec/digest").starts_with(&id))
+    {
+        return Ok(docker_compat::image::pinned_name(image));
+    }
+    let reference = full(name)?;
+    let wanted = reference.to_string();
+    let known = images.find(|image| {
+        let known = [text(image, "/spec/digest"), text(image, "/spec/index")];
+        text(image, "/spec/reference") == wanted
+            || reference.digest().is_some_and(|digest| known.contains(&digest))
+    });
+    match when {
+        "always" => {}
+        _ if known.is_some() => {
+            known.into_iter().for_each(|image| transfer::warn_about_platform(client, image));
+            return Ok(name.into());
+        }
+        "never" => {
+            return Err(CommandError::NotFound(format!(
+                "the cluster has no image {name}: pull it with 'skein pull {name}'"
+            )));
+        }
+        _ if quiet => {}
+        _ => eprintln!("Unable to find image '{}' in the cluster", familiar_name(&wanted)),
+    }
+    transfer::Pull::silently(client, name).await.map(|()| name.into())
+}
+
+/// Adds the remedy to the agent's error for a missing image.
+fn missing(error: ClientError) -> CommandError {
+    match error {
+        ClientError::Api { code: 404, object: Some(name), .. } => CommandError::NotFound(format!(
+            "image {name:?} not found: list images with 'skein images', or add it with 'skein pull' or 'skein load'"
+        )),
+        error => error.into(),
+    }
+}
+
+fn text<'a>(image: &'a Value, pointer: &str) -> &'a str {
+    image.pointer(pointer).and_then(Value::as_str).unwrap_or("")
+}
+
+/// Aligns tab-separated columns.
+fn aligned(lines: &[String]) -> String {
+    let cells = |line: &String| line.split('\t').map(String::from).collect::<Vec<_>>();
+    let Some((titles, rows)) = lines.split_first() else { return String::new() };
+    output::layout(&cells(titles), &rows.iter().map(cells).collect::<Vec<_>>())
+}
+
+impl Rmi {
+    /// Prints Docker's output.
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let pods = client.get(&resources::kind("pods")?.path(None)).await?;
+        self.each(client, |name, gone| {
+            for reference in &gone.untagged {
+                println!("Untagged: {}", familiar_name(reference));
+                let users = users(&pods, reference);
+                if !users.is_empty() {
+                    output::warn(&format!(
+                        "{} use {name}: they keep running, but the image must be pulled or loaded again before they can be recreated",
+                        users.join(", ")
+                    ));
+                }
+            }
+            if let Some(digest) = &gone.deleted {
+                println!("Deleted: {digest}");
+            }
+        })
+        .await
+    }
+
+    /// Prints the output of `skein image`, in the same format as for other objects.
+    pub async fn run_as_object(self, client: &Client) -> Result<(), CommandError> {
+        self.each(client, |name, _| println!("image/{name} removed")).await
+    }
+
+    /// Continues with the other images if one cannot be removed.
+    async fn each(&self, client: &Client, print: impl Fn(&str, &RemovedImage)) -> Result<(), CommandError> {
+        let mut failed = None;
+        for name in &self.names {
+            let path = format!("/skein/v1/images?name={}&force={}", escape(name), self.force);
+            match client.delete(&path).await {
+                Ok(gone) => print(name, &gone),
+                Err(error) => {
+                    if let Some(before) = failed.replace(missing(error)) {
+                        output::error(&before);
+                    }
+                }
+            }
+        }
+        failed.map_or(Ok(()), Err)
+    }
+}
+
+/// The pods that reference an image by any form of its name, and resolve that name at their next start.
+fn users(pods: &Value, name: &str) -> Vec<String> {
+    let names = |pod: &&Value| {
+        let lists = ["/spec/containers", "/spec/initContainers"];
+        let containers = lists.iter().filter_map(|list| pod.pointer(list)?.as_array()).flatten();
+        let mut images = containers.filter_map(|container| container["image"].as_str());
+        images.any(|image| Reference::parse(image).is_ok_and(|image| image.to_string() == name))
+    };
+    let pods = pods["items"].as_array().into_iter().flatten().filter(names);
+    let pods = pods.filter(|pod| pod["metadata"]["annotations"][CONTAINER] != "true");
+    pods.map(|pod| format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn names_are_shown_in_familiar_form() {
+        for (reference, repository, tag) in [
+            ("docker.io/library/nginx:1.27", "nginx", "1.27"),
+            ("docker.io/team/app:latest", "team/app", "latest"),
+            ("localhost:5000/app:2", "localhost:5000/app", "2"),
+            ("localhost:5000/app@sha256:aa", "localhost:5000/app", "<none>"),
+        ] {
+            assert_eq!(familiar(reference), (repository.into(), tag.into()));
+        }
+    }
+
+    #[test]
+    fn users_of_an_image_are_found_by_any_form_of_its_name() {
+        let pod = |name: &str, image: &str| json!({"metadata": {"namespace": "n", "name": name}, "spec": {"containers": [{"image": image}]}});
+        let pods = json!({"items": [pod("a", "nginx"), pod("b", "docker.io/library/nginx:latest"), pod("c", "nginx:1")]});
+        assert_eq!(users(&pods, "docker.io/library/nginx:latest"), ["n/a", "n/b"]);
+    }
+}

@@ -1,0 +1,221 @@
+//! `skein images`: lists and filters images, in Docker's format.
+
+use api::duration::age;
+use api::reference::Reference;
+use api::tables::bytes;
+use clap::Args;
+use docker_compat::image::{is_dangling, is_like};
+use serde_json::{Value, json};
+
+use super::{aligned, familiar, text, transfer};
+use crate::client::Client;
+use crate::commands::CommandError;
+use crate::commands::docker::template::Template;
+use crate::commands::kubernetes::resources;
+use crate::output;
+
+const TABLE: &str = r"table {{.Repository}}\t{{.Tag}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}";
+const WITH_DIGESTS: &str =
+    r"table {{.Repository}}\t{{.Tag}}\t{{.Digest}}\t{{.ID}}\t{{.CreatedSince}}\t{{.Size}}";
+
+#[derive(Debug, Args)]
+pub struct Images {
+    /// Show only this repository or image; '*' is a wildcard.
+    name: Option<String>,
+    /// Accepted for Docker compatibility; no images are hidden.
+    #[arg(short, long)]
+    all: bool,
+    /// Print only IDs.
+    #[arg(short, long)]
+    quiet: bool,
+    /// Show digests.
+    #[arg(long)]
+    digests: bool,
+    /// Do not truncate the output.
+    #[arg(long)]
+    no_trunc: bool,
+    /// Output format: 'json' or a Go template, such as '{{.Repository}}:{{.Tag}}' or 'table {{.ID}}\t{{.Size}}'.
+    #[arg(id = "template", long = "format", value_name = "TEMPLATE")]
+    format: Option<String>,
+    /// Filter by reference=PATTERN, dangling=true|false, before=IMAGE or since=IMAGE (repeatable).
+    #[arg(short, long)]
+    filter: Vec<String>,
+}
+
+impl Images {
+    /// Whether no arguments or options were given.
+    pub fn is_plain(&self) -> bool {
+        let Images { name, all, quiet, digests, no_trunc, format, filter } = self;
+        let flags = [*all, *quiet, *digests, *no_trunc, !filter.is_empty()];
+        name.is_none() && format.is_none() && !flags.contains(&true)
+    }
+
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let list = client.get(&resources::kind("images")?.path(None)).await?;
+        let mut images: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
+        images.sort_by_key(|image| std::cmp::Reverse(text(image, "/metadata/creationTimestamp")));
+        let filters = self.filter.iter().map(|filter| Filter::parse(filter, &images));
+        let mut filters = filters.collect::<Result<Vec<_>, _>>()?;
+        filters.extend(self.name.clone().map(Filter::Reference));
+        images.retain(|image| filters.iter().all(|filter| filter.takes(image)));
+        let now = ::agent::clock::wall();
+        let rows = images.into_iter().map(|image| self.row(image, now));
+        let rows: Vec<Value> = rows.collect();
+        if self.quiet {
+            let mut ids: Vec<&str> = rows.iter().filter_map(|row| row["ID"].as_str()).collect();
+            let mut known = std::collections::BTreeSet::new();
+            ids.retain(|id| known.insert(*id));
+            ids.iter().for_each(|id| println!("{id}"));
+            return Ok(());
+        }
+        let usual = if self.digests { WITH_DIGESTS } else { TABLE };
+        output::print(&formatted(self.format.as_deref().unwrap_or(usual), usual, &rows)?);
+        Ok(())
+    }
+
+    fn row(&self, image: &Value, now: jiff::Timestamp) -> Value {
+        let (repository, tag) = familiar(text(image, "/spec/reference"));
+        let made = text(image, "/metadata/creationTimestamp");
+        json!({
+            "Repository": repository, "Tag": tag, "Digest": transfer::digest(image), "CreatedAt": made,
+            "ID": id(text(image, "/spec/digest"), self.no_trunc), "CreatedSince": format!("{} ago", age(Some(made), now)),
+            "Size": bytes(image["spec"]["size"].as_i64().unwrap_or(0)),
+        })
+    }
+}
+
+/// An image's ID for display.
+pub fn id(digest: &str, is_whole: bool) -> String {
+    match is_whole {
+        true => digest.into(),
+        false => digest.trim_start_matches("sha256:").chars().take(12).collect(),
+    }
+}
+
+/// Formats rows according to `--format`. `usual` is the default table format.
+pub fn formatted(format: &str, usual: &str, rows: &[Value]) -> Result<String, CommandError> {
+    titled(format, usual, rows, &[("CREATED SINCE", "CREATED")])
+}
+
+/// Like `formatted`, but overrides some of the column titles derived from the fields.
+pub fn titled(
+    format: &str,
+    usual: &str,
+    rows: &[Value],
+    titles: &[(&str, &str)],
+) -> Result<String, CommandError> {
+    let format = if format == "table" { usual } else { format };
+    if format == "json" {
+        return Ok(rows.iter().map(|row| format!("{row}\n")).collect());
+    }
+    let (text, is_table) = match format.strip_prefix("table ") {
+        Some(text) => (text, true),
+        None => (format, false),
+    };
+    let template = Template::parse(text)?;
+    let mut lines = rows.iter().map(|row| template.fill(row)).collect::<Result<Vec<_>, _>>()?;
+    if !is_table {
+        return Ok(lines.iter().map(|line| format!("{line}\n")).collect());
+    }
+    lines.insert(0, titles.iter().fold(template.titles(), |line, (given, own)| line.replace(given, own)));
+    Ok(aligned(&lines))
+}
+
+/// A filter on the listed images.
+#[derive(Debug)]
+enum Filter {
+    Reference(String),
+    Dangling(bool),
+    /// Created before or after a given time.
+    Made {
+        before: bool,
+        time: String,
+    },
+}
+
+impl Filter {
+    fn parse(filter: &str, images: &[&Value]) -> Result<Filter, CommandError> {
+        let refused = || {
+            CommandError::Usage(format!(
+                "invalid filter {filter:?}: use reference=PATTERN, dangling=true, dangling=false, before=IMAGE or since=IMAGE"
+            ))
+        };
+        let (name, value) = filter.split_once('=').ok_or_else(refused)?;
+        match (name, value) {
+            ("reference", pattern) => Ok(Filter::Reference(pattern.into())),
+            ("dangling", "true" | "1") => Ok(Filter::Dangling(true)),
+            ("dangling", "false" | "0") => Ok(Filter::Dangling(false)),
+            ("before" | "since", image) => {
+                let found = images.iter().find(|other| is_called(other, image));
+                let found =
+                    found.ok_or_else(|| CommandError::NotFound(format!("{filter}: no such image")))?;
+                let time = text(found, "/metadata/creationTimestamp").into();
+                Ok(Filter::Made { before: name == "before", time })
+            }
+            _ => Err(refused()),
+        }
+    }
+
+    fn takes(&self, image: &Value) -> bool {
+        let made = text(image, "/metadata/creationTimestamp");
+        match self {
+            Filter::Reference(pattern) => {
+                let (repository, tag) = familiar(text(image, "/spec/reference"));
+                let full = Reference::parse(pattern)
+                    .is_ok_and(|full| full.to_string() == text(image, "/spec/reference"));
+                full || is_like(pattern, &repository) || is_like(pattern, &format!("{repository}:{tag}"))
+            }
+            Filter::Dangling(wanted) => is_dangling(image) == *wanted,
+            Filter::Made { before: true, time } => made < time.as_str(),
+            Filter::Made { before: false, time } => made > time.as_str(),
+        }
+    }
+}
+
+fn is_called(image: &Value, name: &str) -> bool {
+    let id = text(image, "/spec/digest").trim_start_matches("sha256:");
+    let full = Reference::parse(name).is_ok_and(|name| name.to_string() == text(image, "/spec/reference"));
+    full || (name.len() >= 4 && id.starts_with(name.trim_start_matches("sha256:")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn image(reference: &str, made: &str) -> Value {
+        json!({"metadata": {"creationTimestamp": made}, "spec": {"reference": reference, "digest": "sha256:0123456789abcdef", "size": 3_000_000}})
+    }
+
+    #[test]
+    fn filters_accept_dockers_syntax() {
+        let old = image("docker.io/library/nginx:1", "2026-01-01T00:00:00Z");
+        let new = image("r.io/team/app@sha256:aa", "2026-02-01T00:00:00Z");
+        let all = [&old, &new];
+        for (filter, taken) in [
+            ("reference=nginx", [true, false]),
+            ("reference=ngin?:*", [true, false]),
+            ("reference=*", [true, false]),
+            ("reference=r.io/*/*", [false, true]),
+            ("reference=docker.io/nginx:1", [true, false]),
+            ("dangling=true", [false, true]),
+            ("dangling=false", [true, false]),
+            ("since=nginx:1", [false, true]),
+            ("before=nginx:1", [false, false]),
+        ] {
+            let parsed = Filter::parse(filter, &all).unwrap();
+            assert_eq!(all.map(|image| parsed.takes(image)), taken, "{filter}");
+        }
+        for wrong in ["nginx", "label=a", "dangling=x", "before=none"] {
+            assert!(Filter::parse(wrong, &all).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_format_may_be_a_table() {
+        let rows = [json!({"ID": "a", "Tag": "long"}), json!({"ID": "bcd", "Tag": "x"})];
+        let table = formatted(r"table {{.Tag}}\t{{.ID}}", TABLE, &rows).unwrap();
+        assert_eq!(table, "TAG    IMAGE ID\nlong   a\nx      bcd\n");
+        assert_eq!(formatted("{{.Tag}}", TABLE, &rows).unwrap(), "long\nx\n");
+        assert_eq!(formatted("json", TABLE, &rows).unwrap().lines().count(), 2);
+    }
+}

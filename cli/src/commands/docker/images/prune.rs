@@ -1,0 +1,44 @@
+//! `skein image prune`: removes unused images.
+
+use agent::docker::PrunedImages;
+use api::tables::bytes;
+use clap::Args;
+use hyper::Method;
+
+use super::familiar_name;
+use crate::client::Client;
+use crate::commands::CommandError;
+use crate::commands::docker::operations::{call, report};
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct Prune {
+    /// Remove all images that no pod or workload uses, not only dangling ones.
+    #[arg(short, long)]
+    pub all: bool,
+    /// Do not prompt for confirmation.
+    #[arg(short, long)]
+    pub force: bool,
+}
+
+impl Prune {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let which =
+            if self.all { "all images that no pod or workload uses" } else { "all unused dangling images" };
+        if !self.force && !output::is_confirmed(&format!("This will remove {which}."))? {
+            return Ok(());
+        }
+
+        let route = format!("prune/images?all={}", self.all);
+        let pruned: PrunedImages = call(client, Method::POST, &route, None).await?;
+
+        report(pruned.images, None, |image| {
+            println!("Untagged: {}", familiar_name(&image.removed));
+            if let Some(digest) = &image.deleted {
+                println!("Deleted: {digest}");
+            }
+        })?;
+        println!("Total reclaimed space: {} per node", bytes(pruned.reclaimed_bytes));
+        Ok(())
+    }
+}

@@ -1,0 +1,347 @@
+//! `skein pull` and `skein push`: transfer an image between the cluster and a registry.
+//!
+//! Progress is shown per layer: as bars on a terminal, and as one line per step otherwise.
+
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
+
+use api::reference::Reference;
+use api::skein_v1::{
+    ImageDetails, LayerProgress, LayerStage, Mirrors, PulledImage, PushedImage, TransferEvent,
+};
+use api::tables::bytes;
+use clap::Args;
+pub use docker_compat::image::registry_digest as digest;
+use hyper::Method;
+use hyper::header::CONTENT_TYPE;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{familiar_name, full, logins, missing, text};
+use crate::client::{self, Client, ClientError, Lines, build, decode, escape};
+use crate::commands::CommandError;
+use crate::commands::kubernetes::resources;
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct Pull {
+    /// Image names; the default tag is 'latest'.
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Print only the image name.
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct Push {
+    /// Image name, including its registry; the default tag is 'latest'.
+    name: String,
+    /// Push all tags of the repository.
+    #[arg(short, long)]
+    all_tags: bool,
+    /// Print only the image name.
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+impl Pull {
+    /// Pulls silently, for commands that use standard output for something else.
+    pub async fn silently(client: &Client, name: &str) -> Result<(), CommandError> {
+        let path = format!("/skein/v1/images/pull?progress=true&name={}", escape(name));
+        let result =
+            follow(client, &path, logins(client, &full(name)?).await?, &mut Layers::new(PULL, true)).await?;
+        warn_about_platform(client, &result["image"]);
+        Ok(())
+    }
+
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        for name in &self.names {
+            let reference = full(name)?;
+            if !self.quiet {
+                if reference.digest().is_none() && !name.ends_with(&format!(":{}", reference.tag())) {
+                    println!("Using default tag: {}", reference.tag());
+                }
+                println!(
+                    "{}: Pulling from {}",
+                    reference.digest().unwrap_or(reference.tag()),
+                    reference.path()
+                );
+            }
+            let path = format!("/skein/v1/images/pull?progress=true&name={}", escape(name));
+            let mut layers = Layers::new(PULL, self.quiet);
+            let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
+            warn_about_platform(client, &result["image"]);
+            if !self.quiet {
+                let PulledImage { image, is_new } = decode(result)?;
+                if is_new {
+                    // The first two blobs are the manifest and the configuration.
+                    let blobs = image["spec"]["blobs"].as_array().into_iter().flatten().skip(2);
+                    layers.end(blobs.filter_map(|blob| blob["digest"].as_str()));
+                }
+                println!("Digest: {}", digest(&image));
+                match is_new {
+                    true => println!("Status: Downloaded newer image for {name}"),
+                    false => println!("Status: Image is up to date for {name}"),
+                }
+            }
+            println!("{reference}");
+        }
+        Ok(())
+    }
+}
+
+pub fn warn_about_platform(client: &Client, image: &Value) {
+    let spec = api::typed::ImageSpec::new(&image["spec"]);
+    let present = spec.platforms().filter(|platform| !platform.digest().is_empty());
+    let present: Vec<&str> = present.map(|platform| platform.architecture()).collect();
+    // A node that joined later pulls its own version of an index.
+    let may_follow = !spec.index().is_empty()
+        && spec.platforms().all(|platform| platform.architecture() != api::ARCHITECTURE);
+    if !client.is_remote() && !may_follow && !present.is_empty() && !present.contains(&api::ARCHITECTURE) {
+        let (name, present) = (spec.reference(), present.join(", "));
+        crate::output::warn(&format!(
+            "image {name} is for {present}, but this node is {}",
+            api::ARCHITECTURE
+        ));
+    }
+}
+
+impl Push {
+    pub fn of(name: String, quiet: bool) -> Push {
+        Push { name, all_tags: false, quiet }
+    }
+
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let names = match self.all_tags {
+            true => tags(client, &self.name).await?,
+            // For an ID, the name is needed to select the credentials.
+            false if self.name.bytes().all(|b| b.is_ascii_hexdigit()) => {
+                let path = format!("/skein/v1/images/inspect?name={}", escape(&self.name));
+                let found: ImageDetails = client.fetch(&path).await.map_err(missing)?;
+                match found.names.len() {
+                    1 => vec![text(&found.image, "/spec/reference").into()],
+                    _ => vec![self.name.clone()],
+                }
+            }
+            false => vec![self.name.clone()],
+        };
+        for name in names {
+            self.push(client, &name).await?;
+        }
+        Ok(())
+    }
+
+    async fn push(&self, client: &Client, name: &str) -> Result<(), CommandError> {
+        let reference = full(name)?;
+        if !self.quiet {
+            println!("The push refers to repository [{}/{}]", reference.registry(), reference.path());
+        }
+        let path = format!("/skein/v1/images/push?name={}", escape(name));
+        let mut layers = Layers::new(PUSH, self.quiet);
+        let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
+        if self.quiet {
+            println!("{reference}");
+            return Ok(());
+        }
+        let pushed: PushedImage = decode(result)?;
+        layers.show(&pushed.layers);
+        println!("{}: digest: {} size: {}", pushed.tag, pushed.digest, pushed.size);
+        Ok(())
+    }
+}
+
+/// The names of all images in a repository.
+async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> {
+    let wanted = full(name)?;
+    if familiar_name(&wanted.to_string()) == name {
+        return Err(CommandError::Usage("a tag cannot be used with --all-tags".into()));
+    }
+    let list = client.get(&resources::kind("images")?.path(None)).await?;
+    let references =
+        list["items"].as_array().into_iter().flatten().map(|image| text(image, "/spec/reference"));
+    let is_there = |reference: &&str| {
+        let Ok(found) = Reference::parse(reference) else { return false };
+        found.digest().is_none() && (found.registry(), found.path()) == (wanted.registry(), wanted.path())
+    };
+    let mut found: Vec<String> = references.filter(is_there).map(String::from).collect();
+    found.sort();
+    match found.is_empty() {
+        true => Err(CommandError::NotFound(format!(
+            "no image found in repository {name}: add one with 'skein tag'"
+        ))),
+        false => Ok(found),
+    }
+}
+
+/// The credentials for the image's registry and for its mirrors.
+async fn logins(client: &Client, image: &Reference) -> Result<Vec<u8>, CommandError> {
+    let path = format!("/skein/v1/images/mirrors?name={}", escape(&image.to_string()));
+    let Mirrors { mirrors } = match client.fetch(&path).await {
+        // An older agent lacks this route.
+        Err(ClientError::Api { code: 404, .. }) => Mirrors::default(),
+        response => response?,
+    };
+    logins::fitting(std::iter::once(image.registry()).chain(mirrors.iter().map(String::as_str)))
+}
+
+/// Sends the request, shows the layers' progress, and returns the result.
+async fn follow(
+    client: &Client,
+    path: &str,
+    logins: Vec<u8>,
+    layers: &mut Layers,
+) -> Result<Value, CommandError> {
+    let make = || {
+        let request = build(Method::POST, path).header(CONTENT_TYPE, "application/json");
+        request.body(client::full(logins.clone()))
+    };
+    let mut lines = Lines::new(client.send_patiently(make).await.map_err(missing)?.into_body());
+    while let Some(line) = lines.next().await {
+        let event = TransferEvent::deserialize(&line).unwrap_or_default();
+        if let Some(status) = event.error
+            && let Some(message) = status["message"].as_str()
+        {
+            let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok());
+            return Err(ClientError::Api {
+                code: code.unwrap_or(500),
+                message: message.into(),
+                object: None,
+            }
+            .into());
+        }
+        if line.as_object().is_some_and(|fields| fields.len() > 1) {
+            return Ok(line);
+        }
+        layers.show(&event.layers.unwrap_or_default());
+    }
+    Err(ClientError::Broken("the progress stream closed without a result".into()).into())
+}
+
+/// Formats the transferred size, with a bar if the line is wide enough.
+pub fn bar(moved: u64, size: u64, width: usize) -> String {
+    let shown = |count: u64| bytes(i64::try_from(count).unwrap_or(i64::MAX));
+    let at = usize::try_from(moved * BAR as u64 / size.max(1)).unwrap_or(0).min(BAR);
+    let bar = format!("[{}>{}] ", "=".repeat(at), " ".repeat(BAR - at));
+    format!("{}{}/{}", if width > BAR + 50 { &bar } else { "" }, shown(moved), shown(size))
+}
+
+/// The columns and lines of standard output, if it is a terminal whose lines can be redrawn.
+pub fn terminal() -> Option<(usize, usize)> {
+    let is_able = std::io::stdout().is_terminal() && std::env::var("TERM").is_ok_and(|term| term != "dumb");
+    let (width, height) = runtime::terminal_size(std::io::stdout()).ok().filter(|_| is_able)?;
+    Some((usize::from(width), usize::from(height)))
+}
+
+/// The labels of a layer that is waiting, transferring, done, or already exists.
+type LayerLabels = [&'static str; 4];
+const PULL: LayerLabels = ["Pulling fs layer", "Downloading", "Pull complete", "Already exists"];
+const PUSH: LayerLabels = ["Preparing", "Pushing", "Pushed", "Layer already exists"];
+const BAR: usize = 50;
+
+/// The display state of the layers.
+struct Layers {
+    labels: LayerLabels,
+    quiet: bool,
+    /// The terminal's columns and lines, if there is a terminal.
+    terminal: Option<(usize, usize)>,
+    /// The layers' IDs, in the order of their lines.
+    order: Vec<String>,
+    shown: BTreeMap<String, String>,
+}
+
+impl Layers {
+    fn new(labels: LayerLabels, quiet: bool) -> Layers {
+        Layers { labels, quiet, terminal: terminal(), order: Vec::new(), shown: BTreeMap::new() }
+    }
+
+    fn show(&mut self, layers: &Value) {
+        let all = Vec::<LayerProgress>::deserialize(layers).unwrap_or_default();
+        // Lines that have scrolled off the screen cannot be redrawn.
+        self.terminal = self.terminal.filter(|(_, height)| all.len() < *height);
+        let now = all.iter().map(|layer| (short(&layer.digest), self.line(layer)));
+        self.print(now.collect());
+    }
+
+    /// Marks as done the layers that finished after the last progress line.
+    fn end<'a>(&mut self, digests: impl Iterator<Item = &'a str>) {
+        let [_, _, done, there] = self.labels;
+        let settled =
+            |id: &String| self.shown.get(id).is_some_and(|line| [done, there].contains(&line.as_str()));
+        let rest = digests.map(short).filter(|id| !settled(id)).map(|id| (id, done.to_string()));
+        self.print(rest.collect());
+    }
+
+    fn line(&self, layer: &LayerProgress) -> String {
+        let [waits, moves, done, there] = self.labels;
+        match (layer.stage, self.terminal) {
+            (LayerStage::Transferring, Some((width, _))) if layer.size > 0 => {
+                format!("{moves} {}", bar(layer.transferred, layer.size, width))
+            }
+            (LayerStage::Transferring, _) => moves.into(),
+            (LayerStage::Done, _) => done.into(),
+            (LayerStage::Exists, _) => match &layer.from {
+                Some(from) => format!("Mounted from {from}"),
+                None => there.into(),
+            },
+            (LayerStage::Waiting, _) => waits.into(),
+        }
+    }
+
+    fn print(&mut self, now: Vec<(String, String)>) {
+        if self.quiet {
+            return;
+        }
+        let before = self.order.len();
+        let mut news = Vec::new();
+        for (id, line) in now {
+            if !self.shown.contains_key(&id) {
+                self.order.push(id.clone());
+            }
+            if self.shown.get(&id) != Some(&line) {
+                news.push(format!("{id}: {line}\n"));
+                self.shown.insert(id, line);
+            }
+        }
+        match self.terminal {
+            Some(_) if !news.is_empty() => {
+                let up = if before > 0 { format!("\x1b[{before}A") } else { String::new() };
+                let lines = self
+                    .order
+                    .iter()
+                    .map(|id| format!("\x1b[2K{}\n", output::one_line(&format!("{id}: {}", self.shown[id]))));
+                output::raw(&(up + &lines.collect::<String>()));
+            }
+            Some(_) => {}
+            None => output::print(&news.concat()),
+        }
+    }
+}
+
+/// The digest prefix that is displayed as a layer's ID.
+fn short(digest: &str) -> String {
+    digest.trim_start_matches("sha256:").chars().take(12).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_layer_shows_its_progress() {
+        let mut layers = Layers { terminal: Some((120, 40)), ..Layers::new(PULL, true) };
+        let layer = |stage: &str| {
+            let layer = json!({"digest": "sha256:0123456789abcdef", "size": 10_000_000, "stage": stage, "moved": 3_000_000});
+            decode(layer).unwrap()
+        };
+        let bar = format!("Downloading [{}>{}] 3.0MB/10.0MB", "=".repeat(15), " ".repeat(35));
+        assert_eq!(layers.line(&layer("moving")), bar);
+        assert_eq!(layers.line(&layer("there")), "Already exists");
+        layers.terminal = Some((80, 40));
+        assert_eq!(layers.line(&layer("moving")), "Downloading 3.0MB/10.0MB");
+        layers.terminal = None;
+        assert_eq!(layers.line(&layer("moving")), "Downloading");
+    }
+}

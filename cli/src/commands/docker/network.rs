@@ -1,0 +1,264 @@
+//! `skein network`: Docker-style commands for networks, and a check of every node's kernel network state.
+//!
+//! Parses and prints. The operations are in `agent::docker`.
+
+use std::process::ExitCode;
+
+use api::Object;
+use api::network::Network as Range;
+use api::skein_v1::{NetworkCheck, NodeDifferences};
+use clap::{Args, Subcommand};
+use docker_compat::labels;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::operations::{call, filter_query, report};
+use super::template::Template;
+use crate::client::{Client, escape};
+use crate::commands::{CommandError, pods};
+use crate::output;
+
+#[derive(Debug, Subcommand)]
+pub enum Network {
+    /// Create an isolated network that spans all nodes. Its containers resolve each other by name.
+    Create(Create),
+    /// Connect a container to a network. It keeps running.
+    Connect {
+        #[command(flatten)]
+        member: Member,
+        /// Another name for the container in this network.
+        #[arg(long)]
+        alias: Vec<String>,
+        /// A fixed IPv4 address in the network's subnet.
+        #[arg(long, value_name = "ADDRESS")]
+        ip: Option<String>,
+    },
+    /// Disconnect a container from a network. It keeps running.
+    Disconnect {
+        #[command(flatten)]
+        member: Member,
+        /// Accepted for compatibility; a stopped container can always be disconnected.
+        #[arg(short, long)]
+        force: bool,
+    },
+    /// List networks.
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Print only IDs.
+        #[arg(short, long)]
+        quiet: bool,
+        /// Filter by name=SUBSTRING or label=KEY=VALUE.
+        #[arg(short, long)]
+        filter: Vec<String>,
+        /// Format the output with a Go template, such as '{{.Name}}'.
+        #[arg(long)]
+        format: Option<String>,
+    },
+    /// Show details of networks and their containers.
+    Inspect {
+        /// Network names.
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Format the output with a Go template, such as '{{json .Containers}}'.
+        #[arg(short, long)]
+        format: Option<String>,
+    },
+    /// Remove networks that are not in use.
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// Network names.
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Do not fail if a network does not exist.
+        #[arg(short, long)]
+        force: bool,
+    },
+    /// Remove all unused networks.
+    Prune {
+        /// Do not prompt for confirmation.
+        #[arg(short, long)]
+        force: bool,
+    },
+    /// Compare each node's kernel network configuration with the cluster state, and report differences.
+    Check,
+}
+
+#[derive(Debug, Args)]
+pub struct Member {
+    /// Network name.
+    network: String,
+    /// Container name or ID.
+    container: String,
+    /// Namespace of the container.
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
+}
+
+#[derive(Debug, Args)]
+pub struct Create {
+    /// Network name.
+    name: String,
+    /// Subnet in CIDR notation, such as 10.50.0.0/16 [default: a free range].
+    #[arg(long)]
+    subnet: Option<String>,
+    /// An address in the subnet at which containers reach their node.
+    #[arg(long, value_name = "ADDRESS", requires = "subnet")]
+    gateway: Option<String>,
+    /// Containers cannot connect to anything outside the network.
+    #[arg(long)]
+    internal: bool,
+    /// VXLAN network identifier [default: a free one].
+    #[arg(long)]
+    vni: Option<u32>,
+    /// Set a label: KEY=VALUE.
+    #[arg(long)]
+    label: Vec<String>,
+    /// Network driver, bridge or overlay; both create a network that spans all nodes.
+    #[arg(short, long)]
+    driver: Option<String>,
+    #[arg(long, hide = true)]
+    attachable: bool,
+    #[arg(long, hide = true)]
+    ipv6: bool,
+    #[arg(long, hide = true)]
+    ip_range: Option<String>,
+    #[arg(short, long, hide = true)]
+    opt: Vec<String>,
+}
+
+impl Network {
+    pub async fn run(self, client: &Client) -> Result<ExitCode, CommandError> {
+        match self {
+            Network::Create(create) => create.run(client).await?,
+            Network::Connect { member, alias, ip } => {
+                rewire(
+                    client,
+                    member,
+                    "connect",
+                    json!({"Aliases": alias, "IPAMConfig": {"IPv4Address": ip}}),
+                )
+                .await?
+            }
+            Network::Disconnect { member, force: _ } => {
+                rewire(client, member, "disconnect", Value::Null).await?
+            }
+            Network::Ls { quiet, filter, format } => {
+                list(client, &filter, format.or(quiet.then(|| "{{.ID}}".into()))).await?
+            }
+            Network::Inspect { names, format } => {
+                let mut found = Vec::new();
+                for name in &names {
+                    found.push(request(client, Method::GET, "networks/inspect", name).await?);
+                }
+                match format.filter(|format| format != "json") {
+                    Some(format) => fill(&format, &found)?,
+                    None => output::raw(&output::json(&json!(found))),
+                }
+            }
+            Network::Rm { names, force } => {
+                let mut code = ExitCode::SUCCESS;
+                for name in &names {
+                    match request(client, Method::DELETE, "networks", name).await {
+                        Ok(removed) => println!("{}", removed["Name"].as_str().unwrap_or(name)),
+                        Err(CommandError::NotFound(_)) if force => {}
+                        Err(error) => {
+                            output::error(&error);
+                            code = ExitCode::FAILURE;
+                        }
+                    }
+                }
+                return Ok(code);
+            }
+            Network::Prune { force } => {
+                if force || output::is_confirmed("This will remove all unused networks.")? {
+                    let pruned = call(client, Method::POST, "prune/networks", None).await?;
+                    report(pruned, None, |name: &String| println!("{name}"))?;
+                }
+            }
+            Network::Check => return check(client).await,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl Create {
+    async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let config = json!({"Subnet": self.subnet, "Gateway": self.gateway, "IPRange": self.ip_range});
+        let request = json!({
+            "Name": self.name, "Driver": self.driver, "Internal": self.internal, "EnableIPv6": self.ipv6, "VNI": self.vni,
+            "IPAM": {"Config": [config]}, "Labels": labels::parse(&self.label), "Options": labels::parse(&self.opt),
+        });
+        let made = Object(call(client, Method::POST, "networks", Some(request)).await?);
+
+        if let Some(range) = Range::of(&made).filter(|range| range.block_size > 24) {
+            let (machines, each) = (range.machines(), (1 << (32 - range.block_size)) - 3);
+            output::warn(&format!(
+                "{} has addresses for {machines} nodes with {each} containers each",
+                range.cidr
+            ));
+        }
+        println!("{}", pods::id(&made.0));
+        Ok(())
+    }
+}
+
+/// Sends a request about the network with this name or ID.
+async fn request(client: &Client, method: Method, route: &str, word: &str) -> Result<Value, CommandError> {
+    match call(client, method, &format!("{route}?name={}", escape(word)), None).await {
+        Err(CommandError::Client(error)) if error.code() == Some(404) => {
+            Err(CommandError::NotFound(docker_compat::network::not_found(word)))
+        }
+        response => response,
+    }
+}
+
+/// Asks the agent to connect or disconnect a container.
+async fn rewire(client: &Client, member: Member, verb: &str, settings: Value) -> Result<(), CommandError> {
+    let pod = Object(pods::found(client, &member.namespace, &member.container).await?);
+    let path = format!("/skein/v1/containers/{}/{}/{verb}", pod.namespace(), pod.name());
+    let body = json!({"Network": member.network, "EndpointConfig": settings}).to_string();
+    let answer = client.ask(Method::POST, &path, "application/json", body.into_bytes()).await?.value;
+    answer["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).for_each(output::warn);
+    Ok(())
+}
+
+async fn list(client: &Client, filters: &[String], format: Option<String>) -> Result<(), CommandError> {
+    let route = format!("networks?{}", filter_query(filters));
+    let networks: Vec<Value> = call(client, Method::GET, &route, None).await?;
+
+    let rows = networks.into_iter().map(Object).map(|network| {
+        let mut row = vec![format!("{:.12}", network.text("/Id"))];
+        row.extend(
+            ["/Name", "/Driver", "/Scope", "/IPAM/Config/0/Subnet"]
+                .map(|field| network.text(field).to_string()),
+        );
+        row.push(network.int("/VNI").to_string());
+        row
+    });
+    let Some(format) = format else {
+        let titles = ["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNET", "VNI"].map(String::from);
+        output::print(&output::layout(&titles, &rows.collect::<Vec<_>>()));
+        return Ok(());
+    };
+    let fields = ["ID", "Name", "Driver", "Scope", "Subnet", "VNI"];
+    fill(&format, &rows.map(|row| fields.into_iter().zip(row).collect()).collect::<Vec<Value>>())
+}
+
+fn fill(format: &str, all: &[Value]) -> Result<(), CommandError> {
+    let template = Template::parse(if format == "json" { "{{json .}}" } else { format })?;
+    all.iter().try_for_each(|one| template.fill(one).map(|line| println!("{line}")))
+}
+
+async fn check(client: &Client) -> Result<ExitCode, CommandError> {
+    let mut code = ExitCode::SUCCESS;
+    for NodeDifferences { name, differences } in
+        client.fetch::<NetworkCheck>("/skein/v1/network/check").await?.nodes
+    {
+        match differences.is_empty() {
+            true => println!("{name}: matches the cluster state"),
+            false => code = ExitCode::FAILURE,
+        }
+        differences.iter().for_each(|difference| println!("{name}: {difference}"));
+    }
+    Ok(code)
+}

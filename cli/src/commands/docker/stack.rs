@@ -1,0 +1,270 @@
+//! `skein stack`: runs a Compose file across the cluster. `docker_compat::stack` decides what its objects are.
+
+mod deploy;
+mod project;
+mod waiting;
+
+use std::collections::BTreeMap;
+
+use api::Object;
+use api::kinds::Kind;
+use api::typed::{
+    ConfigMap, DaemonSet, Deployment, Job, Network, PersistentVolumeClaim, Pod, Secret, Service,
+};
+use clap::{Args, Subcommand};
+use docker_compat::stack::{SERVICE, STACK, check_name};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::operations;
+use crate::client::{Client, ClientError};
+use crate::commands::kubernetes::resources;
+use crate::commands::{CommandError, Scope, if_allowed, pods};
+use crate::output;
+
+const WORKLOADS: [&Kind; 3] = [Deployment::KIND, DaemonSet::KIND, Job::KIND];
+const FILES: [&Kind; 2] = [Secret::KIND, ConfigMap::KIND];
+/// The label of a network with the namespace of its stack.
+const NAMESPACE: &str = "skein.dev/stack-namespace";
+
+#[derive(Debug, Subcommand)]
+pub enum Stack {
+    /// Create or update a stack from a Compose file.
+    #[command(visible_alias = "up")]
+    Deploy(deploy::Deploy),
+    /// List stacks.
+    #[command(visible_alias = "list")]
+    Ls(Scope),
+    /// List the services of a stack.
+    Services(Named),
+    /// List the pods of a stack.
+    Ps(Named),
+    /// Remove stacks. Their volumes are kept.
+    #[command(visible_aliases = ["remove", "down"])]
+    Rm {
+        /// Stack names.
+        #[arg(required = true, value_parser = check_name)]
+        stacks: Vec<String>,
+        #[command(flatten)]
+        scope: Scope,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Named {
+    /// Stack name.
+    #[arg(value_parser = check_name)]
+    stack: String,
+    #[command(flatten)]
+    scope: Scope,
+}
+
+impl Stack {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        match self {
+            Stack::Deploy(deploy) => deploy.run(client).await,
+            Stack::Ls(scope) => ls(client, &scope.namespace).await,
+            Stack::Services(named) => named.of(client).services().await,
+            Stack::Ps(named) => named.of(client).ps().await,
+            Stack::Rm { stacks, scope } => {
+                for name in &stacks {
+                    Deployed { client, namespace: &scope.namespace, name }.rm().await?;
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+impl Named {
+    fn of<'a>(&'a self, client: &'a Client) -> Deployed<'a> {
+        Deployed { client, namespace: &self.scope.namespace, name: &self.stack }
+    }
+}
+
+/// A stack in the cluster.
+#[derive(Clone, Copy)]
+struct Deployed<'a> {
+    client: &'a Client,
+    namespace: &'a str,
+    name: &'a str,
+}
+
+async fn list(
+    client: &Client,
+    kinds: &[&Kind],
+    namespace: &str,
+    selector: Option<&str>,
+) -> Result<Vec<Object>, ClientError> {
+    let mut all = Vec::new();
+    for kind in kinds {
+        for item in Object(client.get(&resources::selected(kind, namespace, selector)).await?).list("/items")
+        {
+            let mut item = item.clone();
+            (item["apiVersion"], item["kind"]) = (json!(kind.api_version()), json!(kind.kind));
+            all.push(Object(item));
+        }
+    }
+    Ok(all)
+}
+
+fn kind_of(object: &Object) -> Result<&'static Kind, CommandError> {
+    resources::kind(object.kind())
+}
+
+fn print_table(headers: &[&str], mut rows: Vec<Vec<String>>) {
+    rows.sort();
+    output::print(&output::layout(&Vec::from_iter(headers.iter().map(|header| header.to_string())), &rows));
+}
+
+/// How many of its pods are ready or have completed, and how many it should have.
+fn counts(workload: &Object) -> (i64, i64) {
+    let (have, want) = match workload.kind() {
+        "Job" => ("/status/succeeded", "/spec/completions"),
+        "DaemonSet" => ("/status/numberReady", "/status/desiredNumberScheduled"),
+        _ => ("/status/readyReplicas", "/spec/replicas"),
+    };
+    (workload.int(have) + workload.int("/status/ready"), workload.int(want))
+}
+
+async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
+    let mut stacks: BTreeMap<String, (usize, usize)> = BTreeMap::new();
+    for workload in list(client, &WORKLOADS, namespace, Some(STACK)).await? {
+        let (all, ready) = stacks.entry(workload.label(STACK).unwrap_or("").into()).or_default();
+        let (have, want) = counts(&workload);
+        (*all, *ready) = (*all + 1, *ready + usize::from(have >= want));
+    }
+    let rows = stacks.into_iter().map(|(name, (all, ready))| vec![name, all.to_string(), ready.to_string()]);
+    print_table(&["NAME", "SERVICES", "READY"], rows.collect());
+    Ok(())
+}
+
+impl Deployed<'_> {
+    async fn own(self, kinds: &[&Kind]) -> Result<Vec<Object>, ClientError> {
+        list(self.client, kinds, self.namespace, Some(&format!("{STACK}={}", self.name))).await
+    }
+
+    /// The networks that it created, if the user may list networks.
+    async fn networks(self) -> Result<Vec<Object>, CommandError> {
+        let mut all = if_allowed(self.own(&[Network::KIND]).await)?.unwrap_or_default();
+        all.retain(|network| network.label(NAMESPACE).is_none_or(|namespace| namespace == self.namespace));
+        Ok(all)
+    }
+
+    fn not_found(self) -> CommandError {
+        CommandError::NotFound(format!("stack {} not found: list stacks with 'skein stack ls'", self.name))
+    }
+
+    async fn workloads(self) -> Result<Vec<Object>, CommandError> {
+        Some(self.own(&WORKLOADS).await?).filter(|all| !all.is_empty()).ok_or_else(|| self.not_found())
+    }
+
+    async fn services(self) -> Result<(), CommandError> {
+        let published = self.own(&[Service::KIND]).await?;
+        let rows = self.workloads().await?.into_iter().map(|workload| {
+            let own = published.iter().filter(|service| service.name() == workload.name());
+            let on_all = own
+                .flat_map(|service| service.list("/spec/ports"))
+                .map(|port| ("*:", port, "nodePort", "targetPort"));
+            let on_host = workload.list("/spec/template/spec/containers/0/ports").iter();
+            let ports = on_all.chain(on_host.map(|port| ("", port, "hostPort", "containerPort"))).map(
+                |(nodes, port, from, to)| {
+                    format!(
+                        "{nodes}{}->{}/{}",
+                        port[from],
+                        port[to],
+                        port["protocol"].as_str().unwrap_or("").to_lowercase()
+                    )
+                },
+            );
+            let (have, want) = counts(&workload);
+            vec![
+                workload.label(SERVICE).unwrap_or("").into(),
+                format!("{}/{}", workload.kind().to_lowercase(), workload.name()),
+                format!("{have}/{want}"),
+                workload.text("/spec/template/spec/containers/0/image").into(),
+                ports.collect::<Vec<_>>().join(", "),
+            ]
+        });
+        print_table(&["SERVICE", "WORKLOAD", "REPLICAS", "IMAGE", "PORTS"], rows.collect());
+        Ok(())
+    }
+
+    async fn ps(self) -> Result<(), CommandError> {
+        self.workloads().await?;
+        let rows = self.own(&[Pod::KIND]).await?.into_iter().map(|pod| {
+            let trouble = pods::trouble(&pod.0);
+            let state = match pod.text("/status/phase") {
+                _ if pod.is_deleting() => "Terminating",
+                "Running" if !waiting::has_condition(&pod, "Ready") => "NotReady",
+                phase => phase,
+            };
+            vec![
+                pod.label(SERVICE).unwrap_or("").into(),
+                pod.name().into(),
+                pod.text("/spec/nodeName").into(),
+                state.into(),
+                pod.int("/status/containerStatuses/0/restartCount").to_string(),
+                output::one_line(&trouble.unwrap_or_default()),
+            ]
+        });
+        print_table(&["SERVICE", "POD", "NODE", "STATE", "RESTARTS", "ERROR"], rows.collect());
+        Ok(())
+    }
+
+    async fn delete(self, object: &Object) -> Result<(), CommandError> {
+        let kind = kind_of(object)?;
+        let (path, options) = (
+            resources::path(kind, self.namespace, object.name()),
+            json!({"propagationPolicy": "Background"}),
+        );
+        match self.client.ask(Method::DELETE, &path, "application/json", options.to_string().into()).await {
+            Ok(_) | Err(ClientError::Api { code: 404, .. }) => {
+                println!("{} deleted", resources::title(kind, object.name()))
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Deletes networks once the stack's pods have left them. One that others use is kept.
+    async fn delete_networks(self, networks: &[Object]) -> Result<(), CommandError> {
+        for network in networks {
+            self.until_left(network.name()).await?;
+            if let Err(error) = self.delete_network(network).await {
+                output::warn(&format!("network {} is kept: {error}", network.name()));
+            }
+        }
+        Ok(())
+    }
+
+    async fn delete_network(self, network: &Object) -> Result<(), CommandError> {
+        // By its ID, which spares a newer network with the same name.
+        let route = format!("networks?name={}", pods::id(&network.0));
+        match operations::call::<Value>(self.client, Method::DELETE, &route, None).await {
+            Ok(_) | Err(CommandError::Client(ClientError::Api { code: 404, .. })) => {
+                println!("{} deleted", resources::title(Network::KIND, network.name()));
+                Ok(())
+            }
+            Err(CommandError::OlderAgent) => self.delete(network).await,
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn rm(self) -> Result<(), CommandError> {
+        let objects = self.own(&[&[Service::KIND], &WORKLOADS[..], &FILES].concat()).await?;
+        let networks = self.networks().await?;
+        if objects.is_empty() && networks.is_empty() {
+            return Err(self.not_found());
+        }
+        for object in &objects {
+            self.delete(object).await?;
+        }
+        self.delete_networks(&networks).await?;
+        for claim in self.own(&[PersistentVolumeClaim::KIND]).await? {
+            let name = api::containers::names::shown(&claim.0);
+            println!("volume {name} kept: 'skein volume rm {name}' deletes its data");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,264 @@
+//! `skein stack deploy`: applies a project's objects in the order of `depends_on`, and deletes those that left it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use api::Object;
+use api::typed::{ConfigMap, Network, PersistentVolume, PersistentVolumeClaim, Secret, Service};
+use clap::Args;
+use docker_compat::stack::{self, Context, STACK, Stack, find};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::project::{self, Project};
+use super::{Deployed, FILES, NAMESPACE, Named, WORKLOADS, kind_of, list, waiting};
+use crate::client::{Client, ClientError};
+use crate::commands::docker::run;
+use crate::commands::kubernetes::apply::Applied;
+use crate::commands::kubernetes::resources;
+use crate::commands::{CommandError, if_allowed};
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct Deploy {
+    #[command(flatten)]
+    named: Named,
+    #[command(flatten)]
+    project: Project,
+    /// List the objects without building, pulling or changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// With --dry-run, print the objects as manifests, including the content of secrets.
+    #[arg(short, long, requires = "dry_run", value_parser = ["yaml", "json"])]
+    output: Option<String>,
+    /// Use the existing images of services that have 'build'.
+    #[arg(long)]
+    no_build: bool,
+    /// Wait until all services are ready.
+    #[arg(long)]
+    wait: bool,
+    /// '--detach=false' is the same as --wait.
+    #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    detach: Option<bool>,
+    /// How long to wait for each service, in seconds.
+    #[arg(long, default_value_t = 300, value_name = "SECONDS")]
+    wait_timeout: u64,
+    /// Accepted for Docker compatibility: what left the file is always deleted, and pulls always use your logins.
+    #[arg(long, alias = "with-registry-auth", hide = true, action = clap::ArgAction::Count)]
+    prune: u8,
+}
+
+impl Deploy {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let deployed = self.named.of(client);
+        let project = self.project.load(deployed.name)?;
+        let (node, existing) = (run::select_node(client, None).await?, deployed.resources(&project).await?);
+        let translate = |images: &BTreeMap<String, (String, Value)>| {
+            let image = &|name: &str| images.get(name).cloned();
+            let context = Context {
+                name: deployed.name,
+                node: node.as_deref(),
+                image,
+                read: &project::read,
+                existing: &existing,
+            };
+            stack::translate(project.clone(), &context).map_err(CommandError::Input)
+        };
+        // This finds mistakes before the builds. Only then are the images' health checks and volumes known.
+        let services = translate(&BTreeMap::new())?.services;
+        if !self.dry_run {
+            project::provide_images(client, &services, !self.no_build).await?;
+        }
+        let stack = translate(&project::inspect_images(client, &services).await?)?;
+        stack.warnings.iter().for_each(|warning| output::warn(warning));
+        if self.dry_run {
+            return self.print(&stack);
+        }
+        deployed.check(&stack).await?;
+        self.apply(deployed, stack, existing).await
+    }
+
+    fn print(&self, stack: &Stack) -> Result<(), CommandError> {
+        let objects = stack.objects().map(|object| &object.0);
+        match self.output.as_deref() {
+            Some("yaml") => output::print(&objects.map(output::yaml).collect::<Vec<_>>().join("---\n")),
+            Some(_) => output::print(&output::json(
+                &json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(objects)}),
+            )),
+            None => {
+                for object in stack.objects() {
+                    println!("{} (dry run)", resources::title(kind_of(object)?, object.name()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply(
+        &self,
+        deployed: Deployed<'_>,
+        mut stack: Stack,
+        existing: Vec<Object>,
+    ) -> Result<(), CommandError> {
+        let mut stored = Vec::new();
+        for object in
+            stack.shared.iter().filter(|object| find(&existing, object.kind(), object.name()).is_none())
+        {
+            let mut object = object.clone();
+            if kind_of(&object)? == Network::KIND {
+                object.set_label(NAMESPACE, deployed.namespace);
+            }
+            deployed.apply(&object).await?;
+        }
+        for object in &stack.files {
+            stored.push(deployed.apply(object).await?);
+        }
+        stored.extend(existing);
+        stack.services.iter_mut().for_each(|service| service.record_versions(&stored));
+        // These go first, because their ports may be needed.
+        for object in deployed.own(&[&[Service::KIND], &WORKLOADS[..]].concat()).await? {
+            if has_left(&stack, &object) || loses_a_port(&stack, &object) {
+                deployed.delete(&object).await?;
+            }
+        }
+        self.start(deployed, &stack).await?;
+        for object in deployed
+            .own(&FILES)
+            .await?
+            .iter()
+            .filter(|object| has_left(&stack, object) && !is_used(&stack, object))
+        {
+            deployed.delete(object).await?;
+        }
+        let mut networks = deployed.networks().await?;
+        networks.retain(|network| has_left(&stack, network) && !is_used(&stack, network));
+        deployed.delete_networks(&networks).await
+    }
+
+    async fn start(&self, deployed: Deployed<'_>, stack: &Stack) -> Result<(), CommandError> {
+        let timeout = Duration::from_secs(self.wait_timeout);
+        for service in &stack.services {
+            for dependency in &service.dependencies {
+                let Some(other) = stack.services.iter().find(|other| other.name == dependency.service) else {
+                    continue;
+                };
+                match deployed.until(other, dependency.condition, timeout).await {
+                    Err(error) if !dependency.is_required => output::warn(&error.to_string()),
+                    outcome => outcome?,
+                }
+            }
+            for object in service.published.iter().chain([&service.workload]) {
+                deployed.apply(object).await?;
+            }
+        }
+        if self.wait || self.detach == Some(false) {
+            deployed.until_stable(&stack.services, timeout).await?;
+        }
+        Ok(())
+    }
+}
+
+fn has_left(stack: &Stack, object: &Object) -> bool {
+    !stack.objects().any(|own| own.kind() == object.kind() && own.name() == object.name())
+}
+
+/// Whether a pod still refers to an object, which the file may now call external.
+fn is_used(stack: &Stack, object: &Object) -> bool {
+    stack.services.iter().any(|service| {
+        let pod = Object(service.workload.0["spec"]["template"].clone());
+        let mounts = |volume: &Value| {
+            [&volume["secret"]["secretName"], &volume["configMap"]["name"]].contains(&&json!(object.name()))
+        };
+        pod.list("/spec/volumes").iter().any(mounts)
+            || api::containers::sandbox::attached(&pod)
+                .iter()
+                .any(|one| one.endpoint.network == object.name())
+    })
+}
+
+/// Whether a stored Service has a port that now belongs to another.
+fn loses_a_port(stack: &Stack, stored: &Object) -> bool {
+    let others = stack
+        .services
+        .iter()
+        .flat_map(|service| &service.published)
+        .filter(|other| other.name() != stored.name());
+    let mut wanted =
+        others.flat_map(|other| other.list("/spec/ports")).filter_map(|port| port.get("nodePort"));
+    wanted.any(|number| stored.list("/spec/ports").iter().any(|port| port["nodePort"] == *number))
+}
+
+impl Deployed<'_> {
+    /// The stack's workloads, and the existing objects of the other kinds that the project has.
+    async fn resources(self, project: &Value) -> Result<Vec<Object>, CommandError> {
+        let kinds = [
+            ("networks", Network::KIND),
+            ("volumes", PersistentVolumeClaim::KIND),
+            ("volumes", PersistentVolume::KIND),
+            ("secrets", Secret::KIND),
+            ("configs", ConfigMap::KIND),
+        ];
+        let mut all = self.own(&WORKLOADS).await?;
+        for (_, kind) in kinds.into_iter().filter(|(key, _)| project.get(key).is_some()) {
+            all.extend(
+                if_allowed(list(self.client, &[kind], self.namespace, None).await)?.unwrap_or_default(),
+            );
+        }
+        Ok(all)
+    }
+
+    async fn stored(self, object: &Object) -> Result<Option<Object>, CommandError> {
+        match self.client.get(&resources::path(kind_of(object)?, self.namespace, object.name())).await {
+            Err(ClientError::Api { code: 404, .. }) => Ok(None),
+            found => Ok(Some(Object(found?))),
+        }
+    }
+
+    async fn send(self, object: &Object, query: &str) -> Result<Value, CommandError> {
+        let path = resources::path(kind_of(object)?, self.namespace, object.name());
+        let path = format!("{path}?fieldManager=skein-stack&force=true&fieldValidation=Strict{query}");
+        let response =
+            self.client.ask(Method::PATCH, &path, api::managed::MEDIA_TYPE, object.to_vec()).await?;
+        response.warnings.iter().filter(|_| query.is_empty()).for_each(|warning| output::warn(warning));
+        Ok(response.value)
+    }
+
+    /// Refuses objects that are invalid or that are not the stack's, before anything is changed.
+    async fn check(self, stack: &Stack) -> Result<(), CommandError> {
+        let published = self.own(&[Service::KIND]).await?;
+        let ports_move = published.iter().any(|stored| loses_a_port(stack, stored));
+        for object in stack.objects().skip(stack.shared.len()) {
+            let stored = self.stored(object).await?;
+            if let Some(stored) = stored.as_ref().filter(|stored| stored.label(STACK) != Some(self.name)) {
+                return Err(CommandError::Conflict(format!(
+                    "{} exists and is not part of stack {}: delete it, or choose another name",
+                    resources::title(kind_of(stored)?, stored.name()),
+                    self.name
+                )));
+            }
+            match object.kind() {
+                "Service" if ports_move => {}
+                "Job" if stored.is_some() => {}
+                _ => drop(self.send(object, "&dryRun=All").await?),
+            }
+        }
+        Ok(())
+    }
+
+    /// A Job is replaced if it has failed or its pod differs, and so runs again.
+    async fn apply(self, object: &Object) -> Result<Object, CommandError> {
+        let mut before = self.stored(object).await?;
+        if let Some(job) = before.as_ref().filter(|_| object.kind() == "Job") {
+            let is_immutable = |error: CommandError| matches!(error, CommandError::Client(error) if error.code() == Some(422));
+            if waiting::has_condition(job, "Failed")
+                || self.send(object, "&dryRun=All").await.is_err_and(is_immutable)
+            {
+                self.delete(job).await?;
+                before = None;
+            }
+        }
+        let applied = Applied { before: before.map(|before| before.0), after: self.send(object, "").await? };
+        println!("{} {}", resources::title(kind_of(object)?, object.name()), applied.word());
+        Ok(Object(applied.after))
+    }
+}

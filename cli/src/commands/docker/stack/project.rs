@@ -1,0 +1,115 @@
+//! Reads a project through the installed Compose, and provides its images and files.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use api::skein_v1::ImageDetails;
+use clap::{Args, Parser};
+use docker_compat::stack::{Build, Service, Source};
+use serde_json::Value;
+
+use crate::client::{Client, ClientError, escape};
+use crate::commands::CommandError;
+use crate::commands::docker::{build, compose, images};
+
+#[derive(Debug, Args)]
+pub struct Project {
+    /// Compose file, or '-' for standard input (repeatable) [default: compose.yaml].
+    #[arg(short = 'c', long, value_name = "FILE")]
+    compose_file: Vec<PathBuf>,
+    /// File with the variables of the Compose file (repeatable) [default: .env].
+    #[arg(long, value_name = "FILE")]
+    env_file: Vec<PathBuf>,
+    /// Also deploy the services of this profile (repeatable).
+    #[arg(long)]
+    profile: Vec<String>,
+}
+
+impl Project {
+    pub fn load(&self, name: &str) -> Result<Value, CommandError> {
+        let mut command = compose::program()?;
+        command.args(["--project-name", name]);
+        self.compose_file.iter().for_each(|file| _ = command.arg("--file").arg(file));
+        self.env_file.iter().for_each(|file| _ = command.arg("--env-file").arg(file));
+        self.profile.iter().for_each(|profile| _ = command.arg("--profile").arg(profile));
+        let output = command
+            .args(["config", "--format", "json"])
+            .stdin(Stdio::inherit())
+            .stderr(Stdio::inherit())
+            .output()?;
+        if !output.status.success() {
+            return Err(CommandError::Input(
+                "Compose could not read the project: see its message above".into(),
+            ));
+        }
+        serde_json::from_str(&String::from_utf8_lossy(&output.stdout)).map_err(|error| {
+            CommandError::Environment(format!(
+                "Compose printed invalid JSON ({error}): install version 2 or later"
+            ))
+        })
+    }
+}
+
+pub fn read(source: Source<'_>) -> Result<Vec<u8>, String> {
+    match source {
+        Source::File(path) => std::fs::read(path).map_err(|error| format!("{path}: {error}")),
+        Source::Variable(name) => std::env::var_os(name)
+            .map(|value| value.into_encoded_bytes())
+            .ok_or_else(|| format!("environment variable {name} is not set; use 'sudo -E' to preserve it")),
+    }
+}
+
+/// Builds first, because a service may use the image of another.
+pub async fn provide_images(
+    client: &Client,
+    services: &[Service],
+    may_build: bool,
+) -> Result<(), CommandError> {
+    for service in services.iter().filter(|_| may_build) {
+        if let Some(build) = &service.build {
+            eprintln!("Building {}", service.name);
+            run_build(client, build).await?;
+        }
+    }
+    for service in services.iter().filter(|service| service.build.is_none() || !may_build) {
+        images::ready(client, &service.image, service.pull, false).await?;
+    }
+    Ok(())
+}
+
+async fn run_build(client: &Client, build: &Build) -> Result<(), CommandError> {
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        build: build::Build,
+    }
+    let (mut words, inline) = (vec!["skein build".to_string()], tempfile::NamedTempFile::new()?);
+    if let Some(text) = &build.dockerfile {
+        std::fs::write(&inline, text)?;
+        words.push(format!("--file={}", inline.path().display()));
+    }
+    let line = Line::try_parse_from(words.iter().chain(&build.arguments));
+    line.map_err(|error| CommandError::Input(format!("invalid build: {error}")))?.build.run(client).await
+}
+
+/// The digest and the `Config` of each image that the cluster has.
+pub async fn inspect_images(
+    client: &Client,
+    services: &[Service],
+) -> Result<BTreeMap<String, (String, Value)>, CommandError> {
+    let mut all = BTreeMap::new();
+    for Service { image: name, .. } in services {
+        match client.fetch(&format!("/skein/v1/images/inspect?name={}", escape(name))).await {
+            Ok(ImageDetails { image, mut config, .. }) => {
+                all.insert(
+                    name.clone(),
+                    (docker_compat::image::registry_digest(&image).into(), config["config"].take()),
+                );
+            }
+            Err(ClientError::Api { code: 404, .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(all)
+}

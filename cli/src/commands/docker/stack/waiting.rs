@@ -1,0 +1,125 @@
+//! Waits for a stack's services to start, become healthy or complete, and for its pods to leave a network.
+
+use std::time::Duration;
+
+use api::Object;
+use api::containers::sandbox;
+use api::typed::Pod;
+use docker_compat::stack::{Condition, SERVICE, Service};
+
+use super::{Deployed, counts, kind_of};
+use crate::commands::kubernetes::resources;
+use crate::commands::kubernetes::rollout::progress;
+use crate::commands::kubernetes::rollout::progress::Progress;
+use crate::commands::{CommandError, pods};
+
+const INTERVAL: Duration = Duration::from_millis(200);
+/// How long the containers must keep running before a stack counts as ready, as in Swarm.
+const STABLE: Duration = Duration::from_secs(5);
+/// How long pods may take to leave a network, besides their grace period.
+const LEAVING_SECONDS: u64 = 10;
+
+pub fn has_condition(object: &Object, name: &str) -> bool {
+    object.list("/status/conditions").iter().any(|one| one["type"] == name && one["status"] == "True")
+}
+
+fn is_met(condition: Condition, workload: &Object, pods: &[Object]) -> Result<bool, CommandError> {
+    let is_job = workload.kind() == "Job";
+    let has_started =
+        |pod: &Object| !pod.is_deleting() && !["", "Pending"].contains(&pod.text("/status/phase"));
+    let (have, want) = counts(workload);
+    Ok(match condition {
+        Condition::Started if pods.iter().any(has_started) => true,
+        _ if is_job && has_condition(workload, "Failed") => {
+            return Err(CommandError::Remote(format!("it failed: see 'skein logs job/{}'", workload.name())));
+        }
+        Condition::Completed => has_condition(workload, "Complete"),
+        _ if is_job => have >= want,
+        _ => matches!(progress::of(workload.kind(), &workload.0)?, Progress::Done(_)),
+    })
+}
+
+impl Deployed<'_> {
+    pub async fn until(
+        self,
+        service: &Service,
+        condition: Condition,
+        timeout: Duration,
+    ) -> Result<(), CommandError> {
+        let path = resources::path(kind_of(&service.workload)?, self.namespace, service.workload.name());
+        let goal = match condition {
+            Condition::Started => "start",
+            Condition::Healthy => "become ready",
+            Condition::Completed => "complete",
+        };
+        let mut shown = Vec::new();
+        let waiting = async {
+            loop {
+                let (workload, mut all) =
+                    (Object(self.client.get(&path).await?), self.own(&[Pod::KIND]).await?);
+                all.retain(|pod| pod.label(SERVICE) == Some(&service.name));
+                if is_met(condition, &workload, &all)? {
+                    return Ok(());
+                }
+                let trouble = all.iter().find_map(|pod| pods::trouble(&pod.0)).map(|why| format!(": {why}"));
+                if !shown.contains(&trouble) {
+                    eprintln!("Waiting for {} to {goal}{}", service.name, trouble.as_deref().unwrap_or(""));
+                    shown.push(trouble);
+                }
+                tokio::time::sleep(INTERVAL).await;
+            }
+        };
+        let late = |_| Err(CommandError::Timeout(format!("timed out: see 'skein stack ps {}'", self.name)));
+        let outcome: Result<(), CommandError> =
+            tokio::time::timeout(timeout, waiting).await.unwrap_or_else(late);
+        outcome.map_err(|why| {
+            CommandError::Incomplete(format!("service {} did not {goal}: {why}", service.name))
+        })
+    }
+
+    /// Waits until all services are ready and none has restarted for a while.
+    pub async fn until_stable(self, services: &[Service], timeout: Duration) -> Result<(), CommandError> {
+        let runs = async || {
+            let mut pods = self.own(&[Pod::KIND]).await?;
+            pods.retain(|pod| !pod.is_deleting() && pod.text("/spec/restartPolicy") == "Always");
+            Ok::<_, CommandError>(pods)
+        };
+        let run = |pod: &Object| {
+            (pod.uid().to_string(), pod.0["status"]["containerStatuses"][0]["state"].get("running").cloned())
+        };
+        let mut unstable = String::new();
+        for _ in 0..=timeout.as_secs() / STABLE.as_secs() {
+            for service in services {
+                self.until(service, Condition::Healthy, timeout).await?;
+            }
+            let before: Vec<_> = runs().await?.iter().map(run).collect();
+            tokio::time::sleep(STABLE).await;
+            let mut after = runs().await?.into_iter();
+            let Some(pod) = after.find(|pod| run(pod).1.is_none() || !before.contains(&run(pod))) else {
+                return Ok(());
+            };
+            unstable = pod.label(SERVICE).unwrap_or("").into();
+            eprintln!("Waiting for {unstable} to keep running");
+        }
+        Err(CommandError::Incomplete(format!(
+            "service {unstable} does not keep running: see 'skein stack ps {}'",
+            self.name
+        )))
+    }
+
+    /// Gives up on pods that outlast their grace period, such as those of a dead node.
+    pub async fn until_left(self, network: &str) -> Result<(), CommandError> {
+        let mut waited = Duration::ZERO;
+        loop {
+            let mut all = self.own(&[Pod::KIND]).await?;
+            all.retain(|pod| sandbox::attached(pod).iter().any(|one| one.endpoint.network == network));
+            let grace =
+                all.iter().map(|pod| pod.int("/spec/terminationGracePeriodSeconds").unsigned_abs()).max();
+            if grace.is_none_or(|grace| waited.as_secs() > grace + LEAVING_SECONDS) {
+                return Ok(());
+            }
+            tokio::time::sleep(INTERVAL).await;
+            waited += INTERVAL;
+        }
+    }
+}

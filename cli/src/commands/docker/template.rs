@@ -1,0 +1,205 @@
+//! Evaluates the Go templates of Docker's `--format`.
+//!
+//! Supports fields, `range`, `if`, `with` and the common functions. Anything else causes an error that names it.
+
+mod syntax;
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::commands::CommandError;
+use syntax::{Part, Term};
+
+/// A template, read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Template(Vec<Part>);
+
+type Variables<'a> = BTreeMap<&'a str, &'a Value>;
+
+impl Template {
+    /// `\t` and `\n` stand for what they mean, as people type them in quotes.
+    pub fn parse(text: &str) -> Result<Template, CommandError> {
+        syntax::parse(text)
+            .map(Template)
+            .map_err(|why| CommandError::Usage(format!("--format {text:?}: {why}")))
+    }
+
+    /// Fields that are not there are refused with those that are.
+    pub fn fill(&self, value: &Value) -> Result<String, CommandError> {
+        filled(&self.0, &[("", value), ("$", value)].into())
+            .map_err(|why| CommandError::Usage(format!("--format: {why}")))
+    }
+
+    /// The names of the fields in their places: the first line of a table.
+    pub fn titles(&self) -> String {
+        let title = |part: &Part| match part {
+            Part::Text(text) => text.clone(),
+            Part::Shown(term) | Part::Block { term, .. } => title(term),
+        };
+        self.0.iter().map(title).collect()
+    }
+}
+
+fn title(term: &Term) -> String {
+    match term {
+        Term::Field(_, name) if name == "ID" => "IMAGE ID".into(),
+        Term::Field(_, name) => spaced(name),
+        Term::Call(_, terms) => terms.iter().map(title).collect(),
+        _ => String::new(),
+    }
+}
+
+/// `CreatedSince` is `CREATED SINCE`.
+fn spaced(name: &str) -> String {
+    let mut title = String::new();
+    for c in name.chars() {
+        if c.is_uppercase() && !title.is_empty() {
+            title.push(' ');
+        }
+        title.extend(c.to_uppercase());
+    }
+    title
+}
+
+fn filled(parts: &[Part], variables: &Variables<'_>) -> Result<String, String> {
+    let texts = parts.iter().map(|part| match part {
+        Part::Text(text) => Ok(text.clone()),
+        Part::Shown(term) => Ok(shown(&value(term, variables)?)),
+        Part::Block { word, names, term, body, other } => {
+            let round = |key: Value, item: &Value| {
+                let mut inner = variables.clone();
+                inner.extend(names.iter().rev().map(String::as_str).zip([item, &key]));
+                inner.extend((word != "if").then_some(("", item)));
+                filled(body, &inner)
+            };
+            match (word.as_str(), value(term, variables)?) {
+                (_, value) if !is_true(&value) => filled(other, variables),
+                ("range", Value::Array(items)) => {
+                    items.iter().enumerate().map(|(at, item)| round(json!(at), item)).collect()
+                }
+                ("range", Value::Object(fields)) => {
+                    fields.iter().map(|(key, item)| round(json!(key), item)).collect()
+                }
+                (_, value) => round(Value::Null, &value),
+            }
+        }
+    });
+    texts.collect()
+}
+
+fn is_true(value: &Value) -> bool {
+    ![json!(null), json!(false), json!(0), json!(""), json!([]), json!({})].contains(value)
+}
+
+fn value(term: &Term, variables: &Variables<'_>) -> Result<Value, String> {
+    match term {
+        Term::Literal(value) => Ok(value.clone()),
+        Term::Variable(name) => {
+            variables.get(name.as_str()).copied().cloned().ok_or_else(|| format!("undefined variable {name}"))
+        }
+        Term::Field(of, name) => find(&value(of, variables)?, name).cloned(),
+        Term::Call(name, terms) => {
+            call(name, &terms.iter().map(|term| value(term, variables)).collect::<Result<Vec<_>, _>>()?)
+        }
+    }
+}
+
+fn call(name: &str, values: &[Value]) -> Result<Value, String> {
+    let joined = |values: &[Value], between: &str| values.iter().map(shown).collect::<Vec<_>>().join(between);
+    Ok(match (name, values) {
+        ("json", [value]) => json!(value.to_string()),
+        // A label that is not there is empty.
+        ("index", [Value::Object(fields), Value::String(key)]) => {
+            fields.get(key).cloned().unwrap_or(json!(""))
+        }
+        ("index", [value, keys @ ..]) => {
+            keys.iter().try_fold(value, |at, key| find(at, &shown(key)))?.clone()
+        }
+        ("join", [Value::Array(items), Value::String(between)]) => json!(joined(items, between)),
+        ("split", [Value::String(text), Value::String(at)]) => text.split(at.as_str()).collect(),
+        ("println", values) => json!(joined(values, " ") + "\n"),
+        ("lower", [Value::String(text)]) => json!(text.to_lowercase()),
+        ("upper", [Value::String(text)]) => json!(text.to_uppercase()),
+        ("len", [Value::Array(items)]) => json!(items.len()),
+        ("len", [Value::Object(fields)]) => json!(fields.len()),
+        ("eq", [first, others @ ..]) => json!(others.contains(first)),
+        ("ne", [first, second]) => json!(first != second),
+        ("not", [value]) => json!(!is_true(value)),
+        _ => {
+            return Err(format!(
+                "unknown function {name:?} or wrong arguments: the supported functions are json, index, join, split, println, lower, upper, len, eq, ne and not"
+            ));
+        }
+    })
+}
+
+fn find<'a>(value: &'a Value, name: &str) -> Result<&'a Value, String> {
+    let found = value.get(name).or_else(|| value.get(name.parse::<usize>().ok()?));
+    // Docker takes both.
+    found.or_else(|| value.get("Id").filter(|_| name == "ID")).ok_or_else(|| {
+        let known: Vec<&str> =
+            value.as_object().into_iter().flatten().map(|(name, _)| name.as_str()).collect();
+        let known = if known.is_empty() { "none".into() } else { known.join(", ") };
+        format!("unknown field {name:?}; available fields: {known}")
+    })
+}
+
+/// As Go prints it, but without what would command a terminal.
+fn shown(value: &Value) -> String {
+    let harmless = |c: char| match c.is_control() && c != '\n' && c != '\t' {
+        true => c.escape_default().to_string(),
+        false => c.to_string(),
+    };
+    match value {
+        Value::String(text) => text.chars().map(harmless).collect(),
+        Value::Null => "<no value>".into(),
+        Value::Array(items) => format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" ")),
+        Value::Object(fields) => {
+            let fields = fields.iter().map(|(name, value)| format!("{name}:{}", shown(value)));
+            format!("map[{}]", fields.collect::<Vec<_>>().join(" "))
+        }
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn templates_read_as_docker_users_write_them() {
+        let image = json!({"Id": "sha256:1", "Size": 5, "RepoTags": ["a:1", "b:2"], "Config": {"Env": ["A=b"], "Labels": {"x.y": "z\u{1b}[2J"}, "User": null}});
+        for (template, text) in [
+            ("{{.Id}}", "sha256:1"),
+            (r"{{ .Size }}\t{{.Config.Env}}", "5\t[A=b]"),
+            ("{{json .RepoTags}}", r#"["a:1","b:2"]"#),
+            ("{{index .RepoTags 1}}", "b:2"),
+            (r#"<{{index .Config.Labels "x.y"}}>"#, r"<z\u{1b}[2J>"),
+            ("{{.Config.Labels}} {{.Config.User}}", r"map[x.y:z\u{1b}[2J] <no value>"),
+            ("{{range .RepoTags}}{{println .}}{{end}}", "a:1\nb:2\n"),
+            (
+                "{{range $at, $tag := .RepoTags -}} {{$at}}={{$tag | upper}}{{$.Size}} {{end}}",
+                "0=A:15 1=B:25 ",
+            ),
+            (r#"{{join (index . "Config").Env "\" |"}}{{if eq .Size 4}}y{{else}}n{{end}}"#, "A=bn"),
+            ("plain", "plain"),
+        ] {
+            assert_eq!(Template::parse(template).unwrap().fill(&image).unwrap(), text, "{template}");
+        }
+        for (template, words) in [
+            ("{{.Id", "unclosed"),
+            ("{{range .RepoTags}}", "without a matching {{end}}"),
+            ("{{(.Id}}", "cannot parse"),
+            ("{{pad .Id 1 1}}", "unknown function"),
+            ("{{.Nope}}", "available fields: Config, Id"),
+        ] {
+            let said = Template::parse(template).and_then(|t| t.fill(&image)).unwrap_err().to_string();
+            assert!(said.contains(words), "{said}");
+        }
+        assert_eq!(
+            Template::parse(r"{{.ID}}\t{{.CreatedSince}}").unwrap().titles(),
+            "IMAGE ID\tCREATED SINCE"
+        );
+    }
+}

@@ -1,0 +1,213 @@
+//! `skein volume`: Docker-style volumes, implemented as PersistentVolumeClaims.
+//!
+//! Parses and prints. The operations are in `agent::docker`.
+
+pub mod moves;
+
+use agent::docker::PrunedVolumes;
+use api::{Object, containers};
+use clap::Subcommand;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::containers::{names, outcome, show};
+use super::images;
+use super::operations::{call, filter_query, report};
+use crate::client::{Client, escape};
+use crate::commands::CommandError;
+use crate::output;
+
+const TABLE: &str = r"table {{.Driver}}\t{{.Name}}\t{{.Node}}";
+
+#[derive(Debug, Subcommand)]
+pub enum Volume {
+    /// Create a volume. It is placed on the node of the first container that uses it.
+    Create {
+        /// Volume name [default: generated].
+        name: Option<String>,
+        /// Set a label: KEY=VALUE.
+        #[arg(long)]
+        label: Vec<String>,
+        /// Volume driver (only 'local').
+        #[arg(short, long, value_parser = ["local"])]
+        driver: Option<String>,
+        /// Use an NFS export: --opt type=nfs --opt o=addr=SERVER --opt device=:/PATH.
+        #[arg(short, long)]
+        opt: Vec<String>,
+        /// Namespace to use.
+        #[arg(short = 'n', long, default_value = "default")]
+        namespace: String,
+    },
+    /// List volumes.
+    #[command(visible_alias = "list")]
+    Ls {
+        /// Print only volume names.
+        #[arg(short, long)]
+        quiet: bool,
+        /// Filter by name=, label= or dangling=true (repeatable).
+        #[arg(short, long)]
+        filter: Vec<String>,
+        /// Output format: 'json' or a Go template, such as '{{.Name}} {{.Mountpoint}}'.
+        #[arg(long)]
+        format: Option<String>,
+        /// Namespace to use.
+        #[arg(short = 'n', long, default_value = "default")]
+        namespace: String,
+    },
+    /// Show details of volumes.
+    Inspect {
+        /// Volume names.
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Format the output with a Go template, such as '{{.Mountpoint}}'.
+        #[arg(short, long)]
+        format: Option<String>,
+        /// Namespace to use.
+        #[arg(short = 'n', long, default_value = "default")]
+        namespace: String,
+    },
+    /// Move a volume to another node. Its pods are stopped briefly, and start again there.
+    Move(moves::Move),
+    /// Restore volumes from a backup. Their pods are stopped once the copy is complete, and start again on it.
+    Restore(crate::commands::cluster::backup::volumes::Restore),
+    /// Remove volumes and their data. The files of an NFS volume stay on the server.
+    #[command(visible_alias = "remove")]
+    Rm {
+        /// Volume names.
+        #[arg(required = true)]
+        names: Vec<String>,
+        /// Do not fail if a volume does not exist.
+        #[arg(short, long)]
+        force: bool,
+        /// Namespace to use.
+        #[arg(short = 'n', long, default_value = "default")]
+        namespace: String,
+    },
+    /// Remove unused anonymous volumes. PersistentVolumeClaims that were created in other ways are kept.
+    Prune {
+        /// Do not prompt for confirmation.
+        #[arg(short, long)]
+        force: bool,
+        /// Also remove unused named volumes.
+        #[arg(short, long)]
+        all: bool,
+        /// Filter by label=KEY or label=KEY=VALUE.
+        #[arg(long)]
+        filter: Vec<String>,
+        /// Namespace to use.
+        #[arg(short = 'n', long, default_value = "default")]
+        namespace: String,
+    },
+}
+
+/// Sends a request about one volume. The route has the name of its claim, which is what roles refer to.
+async fn request(
+    client: &Client,
+    method: Method,
+    namespace: &str,
+    name: &str,
+) -> Result<Value, CommandError> {
+    let claim = names::of_object(name).map_err(CommandError::Usage)?;
+    match call(client, method, &format!("volumes/{}/{claim}", escape(namespace)), None).await {
+        Err(CommandError::Client(error)) if error.code() == Some(404) => Err(CommandError::NotFound(
+            format!("no such volume: {name}; list volumes with 'skein volume ls'"),
+        )),
+        response => response,
+    }
+}
+
+/// Fetches a volume, in Docker's format.
+pub async fn described_by(client: &Client, namespace: &str, name: &str) -> Result<Value, CommandError> {
+    request(client, Method::GET, namespace, name).await
+}
+
+/// Removes the anonymous volumes of a container that no longer exists, except those that something else uses.
+pub async fn remove_anonymous(client: &Client, namespace: &str, pod: &Object) -> Result<(), CommandError> {
+    for name in containers::anonymous_claims(pod) {
+        match request(client, Method::DELETE, namespace, name).await {
+            Ok(_) | Err(CommandError::NotFound(_)) => {}
+            Err(CommandError::Client(error)) if error.code() == Some(409) => {}
+            // The exit code of `run --rm` must stay that of the container.
+            Err(error @ CommandError::OlderAgent) => output::warn(&format!("volume {name} is kept: {error}")),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+pub async fn prune(
+    client: &Client,
+    namespace: &str,
+    all: bool,
+    filters: &[String],
+) -> Result<(), CommandError> {
+    let route = format!("prune/volumes/{}?all={all}&{}", escape(namespace), filter_query(filters));
+    let pruned: PrunedVolumes = call(client, Method::POST, &route, None).await?;
+
+    report(pruned.volumes, Some("Deleted Volumes:"), |name| println!("{name}"))?;
+    if pruned.kept_named > 0 {
+        eprintln!("Unused named volumes were kept: remove them with 'skein volume prune --all'");
+    }
+    Ok(())
+}
+
+impl Volume {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        match self {
+            Volume::Create { name, label, opt, namespace, .. } => {
+                if let Some(name) = &name {
+                    // The agent would take an empty name for none.
+                    names::of_object(name).map_err(CommandError::Usage)?;
+                }
+                let labels = docker_compat::labels::parse(&label);
+                let body =
+                    json!({"Name": name, "Labels": labels, "DriverOpts": api::nfs::driver_options(&opt)});
+
+                let route = format!("volumes/{}", escape(&namespace));
+                let created: Value = call(client, Method::POST, &route, Some(body)).await?;
+                println!("{}", created["Name"].as_str().unwrap_or(""));
+            }
+            Volume::Ls { quiet, filter, format, namespace } => {
+                let route = format!("volumes/{}?{}", escape(&namespace), filter_query(&filter));
+                let mut rows: Vec<Value> = call(client, Method::GET, &route, None).await?;
+
+                for row in &mut rows {
+                    if let (None, Some(target)) = (&format, row["Status"]["MovingTo"].as_str()) {
+                        row["Node"] =
+                            format!("{} (moving to {target})", row["Node"].as_str().unwrap_or("")).into();
+                    }
+                }
+                let format = if quiet { "{{.Name}}" } else { format.as_deref().unwrap_or(TABLE) };
+                output::print(&images::titled(format, TABLE, &rows, &[("NAME", "VOLUME NAME")])?);
+            }
+            Volume::Inspect { names, format, namespace } => {
+                show(&names, format.as_deref(), async |name| described_by(client, &namespace, name).await)
+                    .await?;
+            }
+            Volume::Restore(command) => command.run(client).await?,
+            Volume::Move(command) => command.run(client).await?,
+            Volume::Rm { names, force, namespace } => {
+                let mut failures = Vec::new();
+                for name in names {
+                    match request(client, Method::DELETE, &namespace, &name).await {
+                        Err(CommandError::NotFound(_)) if force => {}
+                        Err(error) => failures.push(error),
+                        Ok(_) => println!("{name}"),
+                    }
+                }
+                outcome(failures)?;
+            }
+            Volume::Prune { force, all, filter, namespace } => {
+                let which = if all { "" } else { " (anonymous ones only)" };
+                if force
+                    || output::is_confirmed(&format!(
+                        "This will remove unused volumes{which}, with their data, on all nodes."
+                    ))?
+                {
+                    prune(client, &namespace, all, &filter).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,253 @@
+//! `skein volume move`, and the volumes of a drained node. The agents carry out a move; this module only
+//! starts it and shows its progress.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use agent::clock;
+use agent::volume_directory::{provisioned_path, volume_node};
+use api::Object;
+use api::containers::names;
+use api::skein_v1::{MovePhase, MoveRequest, MoveStatus, VolumeMove};
+use api::typed::{PersistentVolume, Pod, VolumePhase};
+use clap::Args;
+
+use crate::client::{self, Client, ClientError};
+use crate::commands::CommandError;
+use crate::commands::kubernetes::resources;
+use crate::output;
+
+const MOVES: &str = "/skein/v1/volume-moves";
+const POLL: Duration = Duration::from_millis(100);
+/// The interval between progress lines that are not written to a terminal.
+const LOG_INTERVAL_MS: u64 = 5_000;
+/// How long the cluster may be unavailable before the command stops following a move.
+const PATIENCE_MS: u64 = 60_000;
+
+#[derive(Debug, Args)]
+pub struct Move {
+    /// Volume name. Volumes that its pods also mount move with it.
+    name: String,
+    /// The node to move it to.
+    #[arg(required_unless_present = "cancel")]
+    node: Option<String>,
+    /// Return once the move has started. Run the command again to follow it.
+    #[arg(short, long)]
+    detach: bool,
+    /// Cancel the volume's move. The volume stays on its node.
+    #[arg(long, conflicts_with_all = ["node", "detach"])]
+    cancel: bool,
+    /// Namespace to use.
+    #[arg(short = 'n', long, default_value = "default")]
+    namespace: String,
+}
+
+impl Move {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let (claim, name) = (names::of_object(&self.name).map_err(CommandError::Usage)?, &self.name);
+        let running = running(client, &self.namespace, &claim).await?;
+        if self.cancel {
+            let running =
+                running.ok_or_else(|| CommandError::NotFound(format!("volume {name} is not being moved")))?;
+            let ended: VolumeMove = client.delete(&format!("{MOVES}/{}", running.id)).await?;
+            if ended.phase == MovePhase::Moved {
+                return Err(CommandError::Conflict(format!(
+                    "volume {name} has just been moved to {}",
+                    ended.to
+                )));
+            }
+            println!("Cancelled. {} on {}.", subject(&ended, "stays", "stay"), ended.from);
+            return Ok(());
+        }
+        let is_same =
+            |running: &VolumeMove| running.origin.is_none() && Some(&running.to) == self.node.as_ref();
+        let record = match running.filter(is_same) {
+            Some(running) => running,
+            None => {
+                let (namespace, claims, node) = (self.namespace, vec![claim], self.node);
+                client.post(MOVES, &MoveRequest { namespace, claims, node, ..Default::default() }).await?
+            }
+        };
+        announce(&record);
+        if self.detach { Ok(()) } else { follow(client, &record).await }
+    }
+}
+
+/// The move that a claim is part of.
+async fn running(client: &Client, namespace: &str, claim: &str) -> Result<Option<VolumeMove>, CommandError> {
+    let all: Vec<VolumeMove> = client.fetch(MOVES).await.map_err(|error| match error.code() {
+        Some(404) => {
+            CommandError::Conflict("the agent is too old to move volumes: upgrade the cluster".into())
+        }
+        _ => error.into(),
+    })?;
+    Ok(all.into_iter().find(|record| {
+        let has_claim = record.volumes.iter().any(|moved| moved.claim == claim);
+        has_claim && record.namespace == namespace && !record.phase.has_ended()
+    }))
+}
+
+/// The claims' names, followed by a verb in the right number.
+fn subject(record: &VolumeMove, singular: &str, plural: &str) -> String {
+    match record.volumes.iter().map(|moved| moved.claim.as_str()).collect::<Vec<_>>().as_slice() {
+        [one] => format!("Volume {one} {singular}"),
+        several => format!("Volumes {} {plural}", several.join(", ")),
+    }
+}
+
+fn announce(record: &VolumeMove) {
+    println!(
+        "{} from {} to {}.",
+        subject(record, "is moving", "are moving together"),
+        record.from,
+        record.to
+    );
+    if let Some(first) = record.volumes.first() {
+        eprintln!(
+            "This continues if the command is interrupted. To cancel: skein volume move --cancel -n {} {}",
+            record.namespace, first.claim
+        );
+    }
+}
+
+fn describe(status: &MoveStatus) -> String {
+    let size = |bytes: u64| api::tables::bytes(i64::try_from(bytes).unwrap_or(i64::MAX));
+    match (status.record.phase, &status.progress) {
+        (MovePhase::Stopping, _) => "Stopping the pods".into(),
+        (_, None) => format!("Waiting for {}", status.record.to),
+        (_, Some(progress)) if !progress.waiting.is_empty() => format!("Waiting: {}", progress.waiting),
+        (MovePhase::Copying, _) if status.record.origin.is_some() => "Restoring".into(),
+        (MovePhase::Copying, Some(progress)) if progress.passes == 0 => {
+            let (bytes, all) = (size(progress.bytes), size(progress.total_bytes.max(progress.bytes)));
+            let files = progress.total_files.max(progress.files);
+            format!("Copying: {bytes} of {all}, {} of {files} files", progress.files)
+        }
+        (MovePhase::Copying, Some(progress)) => format!("Copying what has changed: {}", size(progress.bytes)),
+        _ => "Finishing and verifying the copy".into(),
+    }
+}
+
+/// Shows a move's progress on standard error until it has ended.
+pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandError> {
+    let (path, is_terminal) = (format!("{MOVES}/{}", record.id), std::io::stderr().is_terminal());
+    let (mut shown, mut shown_at, mut answered_at) = (String::new(), 0, clock::millis());
+    // On a terminal, each line replaces the previous one.
+    let erase = |shown: &str| if is_terminal && !shown.is_empty() { "\x1b[1A\x1b[2K" } else { "" };
+    let ended = loop {
+        match client.poll(&path).await.and_then(client::decode::<MoveStatus>) {
+            Ok(status) if status.record.phase.has_ended() => break status.record,
+            Ok(status) => {
+                let (line, now) = (output::one_line(&describe(&status)), clock::millis());
+                let is_new_step = line.split(':').next() != shown.split(':').next();
+                if line != shown && (is_terminal || is_new_step || now - shown_at >= LOG_INTERVAL_MS) {
+                    output::styled_error_line(&format!("{}{line}", erase(&shown)));
+                    (shown, shown_at) = (line, now);
+                }
+                answered_at = now;
+            }
+            Err(error) if is_transient(&error) && clock::millis() - answered_at < PATIENCE_MS => {}
+            Err(error) => {
+                let hint = "The move does not depend on this command: see 'skein volume ls'";
+                return Err(CommandError::Incomplete(format!("{error}. {hint}")));
+            }
+        }
+        tokio::time::sleep(POLL).await;
+    };
+    if ended.phase == MovePhase::Failed {
+        return Err(CommandError::Remote(format!(
+            "{}. Existing data is unchanged on {}",
+            ended.reason, ended.from
+        )));
+    }
+    println!("{} on {}.", subject(&ended, "is now", "are now"), ended.to);
+    Ok(())
+}
+
+fn is_transient(error: &ClientError) -> bool {
+    error.code().is_none_or(|code| code >= 500)
+}
+
+/// The volumes that would be lost with a node. Those that are deleted with their pod are left out.
+async fn volumes_on(client: &Client, node: &str) -> Result<Vec<Object>, CommandError> {
+    let list = async |kind| -> Result<Vec<Object>, CommandError> {
+        let list = Object(client.get(&resources::kind(kind)?.path(None)).await?);
+        Ok(list.list("/items").iter().cloned().map(Object).collect())
+    };
+    let mut volumes = list("persistentvolumes").await?;
+    volumes.retain(|volume| volume_node(volume) == Some(node) && !volume.is_deleting());
+    for claim in list("persistentvolumeclaims").await? {
+        let mut owners = claim.meta().owner_references();
+        if claim.is_deleting() || owners.any(|owner| owner.is_controller() && owner.is(Pod::KIND)) {
+            volumes.retain(|volume| PersistentVolume::of(volume).spec().claim_ref().uid() != claim.uid());
+        }
+    }
+    Ok(volumes)
+}
+
+fn is_movable(volume: &Object) -> bool {
+    provisioned_path(volume).is_some() && PersistentVolume::of(volume).status().phase() == VolumePhase::Bound
+}
+
+/// The requests that move a node's volumes. Fails if one would be refused, unless `skips_refused` is set.
+pub async fn plan_all(
+    client: &Client,
+    node: &str,
+    skips_refused: bool,
+) -> Result<Vec<MoveRequest>, CommandError> {
+    let mut pending = Vec::new();
+    for volume in volumes_on(client, node).await?.iter().filter(|volume| is_movable(volume)) {
+        let claim = PersistentVolume::of(volume).spec().claim_ref();
+        let (namespace, claims) = (claim.namespace().to_string(), vec![claim.name().to_string()]);
+        let request = MoveRequest { namespace, claims, node: None, respects_budgets: true, dry_run: true };
+        if running(client, claim.namespace(), claim.name()).await?.is_none() {
+            match client.post::<VolumeMove>(MOVES, &request).await {
+                Err(error) if skips_refused && error.code() == Some(400) => continue,
+                Err(error) if error.code() == Some(400) => {
+                    let (namespace, name) = (claim.namespace(), claim.name());
+                    return Err(CommandError::Conflict(format!(
+                        "cannot move volume {namespace}/{name}: {error}"
+                    )));
+                }
+                checked => drop(checked?),
+            }
+        }
+        pending.push(MoveRequest { dry_run: false, ..request });
+    }
+    Ok(pending)
+}
+
+/// Moves volumes, one group at a time.
+pub async fn move_all(client: &Client, mut pending: Vec<MoveRequest>) -> Result<(), CommandError> {
+    while let Some(request) = pending.pop() {
+        let record = match running(client, &request.namespace, &request.claims[0]).await? {
+            Some(running) => running,
+            None => client.post(MOVES, &request).await?,
+        };
+        announce(&record);
+        follow(client, &record).await?;
+        let is_done = |claim: &String| record.volumes.iter().any(|moved| moved.claim == *claim);
+        pending.retain(|other| other.namespace != record.namespace || !is_done(&other.claims[0]));
+    }
+    Ok(())
+}
+
+/// Warns about the volumes that a drained node still has.
+pub async fn warn_about_remaining(client: &Client, node: &str) {
+    let volumes = volumes_on(client, node).await.unwrap_or_default();
+    let (movable, others): (Vec<_>, Vec<_>) = volumes.iter().partition(|volume| is_movable(volume));
+    if !movable.is_empty() {
+        let claims = movable.iter().map(|volume| PersistentVolume::of(volume).spec().claim_ref());
+        let names: Vec<_> = claims.map(|claim| format!("{}/{}", claim.namespace(), claim.name())).collect();
+        output::warn(&format!(
+            "these volumes stay on \"{node}\", and their pods wait for it: {}. Add --move-volumes to move them",
+            names.join(", ")
+        ));
+    }
+    if !others.is_empty() {
+        let names: Vec<_> = others.iter().map(|volume| volume.name()).collect();
+        output::warn(&format!(
+            "these PersistentVolumes stay on \"{node}\", because skein did not create them or they have no claim: {}. Copy their files yourself",
+            names.join(", ")
+        ));
+    }
+}

@@ -1,0 +1,320 @@
+//! `skein apply`: creates or updates objects from manifests.
+
+mod server_side;
+
+use std::path::PathBuf;
+
+use api::kinds::Kind;
+use api::patch::three_way;
+use clap::{Args, ValueEnum};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::files::{Files, Object, Resolver};
+use super::{discovery, resources, rollout};
+use crate::client::{Client, ClientError};
+use crate::commands::{CommandError, Scope};
+use crate::output;
+pub use server_side::Ownership;
+
+/// Holds the last applied document. This is kubectl's annotation, so both tools can manage the same object.
+pub const LAST_APPLIED: &str = api::managed::client_side::LAST_APPLIED;
+
+/// All annotations together may have 256 KiB.
+const MAX_RECORD_BYTES: usize = 250 << 10;
+
+#[derive(Debug, Args)]
+pub struct Apply {
+    #[command(flatten)]
+    files: Files,
+    /// Additional files, so that 'skein apply -f *.yaml' works.
+    #[arg(value_name = "FILE")]
+    more: Vec<PathBuf>,
+    #[command(flatten)]
+    scope: Scope,
+    /// How to handle unknown fields: reject them, warn about them or drop them.
+    #[arg(long, value_enum, default_value = "strict", num_args = 0..=1, default_missing_value = "strict", require_equals = true)]
+    validate: Validate,
+    /// Show what would be done without changing anything; 'client' also contacts the cluster.
+    #[arg(long, value_parser = ["none", "client", "server"], default_value = "none", num_args = 0..=1, default_missing_value = "server", require_equals = true)]
+    dry_run: String,
+    /// Wait for the rollouts of Deployments, and have the cluster roll back any that times out or keeps crashing.
+    #[arg(long)]
+    rollback_on_failure: bool,
+    #[command(flatten)]
+    ownership: Ownership,
+}
+
+/// What unknown fields mean, by kubectl's words.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Validate {
+    #[value(alias = "true")]
+    Strict,
+    Warn,
+    #[value(alias = "false")]
+    Ignore,
+}
+
+/// The document to record: with its namespace, and without any last-applied annotation that the input
+/// carries.
+fn plain(object: &Object) -> Value {
+    let mut plain = object.value.clone();
+    api::decode::fill_empty_texts(object.kind.type_name, &mut plain);
+    api::managed::replace(&mut plain, None);
+    if object.kind.namespaced {
+        plain["metadata"]["namespace"] = json!(object.namespace);
+    }
+    // Byte for byte as kubectl writes it, so that alternating between the two changes nothing.
+    match plain["metadata"]["annotations"].as_object_mut() {
+        Some(annotations) => drop(annotations.remove(LAST_APPLIED)),
+        None => plain["metadata"]["annotations"] = json!({}),
+    }
+    plain
+}
+
+/// A null in a patch deletes its field, so the patch leaves out the nulls that the object should keep.
+fn keep_nulls(patch: &mut Value, wanted: &Value, live: &Value) {
+    let Some(fields) = patch.as_object_mut() else { return };
+    fields.retain(|key, value| {
+        keep_nulls(value, &wanted[key], &live[key]);
+        [wanted, live].iter().any(|object| object.get(key) != Some(&Value::Null))
+    });
+}
+
+/// The patch from the last applied document to the new one. The patch also records the new one.
+fn patch(kind: &Kind, last: &Value, plain: &Value) -> Value {
+    // If all annotations are omitted, delete them individually: the map must remain to hold the last-applied
+    // annotation.
+    let mut wanted = plain.clone();
+    if wanted["metadata"]["annotations"].is_null() {
+        wanted["metadata"]["annotations"] = json!({});
+    }
+    // Without a type, the result is a JSON merge patch.
+    let type_name = if discovery::may_be_custom(kind) { "" } else { kind.type_name };
+    let mut patch = three_way::create(type_name, last, &wanted);
+    patch["metadata"]["annotations"][LAST_APPLIED] = record(kind, plain);
+    patch
+}
+
+fn patch_media_type(kind: &Kind) -> &'static str {
+    if discovery::may_be_custom(kind) {
+        "application/merge-patch+json"
+    } else {
+        "application/strategic-merge-patch+json"
+    }
+}
+
+/// The value of the last-applied annotation. A definition that is too large for it is recorded without its versions,
+/// which every patch replaces as a whole.
+fn record(kind: &Kind, plain: &Value) -> Value {
+    let mut text = plain.to_string();
+    if kind == api::typed::CustomResourceDefinition::KIND && text.len() > MAX_RECORD_BYTES {
+        let mut short = api::Object(plain.clone());
+        short.set(&["spec", "versions"], json!([]));
+        text = short.0.to_string();
+    }
+    json!(text + "\n")
+}
+
+impl Apply {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        if !self.files.are_named() && self.more.is_empty() {
+            return Err(CommandError::Usage(
+                "no manifests specified: use 'skein apply -f FILE', or '-f -' for standard input".into(),
+            ));
+        }
+        let is_dry = self.dry_run != "none";
+        let mut applier =
+            Applier { validate: self.validate, is_dry, ownership: self.ownership, namespaces: Vec::new() };
+        let note = if is_dry { " (dry run)" } else { "" };
+        let (mut all, mut guarded) = (true, Vec::new());
+        let mut resolver = Resolver::new(client, &self.scope, is_dry);
+        // As with kubectl, an object that fails to apply does not affect the others.
+        for object in self.files.objects(&self.more, "apply", &self.scope)? {
+            let mut object = match resolver.resolve(object).await? {
+                Ok(object) => object,
+                Err(refused) => {
+                    output::error(&refused);
+                    all = false;
+                    continue;
+                }
+            };
+            for field in &object.repeated {
+                output::warn(&format!("{}: duplicate field {field}; the last value is used", object.source));
+            }
+            let is_guarded = self.rollback_on_failure && opt_into_rollback(&mut object);
+            match applier.apply(client, &object).await {
+                Ok(applied) => {
+                    println!("{} {}{note}", resources::title(object.kind, &object.name), applied.word());
+                    guarded.extend(is_guarded.then_some(applied.after));
+                }
+                Err(error) if error.is_unreachable() => return Err(error.into()),
+                Err(error) => {
+                    output::error(&format!("{}: {error}", object.source));
+                    all = false;
+                }
+            }
+        }
+        if self.rollback_on_failure && all && guarded.is_empty() {
+            output::warn("--rollback-on-failure has no effect: the manifests contain no Deployment");
+        }
+        let mut rolled_out = true;
+        for deployment in guarded.into_iter().filter(|_| !is_dry) {
+            if let Err(error) = rollout::await_outcome(client, deployment).await {
+                output::error(&error);
+                rolled_out = false;
+            }
+        }
+        match (all, rolled_out) {
+            (true, true) => Ok(()),
+            (true, false) => Err(CommandError::Incomplete("some rollouts did not succeed".into())),
+            (false, _) => Err(CommandError::Incomplete("some resources could not be applied".into())),
+        }
+    }
+}
+
+/// Annotates a Deployment for automatic rollback. Returns whether the object is one.
+fn opt_into_rollback(object: &mut Object) -> bool {
+    if object.kind.is_custom() {
+        return false;
+    }
+    if matches!(object.kind.kind, "StatefulSet" | "DaemonSet") {
+        let title = resources::title(object.kind, &object.name);
+        output::warn(&format!("{title} will not be rolled back: only Deployments are"));
+    }
+    let annotations = &object.value["metadata"]["annotations"];
+    // The server rejects annotations that are not a map.
+    let is_deployment =
+        object.kind.kind == "Deployment" && (annotations.is_null() || annotations.is_object());
+    if is_deployment {
+        object.value["metadata"]["annotations"][api::annotations::ROLLBACK] = json!("true");
+    }
+    is_deployment
+}
+
+/// Applies the objects of one command, or performs a dry run.
+pub struct Applier {
+    validate: Validate,
+    is_dry: bool,
+    ownership: Ownership,
+    /// The namespaces that a dry run would have created so far.
+    namespaces: Vec<String>,
+}
+
+/// An object before the apply, if it existed, and after it.
+pub struct Applied {
+    pub before: Option<Value>,
+    pub after: Value,
+}
+
+impl Applied {
+    pub fn word(&self) -> &'static str {
+        // Controllers may update the status in between, and a dry run creates no new resource version.
+        let wanted = |object: &Value| {
+            let mut object = object.clone();
+            object["status"] = Value::Null;
+            object["metadata"]["resourceVersion"] = Value::Null;
+            object["metadata"]["managedFields"] = Value::Null;
+            object
+        };
+        match &self.before {
+            None => "created",
+            Some(before) if wanted(before) == wanted(&self.after) => "unchanged",
+            Some(_) => "configured",
+        }
+    }
+}
+
+impl Applier {
+    pub fn dry() -> Applier {
+        Applier {
+            validate: Validate::Strict,
+            is_dry: true,
+            ownership: Ownership::default(),
+            namespaces: Vec::new(),
+        }
+    }
+
+    pub fn with(self, ownership: Ownership) -> Applier {
+        Applier { ownership, ..self }
+    }
+
+    pub async fn apply(&mut self, client: &Client, object: &Object) -> Result<Applied, ClientError> {
+        let (kind, namespace) = (object.kind, &object.namespace);
+        let (plain, path) = (plain(object), resources::path(kind, namespace, &object.name));
+        // The server cannot validate objects of a kind, or in a namespace, that does not exist.
+        if !object.is_served || kind.namespaced && self.namespaces.contains(namespace) {
+            if object.is_served {
+                let title = resources::title(kind, &object.name);
+                output::warn(&format!(
+                    "{title} was not checked: run 'skein create namespace {namespace}' first"
+                ));
+            }
+            return Ok(Applied { before: None, after: plain });
+        }
+        let before = match client.get(&path).await {
+            Err(ClientError::Api { code: 404, .. }) => None,
+            live => Some(live?),
+        };
+        let validation = match self.validate {
+            Validate::Strict => "Strict",
+            Validate::Warn => "Warn",
+            Validate::Ignore => "Ignore",
+        };
+        let dry = if self.is_dry { "&dryRun=All" } else { "" };
+        let query = format!("{}&fieldValidation={validation}{dry}", self.ownership.query());
+        let answer = if self.ownership.server_side {
+            self.ownership
+                .apply(client, kind, (&path, &query), &object.value.to_string(), self.is_dry)
+                .await?
+        } else {
+            let (method, path, media, body) = match &before {
+                None => {
+                    let mut new = plain.clone();
+                    new["metadata"]["annotations"][LAST_APPLIED] = record(kind, &plain);
+                    (Method::POST, kind.path(Some(namespace)), "application/json", new)
+                }
+                Some(live) => {
+                    let last = live["metadata"]["annotations"][LAST_APPLIED].as_str();
+                    let last =
+                        last.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_else(|| json!({}));
+                    let mut patch = patch(kind, &last, &plain);
+                    keep_nulls(&mut patch, &plain, live);
+                    (Method::PATCH, path, patch_media_type(kind), patch)
+                }
+            };
+            client.ask(method, &format!("{path}?{query}"), media, body.to_string().into_bytes()).await?
+        };
+        answer.warnings.iter().for_each(|text| output::warn(text));
+        if self.is_dry && before.is_none() && kind == api::typed::Namespace::KIND {
+            self.namespaces.push(object.name.clone());
+        }
+        Ok(Applied { before, after: answer.value })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unchanged_null_is_not_deleted() {
+        let wanted = json!({"spec": {"kept": null, "cleared": null}});
+        let live = json!({"spec": {"kept": null, "cleared": 1, "removed": null}});
+        let mut patch = json!({"spec": {"kept": null, "cleared": null, "removed": null}});
+        keep_nulls(&mut patch, &wanted, &live);
+        assert_eq!(patch, json!({"spec": {"cleared": null, "removed": null}}));
+    }
+
+    #[test]
+    fn omitted_annotations_are_deleted_and_last_applied_is_kept() {
+        let map = |metadata: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
+        let last = map(json!({"name": "a", "annotations": {"gone": "1"}}));
+        for now in [json!({"name": "a"}), json!({"name": "a", "annotations": null})] {
+            let kind = Kind::by_name("ConfigMap").unwrap();
+            let annotations = patch(kind, &last, &map(now))["metadata"]["annotations"].clone();
+            assert_eq!(annotations.get("gone"), Some(&Value::Null));
+            assert!(annotations[LAST_APPLIED].is_string());
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! `skein label`, `annotate`, `patch` and `edit`: update existing objects.
+//!
+//! Parses the pairs (`a=b` sets, `a-` removes), and saves an edit that the API rejects to a file.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use api::kinds::Kind;
+use clap::{Args, ValueEnum};
+use hyper::Method;
+use serde_json::{Map, Value, json};
+
+use super::{discovery, files, lookup, resources};
+use crate::client::Client;
+use crate::commands::{CommandError, Scope};
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct MetadataEdit {
+    /// KIND NAME, KIND/NAME or NAME, followed by KEY=VALUE to set or KEY- to remove.
+    #[arg(value_name = "RESOURCE", required = true)]
+    words: Vec<String>,
+    #[command(flatten)]
+    scope: Scope,
+    #[command(flatten)]
+    selection: lookup::Selection,
+    /// Overwrite existing values.
+    #[arg(long)]
+    overwrite: bool,
+}
+
+/// A name and a value. `None` removes the entry.
+pub type Pair = (String, Option<String>);
+
+impl MetadataEdit {
+    pub async fn label(self, client: &Client) -> Result<(), CommandError> {
+        self.run(client, "labels", "labeled").await
+    }
+
+    pub async fn annotate(self, client: &Client) -> Result<(), CommandError> {
+        self.run(client, "annotations", "annotated").await
+    }
+
+    async fn run(self, client: &Client, field: &str, done: &str) -> Result<(), CommandError> {
+        let (typed, pairs) = pairs(&self.words);
+        if pairs.is_empty() {
+            return Err(CommandError::Usage(
+                "no changes specified: use NAME=VALUE to set, or NAME- to remove".into(),
+            ));
+        }
+        for (kind, object) in self.selection.objects(client, &self.scope.namespace, &typed).await? {
+            let name = object["metadata"]["name"].as_str().unwrap_or("");
+            let own = &object["metadata"][field];
+            let other =
+                |(key, value): &&Pair| value.is_some() && own[key].is_string() && own[key] != json!(value);
+            if let Some((key, _)) = pairs.iter().find(other).filter(|_| !self.overwrite) {
+                let (title, old) = (resources::title(kind, name), own[key].as_str().unwrap_or(""));
+                return Err(CommandError::Conflict(format!(
+                    "{title} already has {key}={old}: use --overwrite to change it"
+                )));
+            }
+            let fields: Map<String, Value> =
+                pairs.iter().map(|(key, value)| (key.clone(), json!(value))).collect();
+            let patch = json!({"metadata": {field: fields}});
+            send(client, (kind, &object), "merge-patch", &patch).await?;
+            // The resource version also changes when a controller writes in the meantime.
+            let changed = fields.iter().any(|(key, value)| own[key] != *value);
+            println!("{} {}", resources::title(kind, name), if changed { done } else { "unchanged" });
+        }
+        Ok(())
+    }
+}
+
+/// Splits the arguments into object names and pairs. An object name never contains `=` or ends with `-`.
+pub fn pairs(typed: &[String]) -> (Vec<String>, Vec<Pair>) {
+    let is_pair = |word: &&String| word.contains('=') || (word.ends_with('-') && word.len() > 1);
+    let (pairs, objects): (Vec<&String>, Vec<&String>) = typed.iter().partition(is_pair);
+    let pair = |word: &String| match word.split_once('=') {
+        Some((key, value)) => (key.into(), Some(value.into())),
+        None => (word.trim_end_matches('-').into(), None),
+    };
+    (objects.into_iter().cloned().collect(), pairs.into_iter().map(pair).collect())
+}
+
+/// Patches an object. Returns whether it changed.
+pub async fn send(
+    client: &Client,
+    target: (&Kind, &Value),
+    format: &str,
+    patch: &Value,
+) -> Result<bool, CommandError> {
+    send_to(client, target, None, format, patch).await
+}
+
+async fn send_to(
+    client: &Client,
+    (kind, object): (&Kind, &Value),
+    subresource: Option<&str>,
+    format: &str,
+    patch: &Value,
+) -> Result<bool, CommandError> {
+    let text = |field: &str| object["metadata"][field].as_str().unwrap_or("");
+    let mut path = resources::path(kind, text("namespace"), text("name"));
+    if let Some(subresource) = subresource {
+        if !kind.subresources.contains(&subresource) {
+            return Err(CommandError::Usage(format!("{} have no subresource '{subresource}'", kind.plural)));
+        }
+        path = format!("{path}/{subresource}");
+    }
+    let media = format!("application/{format}+json");
+    let answer = client.ask(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
+    answer.warnings.iter().for_each(|warning| output::warn(warning));
+    let ignores_status = subresource.is_none() && kind.subresources.contains(&"status");
+    Ok(content(&answer.value, ignores_status) != content(object, ignores_status))
+}
+
+/// An object without the fields that a controller's concurrent write changes. Items of a list have no type.
+fn content(object: &Value, ignores_status: bool) -> Value {
+    let mut object = object.clone();
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|name, _| {
+            !(matches!(&**name, "apiVersion" | "kind") || ignores_status && name == "status")
+        });
+    }
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.retain(|name, _| !matches!(&**name, "resourceVersion" | "managedFields"));
+    }
+    object
+}
+
+#[derive(Debug, Args)]
+pub struct Patch {
+    /// The resource: KIND NAME, KIND/NAME or NAME.
+    #[arg(value_name = "RESOURCE", required = true)]
+    words: Vec<String>,
+    #[command(flatten)]
+    scope: Scope,
+    #[command(flatten)]
+    selection: lookup::Selection,
+    /// The patch, as JSON or YAML.
+    #[arg(short, long, required_unless_present = "patch_file", conflicts_with = "patch_file")]
+    patch: Option<String>,
+    /// Read the patch from this file.
+    #[arg(long, value_name = "FILE")]
+    patch_file: Option<PathBuf>,
+    /// Patch type [default: strategic, or merge for a custom kind].
+    #[arg(value_name = "TYPE", long = "type", value_enum)]
+    form: Option<Form>,
+    /// Patch this subresource instead, such as a node's capacity in its status.
+    #[arg(long, value_name = "NAME", value_parser = ["status"])]
+    subresource: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Form {
+    /// Strategic merge patch: lists such as containers are merged by name.
+    Strategic,
+    /// JSON merge patch: lists are replaced.
+    Merge,
+    /// JSON patch: a list of operations (RFC 6902).
+    Json,
+}
+
+impl Patch {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let text = match (self.patch, self.patch_file) {
+            (Some(text), _) => text,
+            (None, Some(path)) => {
+                std::fs::read_to_string(&path).map_err(|cause| CommandError::File { path, cause })?
+            }
+            (None, None) => String::new(),
+        };
+        let wrong = |why: String| CommandError::Input(format!("invalid patch: {why}"));
+        let document = api::document::yaml::read(&text).into_iter().next();
+        let (_, document) =
+            document.ok_or_else(|| wrong("it is empty".into()))?.map_err(|error| wrong(error.to_string()))?;
+        for (kind, object) in self.selection.objects(client, &self.scope.namespace, &self.words).await? {
+            let format = match self.form {
+                Some(Form::Strategic) if kind.is_custom() => {
+                    let why = format!(
+                        "{} have no strategic merge patch: use --type merge or json",
+                        kind.resource()
+                    );
+                    return Err(CommandError::Usage(why));
+                }
+                None if discovery::may_be_custom(kind) => "merge-patch",
+                None | Some(Form::Strategic) => "strategic-merge-patch",
+                Some(Form::Merge) => "merge-patch",
+                Some(Form::Json) => "json-patch",
+            };
+            let changed =
+                send_to(client, (kind, &object), self.subresource.as_deref(), format, &document.value)
+                    .await?;
+            let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
+            println!("{title} patched{}", if changed { "" } else { " (no change)" });
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct Edit {
+    /// The resource: KIND NAME, KIND/NAME or NAME.
+    #[arg(value_name = "RESOURCE", required = true)]
+    words: Vec<String>,
+    #[command(flatten)]
+    scope: Scope,
+    #[command(flatten)]
+    selection: lookup::Selection,
+}
+
+impl Edit {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        for (kind, object) in self.selection.objects(client, &self.scope.namespace, &self.words).await? {
+            edit(client, kind, object).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn edit(client: &Client, kind: &'static Kind, mut object: Value) -> Result<(), CommandError> {
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.remove("managedFields");
+    }
+    let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
+    let before = output::yaml(&object);
+    let file = tempfile::Builder::new().prefix("skein-edit-").suffix(".yaml").tempfile()?;
+    std::fs::write(file.path(), &before)?;
+    let set = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
+    let editor = set("KUBE_EDITOR").or(set("VISUAL")).or(set("EDITOR")).unwrap_or("vi".into());
+    // Run through a shell, as git does, because the editor setting may include flags.
+    let status =
+        Command::new("sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(file.path()).status()?;
+    if !status.success() {
+        return Err(CommandError::Environment(format!(
+            "the editor '{editor}' failed, and nothing was changed; set EDITOR to use another editor"
+        )));
+    }
+    let after = std::fs::read_to_string(file.path())?;
+    if after == before || after.trim().is_empty() {
+        println!("Edit cancelled, no changes made.");
+        return Ok(());
+    }
+    let saved = replace(client, kind, &object, &after).await;
+    if let Err(error) = saved {
+        let (_, path) = file.keep().map_err(|error| error.error)?;
+        let path = path.display();
+        return Err(CommandError::Incomplete(format!(
+            "{error}\n  your changes are saved in {path}: retry with 'skein apply -f {path}'"
+        )));
+    }
+    println!("{title} edited");
+    Ok(())
+}
+
+/// Replaces the object with the text, unless it was changed concurrently.
+async fn replace(
+    client: &Client,
+    kind: &'static Kind,
+    object: &Value,
+    text: &str,
+) -> Result<(), CommandError> {
+    let metadata = |field: &str| object["metadata"][field].as_str().unwrap_or("");
+    let scope = Scope { namespace: metadata("namespace").into() };
+    let edited = files::only(text, &scope, Some(kind))?;
+    if edited.kind != kind || edited.name != metadata("name") || edited.namespace != metadata("namespace") {
+        return Err(CommandError::Input("kind, name and namespace cannot be changed".into()));
+    }
+    let path =
+        format!("{}?fieldValidation=Strict", resources::path(kind, metadata("namespace"), metadata("name")));
+    let body = edited.value.to_string().into_bytes();
+    let answer = client.ask(Method::PUT, &path, "application/json", body).await?;
+    answer.warnings.iter().for_each(|warning| output::warn(warning));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_update_is_not_a_change_of_the_patched_object() {
+        let object = |version, replicas, ready| json!({"metadata": {"resourceVersion": version}, "spec": {"replicas": replicas}, "status": {"ready": ready}});
+        let (before, updated, patched) = (object("1", 1, 0), object("2", 1, 1), object("2", 2, 0));
+        assert_eq!(content(&before, true), content(&updated, true));
+        assert_ne!(content(&before, false), content(&updated, false));
+        assert_ne!(content(&before, true), content(&patched, true));
+    }
+
+    #[test]
+    fn pairs_are_distinguished_from_objects() {
+        let words = ["pod", "web", "a=b", "x.y/c-", "d=", "e=f=g"].map(String::from);
+        let (objects, pairs) = pairs(&words);
+        assert_eq!(objects, ["pod", "web"]);
+        let pair = |key: &str, value: Option<&str>| (key.to_string(), value.map(String::from));
+        let expected =
+            [pair("a", Some("b")), pair("x.y/c", None), pair("d", Some("")), pair("e", Some("f=g"))];
+        assert_eq!(pairs, expected);
+    }
+}

@@ -1,0 +1,199 @@
+//! `skein delete`: deletes objects and waits until they are gone.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use api::kinds::Kind;
+use api::typed::{CustomResourceDefinition, Namespace};
+use clap::Args;
+use hyper::Method;
+use serde_json::json;
+
+use super::files::{self, Files, Resolver};
+use super::{lookup, resources};
+use crate::client::{Client, ClientError, escape};
+use crate::commands::{CommandError, Scope};
+use crate::output;
+
+#[derive(Debug, Args)]
+pub struct Delete {
+    /// The resources: KIND NAME..., KIND/NAME... or NAME...; omit with -f.
+    #[arg(value_name = "RESOURCE")]
+    words: Vec<String>,
+    #[command(flatten)]
+    files: Files,
+    #[command(flatten)]
+    scope: Scope,
+    /// Delete all resources of the kind in the namespace.
+    #[arg(long)]
+    all: bool,
+    /// Delete pods immediately, without waiting for their containers to stop.
+    #[arg(long)]
+    force: bool,
+    /// Seconds that containers are given to stop.
+    #[arg(long)]
+    grace_period: Option<u64>,
+    /// Do not wait until the resources are gone.
+    #[arg(long)]
+    no_wait: bool,
+    /// Wait until the resources are gone; --wait=false is the same as --no-wait.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", conflicts_with = "no_wait")]
+    wait: Option<bool>,
+    /// Delete the resources that match a label selector, such as app=web.
+    #[arg(short = 'l', long, conflicts_with = "all", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    selector: Option<String>,
+    /// Delete the resources that match a field selector, such as status.phase=Failed.
+    #[arg(long, conflicts_with = "all", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    field_selector: Option<String>,
+    /// Delete dependents in the background, before their owner (foreground), or not at all (orphan).
+    #[arg(long, value_name = "POLICY", default_value = "background", value_parser = ["background", "foreground", "orphan"])]
+    cascade: String,
+    /// Do not fail if a resource does not exist.
+    #[arg(long)]
+    ignore_not_found: bool,
+}
+
+/// An object to delete.
+struct Target {
+    kind: &'static Kind,
+    namespace: String,
+    name: String,
+}
+
+impl Delete {
+    pub async fn run(mut self, client: &Client) -> Result<(), CommandError> {
+        let mut all = true;
+        let mut targets = Vec::new();
+        if let Some(flag) = self.selector_flag().filter(|_| self.files.are_named()) {
+            return Err(CommandError::Usage(format!(
+                "{flag} cannot be combined with -f: specify a kind instead"
+            )));
+        }
+        self.all |= self.selector_flag().is_some() && !self.words.is_empty();
+        let more = self.more_files()?;
+        if self.files.are_named() {
+            let mut resolver = Resolver::new(client, &self.scope, true);
+            for object in self.files.objects(&more, "delete", &self.scope)? {
+                match resolver.resolve(object).await? {
+                    Ok(found) => {
+                        let (kind, namespace, name) = (found.kind, found.namespace, found.name);
+                        targets.push(Target { kind, namespace, name });
+                    }
+                    Err(refused) => {
+                        output::error(&refused);
+                        all = false;
+                    }
+                }
+            }
+            // Deleting a definition deletes its objects too.
+            targets.sort_by_key(|target| target.kind == CustomResourceDefinition::KIND);
+        }
+        if !self.words.is_empty() {
+            targets.extend(self.by_words(client).await?);
+        }
+        if targets.is_empty() && !self.all && all {
+            return Err(CommandError::Usage(
+                "nothing to delete: specify KIND NAME, KIND/NAME or -f FILE".into(),
+            ));
+        }
+        let mut gone = Vec::new();
+        for target in &targets {
+            let path = resources::path(target.kind, &target.namespace, &target.name);
+            let old = uid(client, &path).await;
+            match self.delete(client, target).await {
+                Ok(()) => gone.push((old, path)),
+                // Already deleted, either concurrently or with its namespace from the same file.
+                Err(ClientError::Api { code: 404, .. }) if self.all || is_within(target, &targets) => {}
+                Err(error) if error.is_unreachable() => return Err(error.into()),
+                Err(error) => {
+                    output::error(&error);
+                    all = false;
+                }
+            }
+        }
+        if self.wait.unwrap_or(!self.no_wait) {
+            // An object that is recreated with the same name is a different one.
+            for (old, path) in gone.iter().filter(|(old, _)| old.is_some()) {
+                while uid(client, path).await == *old {
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            }
+        }
+        if all { Ok(()) } else { Err(CommandError::Incomplete("some resources could not be deleted".into())) }
+    }
+
+    fn selector_flag(&self) -> Option<&'static str> {
+        self.selector.as_ref().map(|_| "-l").or(self.field_selector.as_ref().map(|_| "--field-selector"))
+    }
+
+    /// The extra file arguments that result from the shell expanding `-f *.yaml`.
+    fn more_files(&mut self) -> Result<Vec<PathBuf>, CommandError> {
+        let is_file = |word: &String| files::is_manifest(Path::new(word)) && Path::new(word).is_file();
+        if let Some(file) = self.words.iter().find(|word| is_file(word) && !self.files.are_named()) {
+            return Err(CommandError::Usage(format!("{file} is a file: use 'skein delete -f {file}'")));
+        }
+        Ok(self.words.extract_if(.., |word| is_file(word)).map(PathBuf::from).collect())
+    }
+
+    async fn by_words(&self, client: &Client) -> Result<Vec<Target>, CommandError> {
+        let mut targets = Vec::new();
+        let namespace = &self.scope.namespace;
+        for (kind, name) in lookup::resolve(client, namespace, &self.words, |kind| kind.namespaced).await? {
+            match name {
+                Some(_) if self.selector.is_some() => return Err(resources::name_with_selector()),
+                Some(_) if self.field_selector.is_some() => {
+                    let text = "--field-selector cannot be combined with a name: specify only the kind";
+                    return Err(CommandError::Usage(text.into()));
+                }
+                Some(name) => targets.push(Target { kind, namespace: self.scope.namespace.clone(), name }),
+                None if self.all => targets.extend(self.everything(client, kind).await?),
+                None => {
+                    let text = format!("specify the {} to delete, or use --all", kind.plural);
+                    return Err(CommandError::Usage(text));
+                }
+            }
+        }
+        Ok(targets)
+    }
+
+    async fn everything(&self, client: &Client, kind: &'static Kind) -> Result<Vec<Target>, CommandError> {
+        let mut path = resources::selected(kind, &self.scope.namespace, self.selector.as_deref());
+        if let Some(selector) = &self.field_selector {
+            let separator = if self.selector.is_some() { '&' } else { '?' };
+            path = format!("{path}{separator}fieldSelector={}", escape(selector));
+        }
+        let list = resources::list_if_served(client, &path).await?;
+        let items = list["items"].as_array().into_iter().flatten();
+        let target = |item: &serde_json::Value| {
+            let name = item["metadata"]["name"].as_str().unwrap_or("").to_string();
+            Target { kind, namespace: self.scope.namespace.clone(), name }
+        };
+        Ok(items.map(target).collect())
+    }
+
+    async fn delete(&self, client: &Client, target: &Target) -> Result<(), ClientError> {
+        let mut options = json!({"propagationPolicy": self.cascade[..1].to_uppercase() + &self.cascade[1..]});
+        if let Some(seconds) = self.grace_period.or(self.force.then_some(0)) {
+            options["gracePeriodSeconds"] = json!(seconds);
+        }
+        let path = resources::path(target.kind, &target.namespace, &target.name);
+        let body = options.to_string().into_bytes();
+        match client.ask(Method::DELETE, &path, "application/json", body).await {
+            Ok(_) => println!("{} deleted", resources::title(target.kind, &target.name)),
+            Err(ClientError::Api { code: 404, .. }) if self.ignore_not_found => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
+
+/// Whether the object's namespace is also being deleted.
+fn is_within(object: &Target, targets: &[Target]) -> bool {
+    let mut spaces = targets.iter().filter(|target| target.kind == Namespace::KIND);
+    object.kind.namespaced && spaces.any(|space| space.name == object.namespace)
+}
+
+/// The UID of an object, if it exists.
+async fn uid(client: &Client, path: &str) -> Option<String> {
+    client.get(path).await.ok()?["metadata"]["uid"].as_str().map(String::from)
+}

@@ -1,0 +1,271 @@
+//! Reads the manifests that `-f` names into objects.
+//!
+//! Expands directories, resolves each object's kind, and names the file in errors.
+
+mod custom;
+
+use std::path::{Path, PathBuf};
+
+use api::kinds::Kind;
+use api::manifest::{Manifest, Place};
+use api::typed::CustomResourceDefinition;
+use clap::Args;
+use serde_json::Value;
+
+use crate::commands::{CommandError, Scope};
+pub use custom::Resolver;
+
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+
+#[derive(Debug, Args)]
+pub struct Files {
+    /// Manifest files or directories; '-' reads standard input.
+    #[arg(short = 'f', long = "filename", value_name = "FILE")]
+    named: Vec<PathBuf>,
+    /// Read directories recursively.
+    #[arg(short = 'R', long)]
+    recursive: bool,
+    /// Not supported; accepted only to print a workaround.
+    #[arg(short = 'k', long = "kustomize", hide = true)]
+    kustomization: Option<PathBuf>,
+}
+
+/// An object read from a manifest.
+#[derive(Debug)]
+pub struct Object {
+    /// The file and the position in it.
+    pub source: String,
+    pub kind: &'static Kind,
+    pub namespace: String,
+    pub name: String,
+    pub value: Value,
+    /// Duplicate fields.
+    pub repeated: Vec<String>,
+    /// False in a dry run, if the cluster lacks the kind and the same manifests define it.
+    pub is_served: bool,
+}
+
+pub type Found = Result<Object, ManifestError>;
+
+/// An error in one object of a file. The other objects are unaffected.
+#[derive(Debug, thiserror::Error)]
+#[error("{source_name}: {message}")]
+pub struct ManifestError {
+    source_name: String,
+    message: String,
+    /// The file's name and the manifest, if its kind is not built in. A [`Resolver`] may still find the kind.
+    unknown_kind: Option<Box<(String, Manifest)>>,
+}
+
+impl Files {
+    pub fn are_named(&self) -> bool {
+        !self.named.is_empty() || self.kustomization.is_some()
+    }
+
+    /// All objects of these files and of `more`, in order, but definitions first. None are returned if a file cannot be read.
+    pub fn objects(&self, more: &[PathBuf], verb: &str, scope: &Scope) -> Result<Vec<Found>, CommandError> {
+        if let Some(directory) = &self.kustomization {
+            let directory = directory.display();
+            let text =
+                format!("Kustomize is not built in: use kubectl kustomize {directory} | skein {verb} -f -");
+            return Err(CommandError::Usage(text));
+        }
+        let mut found = Vec::new();
+        for path in self.named.iter().chain(more) {
+            for (name, bytes) in self.read(path, verb)? {
+                found.extend(parse(&name, &bytes, scope));
+            }
+        }
+        found.sort_by_key(|one| {
+            !one.as_ref().is_ok_and(|object| object.kind == CustomResourceDefinition::KIND)
+        });
+        if found.is_empty() {
+            Err(CommandError::Input("the files contain no objects".into()))
+        } else {
+            Ok(found)
+        }
+    }
+
+    /// Reads the files at a path, with their names.
+    fn read(&self, path: &Path, verb: &str) -> Result<Vec<(String, Vec<u8>)>, CommandError> {
+        let failed = |path: &Path| {
+            let path = path.to_path_buf();
+            move |cause| CommandError::File { path, cause }
+        };
+        let text = path.to_string_lossy();
+        if text == "-" {
+            let mut bytes = Vec::new();
+            std::io::Read::read_to_end(&mut std::io::stdin(), &mut bytes)?;
+            return Ok(vec![("standard input".into(), bytes)]);
+        }
+        if text.starts_with("https://") || text.starts_with("http://") {
+            let text = format!("URLs are not supported: use curl -fsSL {text} | skein {verb} -f -");
+            return Err(CommandError::Usage(text));
+        }
+        if !path.is_dir() {
+            return Ok(vec![(text.into(), std::fs::read(path).map_err(failed(path))?)]);
+        }
+        let mut inside = Vec::new();
+        let mut open = vec![path.to_path_buf()];
+        while let Some(directory) = open.pop() {
+            for entry in std::fs::read_dir(&directory).map_err(failed(&directory))? {
+                let path = entry.map_err(failed(&directory))?.path();
+                match path.is_dir() {
+                    true if self.recursive => open.push(path),
+                    false if is_manifest(&path) => inside.push(path),
+                    _ => {}
+                }
+            }
+        }
+        if inside.is_empty() {
+            return Err(CommandError::Input(format!("{text} contains no .yaml, .yml or .json files")));
+        }
+        inside.sort();
+        let read =
+            |path: PathBuf| Ok((path.display().to_string(), std::fs::read(&path).map_err(failed(&path))?));
+        inside.into_iter().map(read).collect()
+    }
+}
+
+/// The objects of one file.
+pub fn parse(name: &str, bytes: &[u8], scope: &Scope) -> Vec<Found> {
+    let objects = api::manifest::parse(bytes).into_iter().map(|manifest| match manifest {
+        Ok(manifest) => object(name, manifest, scope, None),
+        Err(error) => {
+            Err(ManifestError { source_name: name.into(), message: error.to_string(), unknown_kind: None })
+        }
+    });
+    objects.collect()
+}
+
+/// Parses a text that contains exactly one object, of a built-in kind or of `custom`.
+pub fn only(text: &str, scope: &Scope, custom: Option<&'static Kind>) -> Result<Object, CommandError> {
+    let mut found = api::manifest::parse(text.as_bytes()).into_iter();
+    match (found.next(), found.next()) {
+        (Some(Ok(manifest)), None) => object("the manifest", manifest, scope, custom)
+            .map_err(|refused| CommandError::Input(refused.to_string())),
+        (Some(Err(error)), _) => Err(CommandError::Input(error.to_string())),
+        _ => Err(CommandError::Input("the manifest must contain exactly one object".into())),
+    }
+}
+
+/// Whether the path has a manifest file extension.
+pub fn is_manifest(path: &Path) -> bool {
+    path.extension().and_then(|extension| extension.to_str()).is_some_and(|found| EXTENSIONS.contains(&found))
+}
+
+fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static Kind>) -> Found {
+    let text = |field: &str| manifest.value[field].as_str().unwrap_or("");
+    let (version, word) = (text("apiVersion"), text("kind"));
+    let custom = custom.filter(|kind| kind.kind == word && kind.api_version() == version);
+    let Some(kind) = custom.or_else(|| Kind::of(version, word)) else {
+        // A namesake in a group of its own is no mistake for the built-in kind.
+        let group = version.split_once('/').map_or("", |(group, _)| group);
+        let similar = Kind::by_user_word(word).filter(|kind| kind.group == group || !group.contains('.'));
+        return Err(unknown_kind(file, manifest, similar));
+    };
+    let Manifest { place, value, repeated } = manifest;
+    let refused =
+        |message: String| ManifestError { source_name: named(file, place), message, unknown_kind: None };
+    let text = |pointer: &str| value.pointer(pointer).and_then(Value::as_str).unwrap_or("");
+    let name = text("/metadata/name");
+    let namespace = match text("/metadata/namespace") {
+        "" => scope.namespace.as_str(),
+        namespace => namespace,
+    };
+    // The server validates everything else, but this field is written below.
+    let annotations = value.pointer("/metadata/annotations");
+    if annotations.is_some_and(|value| !value.is_object() && !value.is_null()) {
+        return Err(refused("metadata.annotations is not a map: write it as \"key: value\" lines".into()));
+    }
+    let (namespace, name) = (namespace.to_string(), name.to_string());
+    Ok(Object { source: named(file, place), kind, namespace, name, value, repeated, is_served: true })
+}
+
+fn unknown_kind(file: &str, manifest: Manifest, similar: Option<&Kind>) -> ManifestError {
+    let text = |pointer: &str| manifest.value.pointer(pointer).and_then(Value::as_str).unwrap_or("");
+    let (version, word, name) = (text("/apiVersion"), text("/kind"), text("/metadata/name"));
+    let advice = match (api::alternatives::advice(version, word), similar) {
+        (Some(advice), _) => advice.into(),
+        (None, Some(kind)) => format!("use kind: {} with apiVersion: {}", kind.kind, kind.api_version()),
+        (None, None) => {
+            "this cluster does not support that kind; if it is a custom kind, install its definition".into()
+        }
+    };
+    ManifestError {
+        source_name: named(file, manifest.place),
+        message: format!(
+            "no matches for kind \"{word}\" in version \"{version}\" (name \"{name}\"): {advice}"
+        ),
+        unknown_kind: Some(Box::new((file.into(), manifest))),
+    }
+}
+
+fn named(file: &str, place: Place) -> String {
+    format!("{file}: {place}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Vec<Result<Object, ManifestError>> {
+        let scope = Scope { namespace: "own".into() };
+        let found = api::manifest::parse(text.as_bytes()).into_iter().map(Result::unwrap);
+        found.map(|manifest| object("a.yaml", manifest, &scope, None)).collect()
+    }
+
+    #[test]
+    fn an_unknown_kind_is_reported_with_its_location_and_other_objects_are_kept() {
+        let found = read(
+            "apiVersion: gateway.networking.k8s.io/v1\nkind: Gateway\nmetadata: {name: door}\n---\n\
+             apiVersion: v1\nkind: ConfigMap\nmetadata: {name: left}\n---\n\
+             apiVersion: extensions/v1beta1\nkind: deployment\nmetadata: {name: old, namespace: b}\n",
+        );
+        let said = |index: usize| found[index].as_ref().unwrap_err().to_string();
+        assert_eq!(
+            said(0),
+            "a.yaml: document 1, line 1: no matches for kind \"Gateway\" in version \"gateway.networking.k8s.io/v1\" \
+             (name \"door\"): this cluster does not support that kind; if it is a custom kind, install its definition"
+        );
+        let kept = found[1].as_ref().unwrap();
+        assert_eq!((kept.namespace.as_str(), kept.name.as_str()), ("own", "left"));
+        assert!(said(2).ends_with("use kind: Deployment with apiVersion: apps/v1"), "{}", said(2));
+    }
+
+    #[test]
+    fn non_map_annotations_are_rejected_by_name() {
+        let said = |annotations: &str| {
+            let text =
+                format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: a, annotations: {annotations}}}");
+            read(&text).remove(0).err().map(|error| error.to_string()).unwrap_or_default()
+        };
+        assert!(said("text").contains("metadata.annotations is not a map"));
+        assert_eq!(said("~"), "");
+    }
+
+    #[test]
+    fn directories_are_read_in_order_and_recursively_on_request() {
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| directory.path().join(name);
+        std::fs::create_dir(at("c")).unwrap();
+        for name in ["b.yml", "a.yaml", "c/d.json", "notes.txt", "a.yaml~"] {
+            std::fs::write(at(name), "x").unwrap();
+        }
+        let names = |recursive| {
+            let files = Files { named: Vec::new(), recursive, kustomization: None };
+            let found = files.read(directory.path(), "apply").unwrap();
+            let root = format!("{}/", directory.path().display());
+            found.into_iter().map(|(name, _)| name.replace(&root, "")).collect::<Vec<_>>()
+        };
+        assert_eq!(names(false), ["a.yaml", "b.yml"]);
+        assert_eq!(names(true), ["a.yaml", "b.yml", "c/d.json"]);
+        std::fs::create_dir(at("e")).unwrap();
+        let files = Files { named: vec![at("e")], recursive: false, kustomization: None };
+        let said = |path: &Path| files.read(path, "apply").unwrap_err().to_string();
+        assert!(said(&at("e")).ends_with("contains no .yaml, .yml or .json files"));
+        assert!(
+            said(Path::new("https://a/b.yaml")).ends_with("curl -fsSL https://a/b.yaml | skein apply -f -")
+        );
+    }
+}

@@ -1,0 +1,120 @@
+//! Resolves the objects of custom kinds in manifests, including kinds that the same manifests define.
+
+use std::time::Duration;
+
+use api::Object as ApiObject;
+use api::kinds::Kind;
+use api::typed::CustomResourceDefinition;
+use serde_json::Value;
+
+use super::{Found, ManifestError, Object};
+use crate::client::{Client, ClientError};
+use crate::commands::Scope;
+use crate::commands::kubernetes::discovery::Discovered;
+use crate::commands::kubernetes::resources;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLLS: usize = 100;
+
+/// Use one for all objects of a command, in their order.
+pub struct Resolver<'a> {
+    client: &'a Client,
+    scope: &'a Scope,
+    is_dry: bool,
+    /// Fetched for the first object that needs it.
+    discovered: Option<Discovered>,
+    /// The kinds of the definitions that were seen so far.
+    declared: Vec<&'static Kind>,
+    /// The kinds that did not become available, with the reason.
+    unavailable: Vec<(&'static Kind, String)>,
+}
+
+impl<'a> Resolver<'a> {
+    /// With `is_dry`, the definitions are not written, so their kinds are not waited for.
+    pub fn new(client: &'a Client, scope: &'a Scope, is_dry: bool) -> Resolver<'a> {
+        Resolver { client, scope, is_dry, discovered: None, declared: Vec::new(), unavailable: Vec::new() }
+    }
+
+    pub async fn resolve(&mut self, found: Found) -> Result<Found, ClientError> {
+        let mut error = match found {
+            Ok(object) => {
+                if object.kind == CustomResourceDefinition::KIND {
+                    self.declared.extend(api::definitions::served(&declared(&object.value)));
+                }
+                return Ok(Ok(object));
+            }
+            Err(error) => error,
+        };
+        let Some(unknown) = error.unknown_kind.take() else { return Ok(Err(error)) };
+        let (file, manifest) = *unknown;
+        let text = |field: &str| manifest.value[field].as_str().unwrap_or_default();
+        let (version, name) = (text("apiVersion"), text("kind"));
+        if self.discovered.is_none() {
+            self.discovered = Some(Discovered::fetch(self.client).await?);
+        }
+        let served = self.discovered.as_ref().and_then(|discovered| discovered.of(version, name));
+        let declared = self.declared.iter().find(|kind| kind.kind == name && kind.api_version() == version);
+        let Some(kind) = served.or(declared.copied()) else {
+            let mut kinds = self.discovered.iter().flat_map(Discovered::custom);
+            let other =
+                kinds.find(|kind| kind.kind == name && version.starts_with(&format!("{}/", kind.group)));
+            return Ok(Err(other.map_or(error, |other| super::unknown_kind(&file, manifest, Some(other)))));
+        };
+        if served.is_none()
+            && !self.is_dry
+            && let Some(why) = self.wait_for(kind).await?
+        {
+            let message = format!("the kind {} is not available: {why}", kind.kind);
+            return Ok(Err(ManifestError { message, ..error }));
+        }
+        let is_served = served.is_some() || !self.is_dry;
+        Ok(super::object(&file, manifest, self.scope, Some(kind))
+            .map(|object| Object { is_served, ..object }))
+    }
+
+    /// Waits until a declared kind is served. Returns the reason if it is not going to be.
+    async fn wait_for(&mut self, kind: &'static Kind) -> Result<Option<String>, ClientError> {
+        if let Some((_, why)) = self.unavailable.iter().find(|(other, _)| *other == kind) {
+            return Ok(Some(why.clone()));
+        }
+        let name = kind.resource();
+        let mut why = format!("its definition is not established; see 'skein describe crd {name}'");
+        for _ in 0..POLLS {
+            let definition =
+                match self.client.get(&resources::path(CustomResourceDefinition::KIND, "", &name)).await {
+                    Err(error) if error.code().is_some() => Value::Null,
+                    response => response?,
+                };
+            let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
+            let conflict = conditions.find(|one| one["type"] == "NamesAccepted" && one["status"] == "False");
+            if let Some(conflict) = conflict {
+                why = format!(
+                    "its definition's names conflict: {}",
+                    conflict["message"].as_str().unwrap_or_default()
+                );
+                break;
+            } else if !api::definitions::served(&declared(&definition)).contains(&kind) {
+                why = "its definition was not applied".into();
+                break;
+            }
+            let discovered = self.discovered.insert(Discovered::fetch(self.client).await?);
+            if discovered.of(&kind.api_version(), kind.kind).is_some() {
+                return Ok(None);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.unavailable.push((kind, why.clone()));
+        Ok(Some(why))
+    }
+}
+
+/// A definition as if its names had been accepted.
+fn declared(definition: &Value) -> ApiObject {
+    let mut names = ApiObject(definition["spec"]["names"].clone());
+    if names.text("/singular").is_empty() {
+        names.set(&["singular"], names.text("/kind").to_lowercase().into());
+    }
+    let mut declared = ApiObject(definition.clone());
+    declared.set(&["status"], serde_json::json!({"acceptedNames": names.0, "conditions": [{"type": "Established", "status": "True"}]}));
+    declared
+}

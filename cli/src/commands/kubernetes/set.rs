@@ -1,0 +1,201 @@
+//! `skein set`: updates the images and environment variables of workloads.
+//!
+//! An unknown container name is an error, so that a typo cannot add a container.
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::change::{Pair, pairs, send};
+use super::{lookup, resources};
+use crate::client::Client;
+use crate::commands::{CommandError, Scope};
+
+/// The possible locations of the pod spec in an object.
+const PLACES: [&str; 3] = ["/spec/template/spec", "/spec/jobTemplate/spec/template/spec", "/spec"];
+const LISTS: [&str; 2] = ["containers", "initContainers"];
+
+#[derive(Debug, Subcommand)]
+pub enum Set {
+    /// Set container images with CONTAINER=IMAGE.
+    Image(Setting),
+    /// Set environment variables with NAME=VALUE, or remove them with NAME-.
+    Env {
+        #[command(flatten)]
+        setting: Setting,
+        /// Change only this container.
+        #[arg(short = 'c', long)]
+        container: Option<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+pub struct Setting {
+    /// KIND NAME, KIND/NAME or NAME, followed by the values to set.
+    #[arg(value_name = "RESOURCE", required = true)]
+    words: Vec<String>,
+    #[command(flatten)]
+    scope: Scope,
+    #[command(flatten)]
+    selection: lookup::Selection,
+}
+
+impl Set {
+    pub async fn run(self, client: &Client) -> Result<(), CommandError> {
+        let (setting, what) = match &self {
+            Set::Image(setting) => (setting, "image"),
+            Set::Env { setting, .. } => (setting, "env"),
+        };
+        let (mut typed, mut pairs) = pairs(&setting.words);
+        // `set image web nginx:1.27`: an object name cannot contain a colon.
+        if what == "image" && typed.last().is_some_and(|word| word.contains(':')) {
+            pairs.extend(typed.pop().map(|image| (String::new(), Some(image))));
+        }
+        if pairs.is_empty() {
+            let example = if what == "image" { "CONTAINER=IMAGE" } else { "NAME=VALUE or NAME-" };
+            return Err(CommandError::Usage(format!("no changes specified: use {example}")));
+        }
+        for (kind, object) in setting.selection.objects(client, &setting.scope.namespace, &typed).await? {
+            let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
+            let place = PLACES.iter().find(|place| object.pointer(&format!("{place}/containers")).is_some());
+            let refused = |why: String| CommandError::Conflict(format!("{title}: {why}"));
+            if kind.is_custom() {
+                return Err(refused(
+                    "'skein set' supports only built-in workloads: use 'skein edit' or 'skein patch'".into(),
+                ));
+            }
+            let place = place.ok_or_else(|| refused("it has no containers".into()))?;
+            let spec = object.pointer(place).unwrap_or(&Value::Null);
+            let changes = match &self {
+                Set::Image(_) => images(spec, &pairs),
+                Set::Env { container, .. } => variables(spec, &pairs, container.as_deref()),
+            };
+            let mut changes = changes.map_err(refused)?;
+            LISTS.iter().for_each(|list| keep_order(spec, &mut changes, list));
+            let patch = place.rsplit('/').filter(|field| !field.is_empty());
+            let patch = patch.fold(changes, |inner, field| json!({field: inner}));
+            let changed = send(client, (kind, &object), "strategic-merge-patch", &patch).await?;
+            println!("{title} {}", if changed { format!("{what} updated") } else { "unchanged".into() });
+        }
+        Ok(())
+    }
+}
+
+fn named<'a>(spec: &'a Value, list: &str) -> impl Iterator<Item = &'a str> {
+    spec[list].as_array().into_iter().flatten().filter_map(|container| container["name"].as_str())
+}
+
+/// Makes a patch keep the order of a list and of its items' variables, and add new ones at the end.
+fn keep_order(old: &Value, patch: &mut Value, list: &str) {
+    let Some(items) = patch.get_mut(list).and_then(Value::as_array_mut) else { return };
+    let mut order: Vec<Value> = named(old, list).map(|name| json!({"name": name})).collect();
+    for item in items {
+        let mut stored = old[list].as_array().into_iter().flatten();
+        match stored.find(|stored| stored["name"] == item["name"]) {
+            Some(stored) => keep_order(stored, item, "env"),
+            None => order.push(json!({"name": item["name"]})),
+        }
+    }
+    patch[format!("$setElementOrder/{list}")] = order.into();
+}
+
+fn missing(spec: &Value, name: &str) -> String {
+    let known: Vec<&str> = LISTS.iter().flat_map(|list| named(spec, list)).collect();
+    format!("container \"{name}\" not found; available containers: {}", known.join(", "))
+}
+
+/// The pod spec patch that sets container images.
+fn images(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
+    let mut patch = json!({});
+    for (wanted, image) in pairs {
+        let image = image.as_ref().filter(|image| !image.is_empty()).ok_or("an image cannot be removed")?;
+        let only = wanted.is_empty() && named(spec, "containers").count() == 1;
+        let mut found = false;
+        for list in LISTS {
+            let fits = |name: &&str| *name == wanted || wanted == "*" || (only && list == "containers");
+            let changes = named(spec, list).filter(fits).map(|name| json!({"name": name, "image": image}));
+            let changes: Vec<Value> = changes.collect();
+            found |= !changes.is_empty();
+            if !changes.is_empty() {
+                let all = patch[list].as_array().cloned().unwrap_or_default();
+                patch[list] = json!([all, changes].concat());
+            }
+        }
+        if !found && wanted.is_empty() {
+            let known: Vec<&str> = named(spec, "containers").collect();
+            return Err(format!(
+                "it has several containers: specify one, as in {}={image}",
+                known.join("= or ")
+            ));
+        }
+        if !found {
+            return Err(missing(spec, wanted));
+        }
+    }
+    Ok(patch)
+}
+
+/// The pod spec patch that sets environment variables.
+fn variables(spec: &Value, pairs: &[Pair], only: Option<&str>) -> Result<Value, String> {
+    let containers = spec["containers"].as_array().into_iter().flatten();
+    let wanted = containers.filter(|container| only.is_none_or(|only| container["name"] == only));
+    let change = |container: &Value| {
+        let one = |(name, value): &Pair| {
+            let mut old = container["env"].as_array().into_iter().flatten();
+            let old = old.find(|variable| variable["name"] == json!(name));
+            match value {
+                None => json!({"name": name, "$patch": "delete"}),
+                Some(value) if old.is_some_and(|old| old["valueFrom"].is_object()) => {
+                    json!({"name": name, "value": value, "valueFrom": null})
+                }
+                Some(value) => json!({"name": name, "value": value}),
+            }
+        };
+        json!({"name": container["name"], "env": pairs.iter().map(one).collect::<Vec<_>>()})
+    };
+    let changes: Vec<Value> = wanted.map(change).collect();
+    match (changes.is_empty(), only) {
+        (true, Some(name)) => Err(missing(spec, name)),
+        _ => Ok(json!({"containers": changes})),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn images_are_set_only_for_existing_containers() {
+        let spec = json!({"containers": [{"name": "a"}, {"name": "b"}], "initContainers": [{"name": "i"}]});
+        let set = |name: &str| images(&spec, &[(name.into(), Some("x:2".into()))]);
+        assert_eq!(set("b").unwrap(), json!({"containers": [{"name": "b", "image": "x:2"}]}));
+        assert_eq!(set("*").unwrap()["initContainers"], json!([{"name": "i", "image": "x:2"}]));
+        assert!(set("c").unwrap_err().ends_with("available containers: a, b, i"));
+        assert!(set("").unwrap_err().contains("a= or b=x:2"));
+        let single = json!({"containers": [{"name": "a"}]});
+        let patch = images(&single, &[(String::new(), Some("x:2".into()))]).unwrap();
+        assert_eq!(patch, json!({"containers": [{"name": "a", "image": "x:2"}]}));
+    }
+
+    #[test]
+    fn setting_a_value_clears_value_from() {
+        let spec = json!({"containers": [{"name": "a", "env": [{"name": "A", "valueFrom": {}}]}]});
+        let patch = variables(&spec, &[("A".into(), Some("1".into())), ("B".into(), None)], None).unwrap();
+        let env = json!([{"name": "A", "value": "1", "valueFrom": null}, {"name": "B", "$patch": "delete"}]);
+        assert_eq!(patch["containers"][0]["env"], env);
+        assert!(variables(&spec, &[], Some("b")).is_err());
+    }
+
+    #[test]
+    fn new_variables_come_last() {
+        let mut spec = json!({"containers": [{"name": "a", "env": [{"name": "A"}]}]});
+        let mut patch = variables(&spec, &[("B".into(), Some("$(A)".into()))], None).unwrap();
+        keep_order(&spec, &mut patch, "containers");
+        spec = json!({"spec": spec});
+        let format = api::patch::PatchFormat::Strategic;
+        api::patch::apply(api::typed::Pod::KIND, "p", format, &json!({"spec": patch}), &mut spec).unwrap();
+        assert_eq!(
+            spec["spec"]["containers"][0]["env"],
+            json!([{"name": "A"}, {"name": "B", "value": "$(A)"}])
+        );
+    }
+}

@@ -1,0 +1,57 @@
+//! The cluster version that introduced each feature.
+//!
+//! Nodes run different binaries during an upgrade. Anything that an older binary would not understand must wait until
+//! [`raft_store::View::version`] has reached the feature's version.
+
+use raft_store::Version;
+
+/// Added probes of a node's kernel, and queries of the network state that a node has applied.
+pub const KERNEL_PROBES: Version = Version(4);
+/// Added terminals, attach and port forwarding between nodes.
+pub const SESSIONS: Version = Version(4);
+/// Added Secrets. An older leader would drop their keys.
+pub const SECRETS: Version = Version(4);
+/// Added image pulls by one node for the whole cluster.
+pub const PULLS: Version = Version(4);
+/// Added the registry that every node serves.
+pub const REGISTRY: Version = Version(4);
+/// Added user-defined networks and load balancer addresses.
+pub const NETWORKS: Version = Version(4);
+/// Added pod fencing: nodes arm a guard, and the leader waits for their leases to expire.
+pub const FENCING: Version = Version(5);
+/// Added image records with a manifest for each CPU architecture.
+pub const PLATFORMS: Version = Version(5);
+/// Added default roles, Pod Security admission, service account tokens and revocable credentials.
+pub const ACCESS_CONTROL: Version = Version(5);
+/// Added the nodes' usage reports, autoscaling and the cluster's history.
+pub const MONITORING: Version = Version(5);
+/// Added rebalancing, preemption, automatic rollback and drills.
+pub const HEALING: Version = Version(5);
+/// Added managed fields, custom resources, admission webhooks, quotas and more built-in kinds.
+pub const EXTENSIONS: Version = Version(5);
+/// Added Docker's remaining container options, several networks for a container, and its full life cycle.
+pub const CONTAINERS: Version = Version(5);
+/// Added moving volumes between nodes.
+pub const VOLUME_MOVES: Version = Version(5);
+/// Added the Ingress class `traefik`, DNS settings, the `kube-dns` Service, and self-signed and CA issuers.
+pub const K3S_COMPATIBILITY: Version = Version(5);
+/// Added NFS volumes.
+pub const NFS: Version = Version(5);
+/// Added backups to a repository.
+pub const BACKUPS: Version = Version(5);
+/// Added the timeout factor for distant nodes.
+pub const TIMEOUT_FACTOR: Version = Version(5);
+/// Added gossip without connections, and the release of idle connections.
+pub const ON_DEMAND: Version = Version(5);
+/// Added WireGuard under the overlay.
+pub const ENCRYPTION: Version = Version(5);
+/// Added the stable API address and extra certificate names.
+pub const API_ADDRESS: Version = Version(5);
+/// Added MetalLB's annotations, and load balancer addresses that several Services share.
+pub const SHARED_ADDRESSES: Version = Version(5);
+/// The leader's verdict on nodes that are alive but unfit.
+pub const FITNESS: Version = Version(6);
+/// Fencing of every pod that promises a single writer, and a longer wait for pods that lose work or data by moving.
+pub const CAUTIOUS_FAILOVER: Version = Version(6);
+/// Nodes compare their clocks with those of the voters.
+pub const CLOCK_CHECKS: Version = Version(6);

@@ -12,10 +12,11 @@ pub(crate) mod rules;
 pub(crate) mod tokens;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::errors::ApiError;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::store::Store;
 use policy::Policy;
@@ -111,7 +112,7 @@ impl Authorizer {
 
     /// The policy in this node's newest state. Hold it only briefly: every request needs it.
     pub fn policy(&self) -> MutexGuard<'_, Policy> {
-        let mut policy = self.policy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut policy = self.policy.lock();
         policy.follow(&self.store.view());
         policy
     }
@@ -186,6 +187,6 @@ impl Caller {
     }
 
     pub fn notes(&self) -> MutexGuard<'_, Notes> {
-        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.notes.lock()
     }
 }

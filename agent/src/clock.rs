@@ -4,11 +4,12 @@
 
 pub mod comparison;
 
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use nix::time::{ClockId, clock_gettime};
+use parking_lot::Mutex;
 
 use comparison::{Comparison, Now, Verdict};
 
@@ -49,7 +50,7 @@ pub fn verdict() -> Verdict {
 
 /// Reads or updates what this node knows about the voters' clocks.
 pub fn compare<T>(action: impl FnOnce(&mut Comparison, Now) -> T) -> T {
-    let mut comparison = COMPARISON.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut comparison = COMPARISON.lock();
     action(&mut comparison, Now { monotonic_ms: millis(), wall_ms: wall().as_millisecond() })
 }
 

@@ -202,7 +202,7 @@ pub struct Images {
     pub objects: Objects,
     pub store: Arc<ImageStore>,
     /// One fetch per blob at a time. Waiters then find the blob in the store.
-    fetching: std::sync::Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
+    fetching: parking_lot::Mutex<BTreeMap<Digest, Arc<tokio::sync::Mutex<()>>>>,
     pulls: pulls::Pulls,
     pub catalog: catalog::Catalog,
     pub sums: images::build::Sums,

@@ -28,8 +28,9 @@ pub mod wire;
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
+use parking_lot::Mutex;
 use quinn::{Connection, Endpoint, RecvStream, SendStream};
 use raft_store::{NodeId, Supported};
 use tokio::sync::mpsc;
@@ -322,7 +323,7 @@ impl Mesh {
     /// as Raft allows. The result is reported as [`Incoming::RaftSent`].
     pub fn send_raft(&self, to: NodeId, bytes: Vec<u8>, bulk: bool) {
         let class = if bulk { Class::Bulk } else { Class::Raft };
-        let mut queues = self.0.raft.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.0.raft.lock();
         let queue = queues.entry((to, class)).or_insert_with(|| {
             // A snapshot is the whole state, so only one may be queued behind the one in flight.
             let (sender, receiver) = mpsc::channel(if bulk { 1 } else { 1024 });
@@ -403,7 +404,7 @@ impl Mesh {
         if let Some(mut packets) = self.packets() {
             packets.retain(listed);
         }
-        self.0.raft.lock().unwrap_or_else(PoisonError::into_inner).retain(|(id, _), _| listed(*id));
+        self.0.raft.lock().retain(|(id, _), _| listed(*id));
     }
 
     fn broken(&self, to: NodeId, why: String) -> MeshError {

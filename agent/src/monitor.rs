@@ -11,12 +11,13 @@ mod state;
 pub(crate) mod usage;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::errors::ApiError;
 use control::features;
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use runtime::Runtime;
 
 use crate::cluster::Cluster;

@@ -12,13 +12,14 @@ pub mod volume_helper;
 mod wiring;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api::errors::ApiError;
 use api::network::ClusterNetwork;
 use api::skein_v1;
 use hyper::{Method, Request};
 use netfabric::{Fabric, FabricConfig};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{error, info, warn};
@@ -153,11 +154,11 @@ struct State(Arc<Mutex<Phase>>);
 
 impl State {
     fn get(&self) -> Phase {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     fn set(&self, phase: Phase) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = phase;
+        *self.0.lock() = phase;
     }
 }
 

@@ -13,7 +13,7 @@ pub(crate) mod tree;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::errors::ApiError;
@@ -23,6 +23,7 @@ use control::Now;
 use control::features;
 use control::health::Health;
 use control::moves::{self, Action, Facts, Readiness};
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Runtime;
 use serde_json::Value;
 use tracing::warn;
@@ -85,7 +86,7 @@ impl Mover {
     }
 
     fn tasks(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Target>>> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tasks.lock()
     }
 
     /// Checks a request and records its move. With an `origin`, the data comes from the [`Fill`].

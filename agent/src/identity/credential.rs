@@ -3,8 +3,9 @@
 //!
 //! A certificate is accepted only if it matches the node's key.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::client::ResolvesClientCert;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -35,17 +36,17 @@ impl Credential {
     /// Switches to another certificate.
     pub fn replace(&self, certificate: &str) -> Result<(), PkiError> {
         let pair = certified(certificate, &self.0.ca_certificate, &self.0.key)?;
-        *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = (certificate.to_string(), pair);
+        *self.0.current.write() = (certificate.to_string(), pair);
         Ok(())
     }
 
     /// PEM of the certificate in use.
     pub fn certificate(&self) -> String {
-        self.0.current.read().unwrap_or_else(PoisonError::into_inner).0.clone()
+        self.0.current.read().0.clone()
     }
 
     fn pair(&self) -> Arc<CertifiedKey> {
-        self.0.current.read().unwrap_or_else(PoisonError::into_inner).1.clone()
+        self.0.current.read().1.clone()
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use api::network::ClusterNetwork;
+use parking_lot::RwLock;
 use raft_store::{NodeId, Supported, Version, View};
 use serde::{Deserialize, Serialize};
 
@@ -98,11 +99,11 @@ pub struct Roster(Arc<RwLock<BTreeMap<NodeId, Member>>>);
 impl Roster {
     pub fn replace(&self, members: Vec<Member>) {
         let map = members.into_iter().map(|member| (member.node_id(), member)).collect();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = map;
+        *self.0.write() = map;
     }
 
     pub fn get(&self, id: NodeId) -> Option<Member> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&id).cloned()
+        self.0.read().get(&id).cloned()
     }
 
     pub fn by_name(&self, name: &str) -> Option<Member> {
@@ -116,6 +117,6 @@ impl Roster {
     }
 
     pub fn all(&self) -> Vec<Member> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.0.read().values().cloned().collect()
     }
 }

@@ -1,13 +1,14 @@
 //! The storage backend of the cluster's registry ([`images::distribution`]): the image records, and the
 //! pushes in progress on this node.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use api::Object;
 use api::typed::Image;
 use images::ImageStore;
 use images::distribution::{Entry, Shelf, Uploads};
+use parking_lot::Mutex;
 use raft_store::{Revision, View};
 
 use crate::store::decode_object;
@@ -39,7 +40,7 @@ impl Catalog {
 
     /// Queries the catalog at this view, or at a later one that it has already seen.
     pub fn ask<T>(&self, view: &View, query: impl FnOnce(&Shelf<Key>) -> T) -> T {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let Known { records, index, revision } = &mut *known;
         if view.revision() > *revision {
             *revision = view.revision();

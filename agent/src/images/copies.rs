@@ -10,7 +10,7 @@ pub(crate) mod survey;
 
 use std::collections::BTreeSet;
 use std::io::BufRead;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::typed::{Image, ImageBlob, ImageSpec};
@@ -18,6 +18,7 @@ use api::{Object, duration, keys};
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use images::{Digest, Loaded, Manifest, ManifestError, PutError};
+use parking_lot::Mutex;
 use raft_store::{NodeId, Revision};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -148,7 +149,7 @@ impl Images {
     }
 
     fn lock_of(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
-        let mut all = self.fetching.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.fetching.lock();
         all.retain(|_, lock| Arc::strong_count(lock) > 1);
         all.entry(*digest).or_default().clone()
     }
@@ -166,7 +167,7 @@ impl Images {
         let named = holders.iter().filter_map(|name| cluster.roster.by_name(name));
         let mut candidates: Vec<_> =
             named.chain(cluster.roster.all()).filter(|member| member.node_id() != cluster.me()).collect();
-        let failed = || failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = || failed.lock();
         let before = failed().clone();
         candidates.sort_by_key(|member| before.contains(&member.node_id()));
         let mut tried = BTreeSet::new();

@@ -1,10 +1,11 @@
 //! Tracks the per-layer progress of an image transfer, in memory on the node that performs it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use images::Digest;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 /// The stage of a layer's transfer.
@@ -77,8 +78,8 @@ impl Progress {
         report.collect()
     }
 
-    fn layers(&self) -> std::sync::MutexGuard<'_, Vec<Layer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn layers(&self) -> parking_lot::MutexGuard<'_, Vec<Layer>> {
+        self.0.lock()
     }
 }
 

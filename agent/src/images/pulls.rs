@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api::Object;
 use api::reference::OWN_REGISTRY;
@@ -15,6 +15,7 @@ use futures_util::{TryStreamExt, stream};
 use images::registry::{Found, Key, PLACES, Registry, RegistryError};
 use images::{Digest, Loaded};
 use nix::sys::statvfs::statvfs;
+use parking_lot::{Mutex, MutexGuard};
 use raft_store::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -85,13 +86,13 @@ pub(super) struct Pulls {
 
 impl Pulls {
     fn paused(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, (u64, String)>> {
-        let mut paused = self.paused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paused = self.paused.lock();
         paused.retain(|_, (until, _)| clock::millis() < *until);
         paused
     }
 
     fn is_silent(&self, registry: &str) -> bool {
-        let silent = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let silent = self.silent.lock();
         silent.get(registry).is_some_and(|until| clock::millis() < *until)
     }
 }
@@ -164,7 +165,7 @@ impl Images {
 
     /// The same for a pull on this node.
     pub fn progress_of(&self, key: &[u8]) -> Value {
-        let running = self.pulls.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let running = self.pulls.running.lock();
         running.get(key).map_or(Value::Null, |running| running.progress.report())
     }
 
@@ -183,7 +184,7 @@ impl Images {
     async fn pull_here(self: &Arc<Self>, pull_request: &PullRequest) -> Result<Object, Refusal> {
         let key = pull_request.key();
         let mut ended = {
-            let mut running = self.pulls.running.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut running = self.pulls.running.lock();
             let joined = running.get(&key).map(|running| running.ended.clone());
             joined.filter(|ended| ended.has_changed().is_ok()).unwrap_or_else(|| {
                 let ((sender, ended), progress) = (watch::channel(None), Arc::<Progress>::default());
@@ -191,7 +192,7 @@ impl Images {
                 let (images, pull_request) = (self.clone(), pull_request.clone());
                 clock::spawn(async move {
                     let outcome = images.pull_now(&pull_request, &progress).await;
-                    let mut running = images.pulls.running.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut running = images.pulls.running.lock();
                     running.remove(&key);
                     sender.send_replace(Some(outcome));
                 });
@@ -268,7 +269,7 @@ impl Images {
                 self.pulls.paused().insert(pull_request.key(), (until, error.to_string()));
             }
             if !settled {
-                let mut silent = self.pulls.silent.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut silent = self.pulls.silent.lock();
                 silent.insert(host, clock::millis() + SILENT_MS);
             }
             Refusal { why: error.to_string(), settled }

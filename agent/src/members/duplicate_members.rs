@@ -4,8 +4,9 @@
 //! votes and acknowledgements may conflict.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raft_store::NodeId;
 use tracing::error;
 
@@ -27,7 +28,7 @@ pub fn handle(
     number: u64,
     place: &str,
 ) -> Response {
-    let mut incarnations = incarnations.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut incarnations = incarnations.lock();
     match incarnations.observe(clock::millis(), from, number, place) {
         Some(places) => report_duplicate(cluster, from, &places),
         None => Response::Done,

@@ -6,9 +6,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 
 use api::network::ClusterNetwork;
+use parking_lot::Mutex;
 use raft_store::NodeId;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -35,7 +35,7 @@ impl Pings {
 
     /// Handles a pong. It counts only if it comes from the node that was pinged.
     pub fn handle_pong(&self, from: NodeId, number: u64) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         if waiting.get(&number).is_some_and(|(pinged, _)| *pinged == from)
             && let Some((_, reply)) = waiting.remove(&number)
         {
@@ -54,7 +54,7 @@ impl Pings {
     }
 
     pub fn set_lost_overlays(&self, nodes: BTreeSet<NodeId>) {
-        *self.lost_overlays.lock().unwrap_or_else(PoisonError::into_inner) = nodes;
+        *self.lost_overlays.lock() = nodes;
     }
 
     /// Whether something else answers at the member's address, for example after DHCP has reassigned it.
@@ -63,7 +63,7 @@ impl Pings {
         if mesh.is_address_reused(id) {
             return true;
         }
-        let is_lost = self.lost_overlays.lock().unwrap_or_else(PoisonError::into_inner).contains(&id);
+        let is_lost = self.lost_overlays.lock().contains(&id);
         // The set is a few seconds old, and the node may just have returned.
         let block = self.network.default_network().block(member.block).filter(|_| is_lost);
         let Some(overlay) = block.map(api::network::overlay) else { return false };
@@ -74,7 +74,7 @@ impl Pings {
     pub async fn reach(&self, mesh: &Mesh, node: NodeId) -> bool {
         let number = clock::random_u64();
         let (reply, mut answer) = oneshot::channel();
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(number, (node, reply));
+        self.waiting.lock().insert(number, (node, reply));
         let attempts = timing::DEATH_SILENCE.get().as_millis() / timing::DEATH_PROBE_INTERVAL.as_millis();
         let mut reached = false;
         for _ in 0..attempts {
@@ -87,7 +87,7 @@ impl Pings {
                 break;
             }
         }
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&number);
+        self.waiting.lock().remove(&number);
         reached
     }
 }

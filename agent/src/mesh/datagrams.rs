@@ -4,8 +4,8 @@
 //! down is also dialled.
 
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
 
+use parking_lot::MutexGuard;
 use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
 use raft_store::NodeId;
@@ -34,7 +34,7 @@ impl Mesh {
     }
 
     pub(super) fn packets(&self) -> Option<MutexGuard<'_, Packets>> {
-        Some(self.0.packets.get()?.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.0.packets.get()?.lock())
     }
 
     /// Sends a datagram. Delivery is best effort, and it may arrive twice.

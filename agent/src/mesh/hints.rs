@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_store::NodeId;
 
 use super::wire::Datagram;
@@ -20,7 +20,7 @@ pub struct Hints(Mutex<BTreeMap<NodeId, SocketAddr>>);
 
 impl Hints {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, SocketAddr>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,8 +5,9 @@
 //! idle.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quinn::Connection;
 use raft_store::NodeId;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, watch};
@@ -49,7 +50,7 @@ pub struct Links(Mutex<Table>);
 
 impl Links {
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The connection to use, if one is open.

@@ -4,8 +4,8 @@
 //! an operator resets it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quinn::ConnectionError;
 use raft_store::NodeId;
 
@@ -39,7 +39,7 @@ impl Refusals {
         if !is_refusal(why) {
             return false;
         }
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         state.by_peer.entry(peer).or_insert((now, now)).1 = now;
         let lasts = now.saturating_sub(*state.since.get_or_insert(now));
         lasts >= timing::REFUSED.get().as_millis() as u64 && !std::mem::replace(&mut state.reported, true)
@@ -47,12 +47,12 @@ impl Refusals {
 
     /// Whether that was reported, and no peer has accepted this node since.
     pub fn is_reported(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).reported
+        self.0.lock().reported
     }
 
     /// Records that a member has accepted this node, or has connected to it.
     pub fn record_accepted(&self, peer: NodeId) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         (state.since, state.reported) = (None, false);
         state.by_peer.remove(&peer);
         state.accepted.insert(peer);
@@ -61,7 +61,7 @@ impl Refusals {
     /// Whether the refusals cannot come from nodes that were merely down when this one joined. That is so if a peer refuses that
     /// knew this node, if a quorum refuses, or if this node has itself seen its removal.
     pub fn prove_removal(&self, voters: &[NodeId], is_unlisted: bool) -> bool {
-        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.0.lock();
         let lasts = |(first, latest): &(u64, u64)| {
             latest.saturating_sub(*first) >= timing::REFUSED.get().as_millis() as u64
         };

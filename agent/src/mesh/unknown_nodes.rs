@@ -4,8 +4,8 @@
 //! record grants no access: it only explains why this node has no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 
 use super::tls;
@@ -38,7 +38,7 @@ impl UnknownNodes {
         let Some(name) = tls::certified_node(&self.ca_certificate, certificate) else { return };
         let Ok(key) = pki::key_hash(certificate) else { return };
 
-        let mut attempts = self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempts = self.attempts.lock();
         attempts.retain(|other, attempt| *other != key && now_ms < attempt.expires_ms);
         if attempts.len() < CAPACITY {
             attempts.insert(key, Attempt { name, expires_ms: now_ms + MEMORY_MS });
@@ -47,7 +47,7 @@ impl UnknownNodes {
 
     /// The recent peers that are still not on the member list.
     pub fn names(&self, roster: &Roster, now_ms: u64) -> BTreeSet<String> {
-        let attempts = self.attempts.lock().unwrap_or_else(PoisonError::into_inner);
+        let attempts = self.attempts.lock();
         let unknown = attempts
             .iter()
             .filter(|(key, attempt)| now_ms < attempt.expires_ms && roster.by_key(key).is_none());

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::PoisonError;
 
 use api::Object;
 use api::skein_v1::BackupResult;
@@ -175,7 +174,7 @@ fn traffic(page: &mut Page) {
 }
 
 fn objects(page: &mut Page, monitor: &Monitor, view: &View) {
-    let Counts { pods, claims } = &mut *monitor.counts.lock().unwrap_or_else(PoisonError::into_inner);
+    let Counts { pods, claims } = &mut *monitor.counts.lock();
     pods.follow(view, |_, _, _| {});
     claims.follow(view, |_, _, _| {});
     let pods = POD_STATES.map(|state| (state, pods.all().filter(|own| **own == state).count()));

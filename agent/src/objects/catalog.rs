@@ -4,7 +4,7 @@
 //! read or written on this node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api::definitions::{self, status, summary};
 use api::errors::ApiError;
@@ -14,6 +14,7 @@ use api::typed::CustomResourceDefinition;
 use api::{Object, keys};
 use custom_resources::columns::Columns;
 use custom_resources::schema::Schema;
+use parking_lot::Mutex;
 use raft_store::{Entry, View};
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -66,7 +67,7 @@ impl Catalog {
     }
 
     fn of(&self, view: &View, entry: &Entry) -> Option<Arc<Definition>> {
-        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.0.lock();
         if let Some(known) =
             lock().get(entry.key()).filter(|known| known.entry.mod_revision() == entry.mod_revision())
         {

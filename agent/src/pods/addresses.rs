@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use api::containers::sandbox::Report;
 use api::prefix::Ipv4Net;
 use netfabric::{Interface, Mac};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::network::Lease;
 use crate::network::networks::Block;
@@ -75,7 +75,7 @@ impl Addresses {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn save(&self, state: &mut State, uid: &str, leases: Vec<Lease>) -> Result<(), AddressError> {

@@ -5,10 +5,10 @@
 //! would share its name or volumes.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use api::{Object, duration};
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use runtime::Runtime;
 use runtime::ids::PodUid;
 
@@ -24,7 +24,7 @@ pub struct Replaced(Mutex<BTreeMap<PodUid, Object>>);
 
 impl Replaced {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PodUid, Object>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Keeps the pod's last known object. Its grace period starts now, unless it was already terminating.

@@ -1,9 +1,10 @@
 //! State shared by the worker and its pod tasks: a way to wake each task, and the pods that were replaced.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use runtime::ids::PodUid;
 use tokio::sync::Notify;
 
@@ -29,7 +30,7 @@ impl Shared {
     }
 
     fn wakes(&self) -> MutexGuard<'_, HashMap<PodUid, Arc<Notify>>> {
-        self.wakes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.wakes.lock()
     }
 
     /// What wakes this pod's task.
@@ -38,12 +39,12 @@ impl Shared {
     }
 
     pub fn evict(&self, uid: &PodUid, message: String) {
-        self.evictions.lock().unwrap_or_else(PoisonError::into_inner).insert(uid.clone(), message);
+        self.evictions.lock().insert(uid.clone(), message);
         self.wake(uid);
     }
 
     pub fn take_eviction(&self, uid: &PodUid) -> Option<String> {
-        self.evictions.lock().unwrap_or_else(PoisonError::into_inner).remove(uid)
+        self.evictions.lock().remove(uid)
     }
 
     pub fn forget(&self, uid: &PodUid) {

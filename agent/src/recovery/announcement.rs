@@ -4,7 +4,7 @@
 //! no leader, so a working quorum never loses its state. The old store is kept.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft_store::NodeId;
@@ -89,7 +89,7 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
         }
         if let Err(why) = decision {
             warn!(epoch = number(epoch), "not joining the new cluster epoch: {why}");
-            *recovery.refused_epoch.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+            *recovery.refused_epoch.lock() = Some(why);
             recovery.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
             return;
         }

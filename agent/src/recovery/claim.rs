@@ -5,8 +5,8 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
@@ -44,12 +44,12 @@ impl RecoveryClaim {
     }
 
     pub fn claimant(&self) -> Option<Claimant> {
-        self.claimant.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.claimant.lock().clone()
     }
 
     /// Accepts the claim of `next`, unless there is already one for an epoch that `instead_of` does not supersede.
     pub fn take(&self, next: &Claimant, instead_of: &[u64]) -> Result<(), AlreadyClaimed> {
-        let mut claimant = self.claimant.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claimant = self.claimant.lock();
         if let Some(current) = claimant.as_ref().filter(|current| !instead_of.contains(&current.epoch)) {
             return Err(AlreadyClaimed(current.name.clone()));
         }
@@ -64,7 +64,7 @@ impl RecoveryClaim {
 
     /// Drops the claim, because the attempt failed or there is a leader.
     pub fn release(&self) {
-        let mut claimant = self.claimant.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut claimant = self.claimant.lock();
         if claimant.take().is_some() {
             // A leftover file is at worst overly cautious: its node would have to be declared lost.
             let _ = fs::remove_file(&self.path);

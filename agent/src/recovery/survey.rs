@@ -3,7 +3,6 @@
 //! [`super::plan`] makes the decision, first on the node that received the command and again on the one that
 //! executes it.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -142,7 +141,7 @@ pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, Sur
             survivors.push(survivor);
         }
     }
-    let refusal = recovery.refused_epoch.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let refusal = recovery.refused_epoch.lock().clone();
     match (plan(cluster.identity.epoch, &voters(&view), &members, &survivors, lost), refusal) {
         (Err(RecoverError::NewerEpoch(whose, epoch)), Some(why)) => {
             Err(SurveyError::NotJoining(whose, epoch, why))

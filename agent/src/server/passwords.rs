@@ -5,13 +5,14 @@
 //! argon2id hashes.
 
 use std::collections::BTreeMap;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
 use api::{Object, keys, typed};
 use argon2::Argon2;
 use argon2::password_hash::{PasswordHasher, PasswordVerifier, phc};
 use base64::Engine;
 use hyper::header::{AUTHORIZATION, HeaderMap};
+use parking_lot::Mutex;
 use raft_store::View;
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
@@ -98,7 +99,7 @@ impl Passwords {
             if !right {
                 return Err(BadCredentials);
             }
-            let mut known = self.right.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.right.lock();
             known.retain(|_, until| *until > clock::millis());
             known.insert(key, clock::millis() + TRUSTED_MS);
         }
@@ -106,7 +107,7 @@ impl Passwords {
     }
 
     fn was_right(&self, key: &[u8; 32]) -> bool {
-        let known = self.right.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.right.lock();
         known.get(key).is_some_and(|until| *until > clock::millis())
     }
 }

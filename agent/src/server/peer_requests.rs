@@ -2,8 +2,9 @@
 //!
 //! The sender is already authenticated. This module checks what it is allowed to request.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use raft_store::{Command, Input, NodeId, Op, Outcome, Transaction};
 use runtime::Runtime;

@@ -6,13 +6,13 @@
 
 mod pacing;
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use api::errors::ApiError;
 use api::{Object, definitions, tables};
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 use raft_store::{Change, Compacted, Entry, Revision, View};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -234,7 +234,7 @@ impl Watch {
                 continue;
             }
             static PACING: Mutex<Pacing> = Mutex::new(Pacing::new());
-            let sent = || PACING.lock().unwrap_or_else(PoisonError::into_inner).sent(clock::millis());
+            let sent = || PACING.lock().sent(clock::millis());
             if let Some(pause @ 1..) = has_events.then(sent) {
                 tokio::time::sleep(Duration::from_millis(pause)).await;
             }

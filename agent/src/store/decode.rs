@@ -4,11 +4,12 @@
 //! share one decode. An agent is one process, and the cache is global to it.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use api::errors::ApiError;
 use api::typed::Secret;
 use api::{Kind, Object, keys};
+use parking_lot::Mutex;
 use raft_store::{Entry, Revision, View};
 
 /// The stored size of all cached entries. Their JSON trees are about ten times as large.
@@ -51,7 +52,7 @@ impl DecodeCache {
         if size(entry) > CACHE_BYTES / 2 || entry.key().starts_with(SECRETS.as_bytes()) {
             return decode();
         }
-        let slot = self.0.lock().unwrap_or_else(PoisonError::into_inner).slot(entry);
+        let slot = self.0.lock().slot(entry);
         // Only readers of the same entry wait for this decode.
         slot.get_or_init(decode).clone()
     }
@@ -115,7 +116,7 @@ mod tests {
         let large = entry("o/core/configmaps/a/b", 1, &"b".repeat(CACHE_BYTES));
         let cache = DecodeCache::default();
         assert_eq!(decodes(&cache, &[&secret, &secret, &large, &large]), 4);
-        assert!(cache.0.lock().unwrap().by_id.is_empty());
+        assert!(cache.0.lock().by_id.is_empty());
     }
 
     #[test]
@@ -125,7 +126,7 @@ mod tests {
             (1..=30).map(|revision| entry("o/core/pods/a/b", revision, &name)).collect();
         let cache = DecodeCache::default();
         assert_eq!(decodes(&cache, &entries.iter().collect::<Vec<_>>()), 30);
-        assert_eq!(cache.0.lock().unwrap().by_id.len(), 9);
+        assert_eq!(cache.0.lock().by_id.len(), 9);
         assert_eq!((decodes(&cache, &[&entries[29]]), decodes(&cache, &[&entries[0]])), (0, 1));
     }
 }

@@ -4,8 +4,8 @@
 //! open for seconds. Retries are left to the caller, which reuses the sequence number.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream};
 use raft_store::{Command, NodeId, Outcome};
 use tokio::runtime::Handle;
@@ -47,7 +47,7 @@ impl Forward {
     }
 
     fn enqueue(&self, leader: Leader, queued: Queued) {
-        let mut stream = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stream = self.stream.lock();
         let queued = match stream.as_ref() {
             Some((known, sender)) if *known == leader => match sender.send(queued) {
                 Ok(()) => return,

@@ -4,9 +4,9 @@
 //! full.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
 use api::typed::{ConditionStatus, Node};
+use parking_lot::Mutex;
 use raft_store::NodeId;
 use tokio::sync::watch;
 
@@ -21,7 +21,7 @@ pub struct FullDisks(Mutex<BTreeMap<NodeId, u64>>);
 impl FullDisks {
     /// Records a member's notice about its own disk.
     pub fn record(&self, now: u64, from: NodeId, full: bool) {
-        let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notices = self.0.lock();
         if full {
             notices.insert(from, now);
         } else {
@@ -31,7 +31,7 @@ impl FullDisks {
 
     /// The nodes whose notice has not expired.
     pub fn full(&self, now: u64) -> BTreeSet<NodeId> {
-        let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notices = self.0.lock();
         let lifetime = timing::DISK_FULL_LIFETIME.as_millis() as u64;
         notices.retain(|_, at| now.saturating_sub(*at) < lifetime);
         notices.keys().copied().collect()

@@ -3,8 +3,9 @@
 //!
 //! A read never uses an index that was requested before it arrived.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use raft_store::View;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -39,7 +40,7 @@ impl ReadBatches {
         F: Future<Output = Option<View>> + Send + 'static,
     {
         let (reply, answer) = oneshot::channel();
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         // Without a leader no round finishes, so readers that have given up must not accumulate.
         if waiting.reads.len() == waiting.reads.capacity() {
             waiting.reads.retain(|read| !read.is_closed());
@@ -55,7 +56,7 @@ impl ReadBatches {
 
     /// Takes all waiting reads. If there are none, the serving task stops.
     fn take(&self) -> Vec<oneshot::Sender<View>> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let mut reads = std::mem::take(&mut waiting.reads);
         // Drops readers that have given up.
         reads.retain(|read| !read.is_closed());

@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use raft_store::{NodeId, SessionId};
 use tokio::sync::{Notify, OnceCell, Semaphore, SemaphorePermit};
 
@@ -49,7 +49,7 @@ struct Sequences {
 impl Lane {
     /// The next sequence number, unless it would push a long-running request out of the window.
     fn begin(&self) -> Option<u64> {
-        let mut sequences = self.sequences.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sequences = self.sequences.lock();
         if sequences.in_flight.first().is_some_and(|oldest| sequences.last + 1 >= oldest + WINDOW) {
             return None;
         }
@@ -60,7 +60,7 @@ impl Lane {
     }
 
     fn end(&self, sequence: u64) {
-        self.sequences.lock().unwrap_or_else(PoisonError::into_inner).in_flight.remove(&sequence);
+        self.sequences.lock().in_flight.remove(&sequence);
         self.ended.notify_waiters();
     }
 }

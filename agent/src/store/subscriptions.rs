@@ -4,10 +4,11 @@
 //! for all drivers. A wake-up means "read again": it may be spurious, but none is ever lost.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use api::keys;
 use api::kinds::Kind;
+use parking_lot::{Mutex, MutexGuard};
 use raft_store::{Epoch, Members, Revision, Version, View};
 use tokio::sync::watch;
 
@@ -37,7 +38,7 @@ impl Registry {
 }
 
 fn lock(registry: &Mutex<Registry>) -> MutexGuard<'_, Registry> {
-    registry.lock().unwrap_or_else(PoisonError::into_inner)
+    registry.lock()
 }
 
 /// The publishing side. Dropping it ends all subscriptions.

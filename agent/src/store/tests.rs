@@ -1,8 +1,9 @@
 //! Tests the store handle against a single replica.
 
 use std::pin::pin;
-use std::sync::Mutex;
 use std::task::{Context, Wake, Waker};
+
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -44,7 +45,7 @@ struct Woken {
 impl Wake for Woken {
     fn wake(self: Arc<Self>) {
         let woken_by = self.objects.borrow().revision();
-        self.found.lock().unwrap().push(self.views.borrow().revision() >= woken_by);
+        self.found.lock().push(self.views.borrow().revision() >= woken_by);
     }
 }
 
@@ -62,7 +63,7 @@ async fn a_woken_driver_sees_the_state_that_woke_it() {
         assert!(changed.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         store.transact(TransactionBuilder::new().put("c/x", at.to_string()).build(), None).await.unwrap();
     }
-    let found = woken.found.lock().unwrap().clone();
+    let found = woken.found.lock().clone();
     assert!(found.len() >= 20 && !found.contains(&false), "{found:?}");
 }
 

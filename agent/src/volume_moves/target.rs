@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::skein_v1::{MovePhase, MoveProgress, MovedVolume, VolumeMove};
 use api::typed::Pod;
 use control::moves;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::helper::Job;
 use tracing::{info, warn};
 
@@ -55,16 +55,16 @@ impl Target {
             total_bytes: self.progress.total_bytes.load(Relaxed),
             total_files: self.progress.total_files.load(Relaxed),
             passes: self.passes.load(Relaxed),
-            waiting: self.waiting.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            waiting: self.waiting.lock().clone(),
         }
     }
 
     fn wait_for(&self, what: &str) {
-        *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = what.into();
+        *self.waiting.lock() = what.into();
     }
 
     fn downloads(&self) -> MutexGuard<'_, Vec<Download>> {
-        self.downloads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.downloads.lock()
     }
 
     /// Closes the streams and kills their helpers. The next job on a new directory waits until its helper has exited.

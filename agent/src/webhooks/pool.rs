@@ -2,11 +2,12 @@
 //! is global to it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::client::conn::http1::SendRequest;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Trust;
@@ -25,7 +26,7 @@ pub type Key = (Address, String, Trust, bool);
 /// Oldest first, each with the time when it became idle.
 fn idle() -> MutexGuard<'static, Vec<(Key, Sender, u64)>> {
     static IDLE: Mutex<Vec<(Key, Sender, u64)>> = Mutex::new(Vec::new());
-    let mut idle = IDLE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut idle = IDLE.lock();
     let now = clock::millis();
     idle.retain(|(_, sender, since)| !sender.is_closed() && since + IDLE_MS > now);
     idle
@@ -49,7 +50,7 @@ pub fn put(key: Key, sender: Sender) {
 pub async fn turn(url: String) -> Option<OwnedSemaphorePermit> {
     static TURNS: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
     let semaphore = {
-        let mut turns = TURNS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = TURNS.lock();
         turns.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
         turns.entry(url).or_insert_with(|| Arc::new(Semaphore::new(MAX_CONCURRENT))).clone()
     };

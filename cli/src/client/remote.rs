@@ -3,8 +3,8 @@
 //! A read is repeated on another node if its node fails. Anything else is sent exactly once, on a connection whose
 //! node has just reported that it is ready.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -16,6 +16,7 @@ use hyper::header::{AUTHORIZATION, UPGRADE};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use nix::sys::socket::{setsockopt, sockopt};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
@@ -115,7 +116,7 @@ impl Remote {
     }
 
     fn take_idle(&self, server: usize) -> Option<Link> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.retain(|link| link.server == server && link.sender.is_ready());
         idle.pop()
     }
@@ -213,7 +214,7 @@ impl Remote {
         let idle = self.idle.clone();
         start(async move {
             if link.sender.ready().await.is_ok() {
-                let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut idle = idle.lock();
                 idle.truncate(MAX_IDLE - 1);
                 idle.push(link);
             }

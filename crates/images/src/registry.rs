@@ -16,13 +16,13 @@ mod way;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use api::reference::Reference;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName, RANGE};
 use hyper::{Method, Response, StatusCode};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
@@ -448,7 +448,7 @@ impl Registry {
         url: &str,
         question: &Question<'_>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let taken = server.taken.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let taken = server.taken.lock().clone();
         let answer = self.send(server, url, question, taken).await?;
         if answer.status() != StatusCode::UNAUTHORIZED {
             return self.checked(server, answer, question.what).await;
@@ -465,7 +465,7 @@ impl Registry {
                 };
                 let answer = self.send(server, url, question, Some(authorization.clone())).await?;
                 if !matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-                    *server.taken.lock().unwrap_or_else(PoisonError::into_inner) = Some(authorization);
+                    *server.taken.lock() = Some(authorization);
                 }
                 self.checked(server, answer, question.what).await.map(Some)
             };

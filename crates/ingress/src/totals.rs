@@ -1,8 +1,9 @@
 //! Counts the requests of each Ingress, for the agent's metrics.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// The limit on names, because deleted Ingresses are never removed. Any beyond it are counted under the empty
 /// name, like requests that match no Ingress.
@@ -19,11 +20,11 @@ pub struct Totals {
 
 /// The totals since the process started, by `NAMESPACE/NAME`.
 pub fn totals() -> BTreeMap<String, Totals> {
-    TOTALS.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    TOTALS.lock().clone()
 }
 
 pub(crate) fn count(ingress: &str, status: u16, time: Duration) {
-    let mut all = TOTALS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = TOTALS.lock();
     let new_name = if all.len() < MAX_NAMES { ingress } else { "" };
     let totals = match all.get_mut(ingress) {
         Some(totals) => totals,

@@ -8,7 +8,8 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::spec::{AppArmorProfile, Security};
 use crate::thread::on_own_thread;
@@ -78,7 +79,7 @@ fn default_if_available() -> Option<String> {
 pub fn ensure_default() -> Result<(), AppArmorError> {
     static HAS_TRIED: Mutex<bool> = Mutex::new(false);
 
-    let mut has_tried = HAS_TRIED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut has_tried = HAS_TRIED.lock();
     let is_first = !std::mem::replace(&mut *has_tried, true);
     if !is_first && check_usable(DEFAULT_PROFILE).is_ok() {
         return Ok(());

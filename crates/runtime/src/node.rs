@@ -34,10 +34,11 @@ use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 pub use attach::{Attached, Input};
@@ -296,21 +297,21 @@ impl Inner {
     }
 
     pub fn find(&self, uid: &PodUid) -> Option<Arc<Pod>> {
-        self.pods.lock().unwrap_or_else(PoisonError::into_inner).get(uid).cloned()
+        self.pods.lock().get(uid).cloned()
     }
 
     pub fn all(&self) -> Vec<Arc<Pod>> {
-        self.pods.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.pods.lock().values().cloned().collect()
     }
 
     /// Returns the pod with this UID, creating it with `make` if needed.
     pub fn find_or_insert(&self, uid: &PodUid, make: impl FnOnce() -> Pod) -> Arc<Pod> {
-        let mut pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = self.pods.lock();
         Arc::clone(pods.entry(uid.clone()).or_insert_with(|| Arc::new(make())))
     }
 
     pub fn forget(&self, uid: &PodUid) {
-        self.pods.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+        self.pods.lock().remove(uid);
     }
 
     /// Sends an event to the agent. It is dropped if the agent is shutting down and has closed its receiver.

@@ -2,12 +2,12 @@
 //! system does not tell: it also depends on its version and options, and on the agent's privileges.
 
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount, umount};
 use nix::sched::{CloneFlags, unshare};
+use parking_lot::Mutex;
 
 use crate::thread::on_own_thread;
 
@@ -52,7 +52,7 @@ impl Overlay<'_> {
 /// Mounts an overlay in `data` as for a container, and changes it. Blocks. The mount is private to a thread, and
 /// disappears with it.
 pub fn check_overlay(data: &Path) -> io::Result<()> {
-    let _in_use = CHECK_DIRECTORY_IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _in_use = CHECK_DIRECTORY_IN_USE.lock();
     let directory = data.join(CHECK_DIRECTORY);
 
     let _ = fs::remove_dir_all(&directory);

@@ -1,10 +1,10 @@
 //! Polls a cluster for leader changes and pod moves, records them, and prints when probes fail and recover.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::clock;

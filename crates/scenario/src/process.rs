@@ -6,10 +6,11 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::clock;
@@ -136,7 +137,7 @@ impl Collector {
 
     /// What has come until now.
     pub fn text(&self) -> String {
-        String::from_utf8_lossy(&self.bytes.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
+        String::from_utf8_lossy(&self.bytes.lock()).into_owned()
     }
 
     /// All of it, unless a grandchild keeps the stream open.
@@ -153,7 +154,7 @@ fn collect(mut stream: File, bytes: &Mutex<Vec<u8>>) {
             Ok(0) => return,
             Ok(n) => {
                 let read = buffer.get(..n).unwrap_or_default();
-                bytes.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(read);
+                bytes.lock().extend_from_slice(read);
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(_) => return,

@@ -1,10 +1,11 @@
 //! A running cluster together with a run's clock, event log and interrupt flag.
 
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
 use crate::clock;
@@ -56,7 +57,7 @@ pub fn interrupt(flag: &AtomicBool) {
 }
 
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// The elements of a JSON array; none if it is something else.

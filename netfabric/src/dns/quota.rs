@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 pub struct Quota {
     per_client: usize,
@@ -20,7 +21,7 @@ impl Quota {
     }
 
     pub fn acquire(&'static self, client: IpAddr) -> Option<Permit> {
-        let (total, clients) = &mut *self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let (total, clients) = &mut *self.used.lock();
         if *total >= self.total || clients.get(&client).is_some_and(|used| *used >= self.per_client) {
             return None;
         }
@@ -32,7 +33,7 @@ impl Quota {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let (total, clients) = &mut *self.0.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let (total, clients) = &mut *self.0.used.lock();
         *total -= 1;
         if let Some(used @ 2..) = clients.remove(&self.1) {
             clients.insert(self.1, used - 1);

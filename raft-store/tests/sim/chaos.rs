@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use raft_store::*;
 use rand::Rng;
 
@@ -308,7 +308,7 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, twice: u64, threads: usize) {
                 return;
             }
             let world = one(seed, chaos_ms);
-            report.lock().unwrap().add(&world);
+            report.lock().add(&world);
             if seed.is_multiple_of(twice) {
                 assert_eq!(
                     world.trace,

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{BedError, cgroups};
@@ -67,7 +67,7 @@ impl Record {
     }
 
     fn change(&self, act: impl FnOnce(&mut Content)) -> Result<(), BedError> {
-        let mut content = self.content.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut content = self.content.lock();
         act(&mut content);
         let aside = self.path.with_extension("new");
         let written = serde_json::to_vec(&*content).map_err(io::Error::from);

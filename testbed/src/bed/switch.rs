@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::BedError;
 use crate::namespace::{ToolError, ip, new_network, tool};
@@ -71,7 +73,7 @@ impl Switch {
     }
 
     pub fn add_cut(&self, pair: (String, String)) -> Result<(), ToolError> {
-        let mut cuts = self.cuts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut cuts = self.cuts.lock().clone();
         cuts.insert(pair);
         self.set_cuts(cuts)
     }
@@ -84,7 +86,7 @@ impl Switch {
             script += &format!("add element bridge bed cut {{ {} }}\n", elements.join(", "));
         }
         tool(self.namespace.as_fd(), "nft", &["-f", "-"], &script)?;
-        *self.cuts.lock().unwrap_or_else(PoisonError::into_inner) = cuts;
+        *self.cuts.lock() = cuts;
         Ok(())
     }
 }

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
@@ -67,16 +67,16 @@ impl<'a> Clients<'a> {
     }
 
     pub fn into_history(self) -> History {
-        self.history.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.history.into_inner()
     }
 
     /// The number of requests that have completed so far.
     pub fn answered(&self) -> usize {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).calls.len()
+        self.history.lock().calls.len()
     }
 
     fn note(&self, note: impl FnOnce(&mut History)) {
-        note(&mut self.history.lock().unwrap_or_else(PoisonError::into_inner));
+        note(&mut self.history.lock());
     }
 
     fn stopped(&self) -> bool {
@@ -113,7 +113,7 @@ impl<'a> Clients<'a> {
     }
 
     fn seed(&self) -> u64 {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).seed
+        self.history.lock().seed
     }
 
     fn fresh(&self) -> u64 {
@@ -174,7 +174,7 @@ impl<'a> Clients<'a> {
     }
 
     fn note_began(&self) -> u64 {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).began
+        self.history.lock().began
     }
 
     /// Starts watches at revisions shortly before and after the latest.
@@ -225,7 +225,7 @@ impl<'a> Clients<'a> {
             let before = self.answered();
             self.call(host, 0, Ask::Write(self.fresh()), None);
             self.call(host, 0, Ask::Create(self.fresh()), None);
-            let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+            let history = self.history.lock();
             let written = history.calls[before.min(history.calls.len())..].iter();
             if !written.into_iter().any(|call| matches!(call.told, Told::Done { .. })) {
                 return false;
@@ -234,7 +234,7 @@ impl<'a> Clients<'a> {
         for host in 0..self.cluster.len() {
             let before = self.lists();
             self.list(host, Wanted::Newest);
-            let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+            let history = self.history.lock();
             let Some(list) = history.lists.get(before) else { return false };
             shown.push(list.items.iter().map(|(key, value, _)| (*key, *value)).collect());
         }
@@ -242,7 +242,7 @@ impl<'a> Clients<'a> {
     }
 
     fn lists(&self) -> usize {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).lists.len()
+        self.history.lock().lists.len()
     }
 }
 

@@ -1,8 +1,9 @@
 //! The state of a cluster's nodes: booting and joining them, and choosing which one to query.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use scenario::cluster::{NodeState, NodeStatus};
 use scenario::fault::Span;
 use serde_json::Value;

@@ -1,9 +1,9 @@
 //! Drives the built-in workloads of a chaos run and records their histories. It does not check them.
 
+use parking_lot::Mutex;
 use scenario::observer::{Observer, Pod};
 use scenario::probe::Probe;
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 

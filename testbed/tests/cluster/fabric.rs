@@ -1,10 +1,10 @@
 //! The node network with missing kernel features, other firewalls and stopped agents, and its removal by a reset.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::world::{World, app, pod};
@@ -257,7 +257,7 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
     world.until("all are ready", || updated(&world));
     let (over, asked, lost) = (AtomicBool::new(false), AtomicUsize::new(0), Mutex::new(Vec::new()));
     let step = Mutex::new(String::new());
-    let begin = |name: String| *step.lock().unwrap() = name;
+    let begin = |name: String| *step.lock() = name;
     testbed::clock::threads(|scope| {
         for host in 0..3 {
             let (world, over, asked, lost, step) = (&world, &over, &asked, &lost, &step);
@@ -266,8 +266,8 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
                     asked.fetch_add(1, Ordering::Relaxed);
                     let response = world.try_http(&node_port(host));
                     if !response.as_ref().is_ok_and(|text| text.ends_with("hello\n")) {
-                        let step = step.lock().unwrap();
-                        lost.lock().unwrap().push(format!("{step}, through node {host}: {response:?}"));
+                        let step = step.lock();
+                        lost.lock().push(format!("{step}, through node {host}: {response:?}"));
                     }
                 }
             });

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::disk::{MAPS, STORE, has, log, write};
@@ -79,13 +79,13 @@ fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Ve
         for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
             let body = json!({"metadata": {"name": format!("m{by}-{number}")}, "data": {"v": "x"}});
             if world.api(by).post(MAPS, &body).is_ok() {
-                acknowledged.lock().unwrap().push(format!("m{by}-{number}"));
+                acknowledged.lock().push(format!("m{by}-{number}"));
             }
         }
     };
     let until_more = |what: &str| {
-        let before = acknowledged.lock().unwrap().len();
-        world.until(what, || acknowledged.lock().unwrap().len() >= before + MORE);
+        let before = acknowledged.lock().len();
+        world.until(what, || acknowledged.lock().len() >= before + MORE);
     };
     let starts =
         || -> Vec<u64> { others.iter().map(|index| world.host(*index).agent().unwrap().starts).collect() };

@@ -2,8 +2,9 @@
 //!
 //! Each case uses its own object names, leaves the cluster as it found it, injects no faults and measures no time.
 
-use std::sync::Mutex;
 use std::thread::Builder;
+
+use parking_lot::Mutex;
 
 use crate::world::World;
 use crate::{
@@ -139,7 +140,7 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
     let world = &World::of(3, "shared");
     world.write_kubeconfig();
     let (left, failed) = (Mutex::new(cases.into_iter()), Mutex::new(Vec::new()));
-    let next = || left.lock().unwrap().next();
+    let next = || left.lock().next();
     testbed::clock::threads(|scope| {
         for _ in 0..AT_ONCE {
             scope.spawn(|| {
@@ -148,7 +149,7 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
                     // A thread of its own: its name stands before the message of a panic.
                     let thread = Builder::new().name(name.into()).spawn_scoped(scope, move || case(world));
                     if thread.unwrap().join().is_err() {
-                        failed.lock().unwrap().push(name);
+                        failed.lock().push(name);
                     }
                     eprintln!("{name}: {:.1} s", began.elapsed().as_secs_f64());
                 }

@@ -1,10 +1,10 @@
 //! Voter selection as nodes join, fail and are drained, and with a fixed number of voters.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use testbed::Kind;
 
@@ -61,7 +61,7 @@ impl Load<'_> {
     }
 
     fn has_ended(&self, index: usize) -> bool {
-        self.asking.lock().unwrap().keys().all(|(of, _)| *of != index)
+        self.asking.lock().keys().all(|(of, _)| *of != index)
     }
 
     /// Asks until it is answered, again and again.
@@ -69,15 +69,15 @@ impl Load<'_> {
         let client = (index, writes);
         let mut began = testbed::clock::now();
         while !self.over[index].load(Ordering::SeqCst) {
-            self.asking.lock().unwrap().insert(client, began);
+            self.asking.lock().insert(client, began);
             if ask() {
-                self.asking.lock().unwrap().remove(&client);
-                self.answers.lock().unwrap().push((testbed::clock::now(), began.elapsed()));
+                self.asking.lock().remove(&client);
+                self.answers.lock().push((testbed::clock::now(), began.elapsed()));
                 began = testbed::clock::now();
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        self.asking.lock().unwrap().remove(&client);
+        self.asking.lock().remove(&client);
     }
 
     fn read(&self, index: usize) {
@@ -93,7 +93,7 @@ impl Load<'_> {
             let is_there =
                 answer.is_ok() || answer.is_err_and(|error| error.to_string().contains("already exists"));
             if is_there {
-                self.written.lock().unwrap().push(name);
+                self.written.lock().push(name);
                 number += 1;
             }
             is_there
@@ -102,8 +102,8 @@ impl Load<'_> {
 
     /// The longest that anybody waited for an answer that came since, or waits.
     fn longest_since(&self, since: Instant) -> Duration {
-        let asking = self.asking.lock().unwrap().values().map(Instant::elapsed).max();
-        let answers = self.answers.lock().unwrap();
+        let asking = self.asking.lock().values().map(Instant::elapsed).max();
+        let answers = self.answers.lock();
         let answered = answers.iter().filter(|(at, _)| *at > since).map(|(_, took)| *took).max();
         answered.max(asking).unwrap_or_default()
     }

@@ -4,12 +4,13 @@
 //! changed, so a known token costs a hash lookup and three key lookups.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api::keys;
 use api::kinds::Kind;
 use api::typed::{Node, Pod, Secret, ServiceAccount};
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use raft_store::{Entry, Revision, View};
 use serde::Deserialize;
 
@@ -97,7 +98,7 @@ impl Binding {
 
     fn holds(&self, view: &View, now_s: i64) -> bool {
         let Some(entry) = view.get(self.key.as_bytes()) else { return false };
-        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut read = self.read.lock();
         let known = read.filter(|(revision, _)| *revision == entry.mod_revision());
         let (_, until_s) = *read
             .insert(known.unwrap_or_else(|| (entry.mod_revision(), self.until_s(entry).unwrap_or(i64::MIN))));
@@ -226,7 +227,7 @@ impl Verifier {
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,10 +6,9 @@
 //! and the autopilot eventually moves its vote to the new one. The response is sent only after the change is
 //! committed.
 
-use std::sync::{Mutex, PoisonError};
-
 use api::keys;
 use api::kinds::Kind;
+use parking_lot::Mutex;
 use raft_store::{Epoch, NodeId};
 use tracing::{info, warn};
 
@@ -61,7 +60,7 @@ pub async fn handle(
 ) -> Response {
     let Some(epoch) = keyring.cluster.store.leadership().borrow().epoch else { return Response::NotLeader };
     let decision = {
-        let mut incarnations = incarnations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut incarnations = incarnations.lock();
         incarnations.may_replace(clock::millis(), from, rejoin.life, &rejoin.place)
     };
     match decision {

@@ -2,13 +2,14 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::typed::APIService;
 use api::{Object, keys};
 use bytes::Bytes;
 use hyper::Request;
+use parking_lot::Mutex;
 use raft_store::View;
 use serde_json::{Value, json};
 
@@ -110,7 +111,7 @@ async fn resources(store: &Store, credential: &Credential, service: &Object) -> 
     /// By the revision of the APIService, with the time of the request.
     type Cache = BTreeMap<String, (u64, Option<Vec<Value>>)>;
     static CACHE: Mutex<Cache> = Mutex::new(BTreeMap::new());
-    let cache = || CACHE.lock().unwrap_or_else(PoisonError::into_inner);
+    let cache = || CACHE.lock();
     let (key, now) = (format!("{}/{}", service.name(), service.resource_version()?), clock::millis());
     APIService::of(service)
         .status()

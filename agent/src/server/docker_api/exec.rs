@@ -3,11 +3,11 @@
 //! The commands are kept in memory, so they do not survive the agent.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
 use api::{Object, containers};
 use hyper::Request;
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -65,7 +65,7 @@ pub(super) struct Execs(Mutex<VecDeque<Exec>>);
 impl Execs {
     /// Returns the command as it was before.
     fn change(&self, id: &str, change: impl FnOnce(State) -> State) -> Outcome<Exec> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let exec = all
             .iter_mut()
             .find(|exec| exec.id == id)
@@ -98,7 +98,7 @@ pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
     }
     check_running(pod)?;
     let id = containers::anonymous_name(clock::random_u64);
-    let mut all = call.sessions.execs.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = call.sessions.execs.0.lock();
     if let Some(oldest) =
         all.iter().position(|exec| exec.state != State::Running).filter(|_| all.len() >= REMEMBERED)
     {

@@ -3,7 +3,7 @@
 //! Without a terminal, each piece of output has a header of 8 bytes: the stream's number and the length.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use api::{Object, containers};
@@ -16,6 +16,7 @@ use hyper::body::{Body, Incoming};
 use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 
@@ -41,7 +42,7 @@ pub(super) struct Terminals(Mutex<BTreeMap<String, Weak<Size>>>);
 impl Terminals {
     /// The entry lasts as long as any client holds the result.
     pub fn open(&self, id: &str) -> Terminal {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, terminal| terminal.strong_count() > 0);
         let terminal = all.get(id).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(id.into(), Arc::downgrade(&terminal));

@@ -3,9 +3,10 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::JoinHandle;
 
@@ -33,7 +34,7 @@ impl<S: Unpin + Send + 'static> Closable<S> {
         let closer = spawn(async move {
             end.await;
             let Some(shared) = weak.upgrade() else { return };
-            let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shared = shared.lock();
             shared.stream = None;
             shared.waiting.iter_mut().filter_map(Option::take).for_each(Waker::wake);
         });
@@ -54,7 +55,7 @@ impl<S: Unpin> Closable<S> {
         context: &mut Context<'_>,
         act: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.lock();
         let stream = shared.stream.as_mut().ok_or(io::ErrorKind::ConnectionAborted)?;
         let polled = act(Pin::new(stream), context);
         if polled.is_pending() {
@@ -88,7 +89,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Closable<S> {
     }
 
     fn is_write_vectored(&self) -> bool {
-        let shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let shared = self.shared.lock();
         shared.stream.as_ref().is_some_and(S::is_write_vectored)
     }
 

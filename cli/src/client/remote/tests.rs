@@ -34,7 +34,7 @@ async fn respond(
     let path = request.uri().path();
     if !path.ends_with('z') {
         assert_eq!(request.headers()[AUTHORIZATION], "Bearer t");
-        log.lock().unwrap().push(format!("{index} {}", request.method()));
+        log.lock().push(format!("{index} {}", request.method()));
     }
     let (code, body) = match (node, path) {
         (Node::Removed, _) => (503, "not ready: this node has been removed from the cluster"),
@@ -102,7 +102,7 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
 async fn send(nodes: &[Node], request: hyper::http::request::Builder) -> (String, Vec<String>) {
     let (remote, log) = cluster(nodes).await;
     let error = remote.send(request.body(full("")).unwrap()).await.err().map(text).unwrap_or_default();
-    (error, log.lock().unwrap().clone())
+    (error, log.lock().clone())
 }
 
 #[tokio::test]

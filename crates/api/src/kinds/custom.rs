@@ -4,7 +4,8 @@
 //! stays in memory until the process ends, which costs about 1 kB. Schemas are not interned.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::Kind;
 use super::rows::BASE;
@@ -30,7 +31,7 @@ pub struct Names {
 impl Names {
     pub fn intern(self) -> &'static Kind {
         static INTERNED: Mutex<BTreeMap<&'static Names, &'static Kind>> = Mutex::new(BTreeMap::new());
-        let mut interned = INTERNED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut interned = INTERNED.lock();
         if let Some(kind) = interned.get(&self) {
             return kind;
         }

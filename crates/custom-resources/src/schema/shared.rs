@@ -1,7 +1,9 @@
 //! Source texts that are compiled on first use, and shared by all schemas that contain the same text.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
+
+use parking_lot::Mutex;
 
 pub struct Lazy<T> {
     pub source: Arc<str>,
@@ -29,7 +31,7 @@ impl<T> Pool<T> {
     }
 
     pub fn share(&self, source: &str) -> Arc<Lazy<T>> {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         if let Some(shared) = entries.by_source.get(source).and_then(Weak::upgrade) {
             return shared;
         }

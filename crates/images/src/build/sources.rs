@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use super::{Build, StepError};
@@ -30,7 +30,7 @@ impl Sums {
     fn of(&self, node: &Node, now_seconds: i64) -> io::Result<Digest> {
         let stat = &node.stat;
         let identity = (stat.dev(), stat.ino(), stat.len(), stat.ctime(), stat.ctime_nsec());
-        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || self.0.lock();
         if let Some(sum) = known().get(&identity) {
             return Ok(*sum);
         }

@@ -2,7 +2,9 @@
 //! arrived yet. A repository may reference the blobs that were uploaded to it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Fault;
 use crate::{Digest, ImageStore, Upload};
@@ -52,7 +54,7 @@ impl Uploads {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Expires idle uploads, and the uploaded blobs of repositories with no recent upload activity.

@@ -2,7 +2,6 @@
 //! registry's credentials and tokens are never sent to them, or to the token services that they name.
 
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, HeaderName};
@@ -35,7 +34,7 @@ impl Registry {
 
         let mut challengers = BTreeSet::new();
         loop {
-            let tokens = server.anonymous_tokens.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let tokens = server.anonymous_tokens.lock().clone();
             let response = server
                 .http
                 .send_with_tokens(question.method, url, headers.clone(), &question.payload, &tokens)
@@ -56,7 +55,7 @@ impl Registry {
             let Some(token) = token else {
                 return Err(RegistryError::RedirectDenied { registry: self.name.clone(), to: responder });
             };
-            server.anonymous_tokens.lock().unwrap_or_else(PoisonError::into_inner).insert(responder, token);
+            server.anonymous_tokens.lock().insert(responder, token);
         }
     }
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper_util::client::legacy::connect::dns::Name;
+use parking_lot::Mutex;
 use tower_service::Service;
 
 use super::RegistryError;
@@ -20,7 +21,7 @@ pub struct Resolver(Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>);
 impl Resolver {
     pub async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, RegistryError> {
         let name = host.trim_matches(['[', ']']);
-        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = || self.0.lock();
         if let Some(addresses) = known().get(name) {
             return Ok(addresses.clone());
         }
@@ -34,7 +35,7 @@ impl Resolver {
 
     /// Called after a failed request, because the server may have moved.
     pub fn forget(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.lock().clear();
     }
 }
 

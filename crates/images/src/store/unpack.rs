@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest as _, Sha256};
 
 use super::{ImageConfig, ImageStore, ManifestError};
@@ -92,7 +93,7 @@ impl ImageStore {
     fn unpack_layer(&self, blob: &Digest, ids: &LayerIds, below: &[PathBuf]) -> Result<PathBuf, UnpackError> {
         let (blob, diff_id) = (*blob, ids.diff);
         let lock = self.unpacking().entry(diff_id).or_default().clone();
-        let _one = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = lock.lock();
         let _last = Forget { store: self, diff_id: &diff_id, lock: &lock };
         if let Some(directory) = self.known_layer(ids) {
             return Ok(directory);
@@ -116,7 +117,7 @@ impl ImageStore {
     }
 
     fn unpacking(&self) -> MutexGuard<'_, BTreeMap<Digest, Arc<Mutex<()>>>> {
-        self.unpacking.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unpacking.lock()
     }
 
     fn settle(&self, staged: &StagedTree, ids: &LayerIds, depends: bool) -> io::Result<PathBuf> {

@@ -2,7 +2,6 @@
 //! use a real CA.
 
 use std::convert::Infallible;
-use std::sync::Mutex;
 
 use hyper::Response;
 use hyper::body::Incoming;
@@ -10,6 +9,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -69,7 +69,7 @@ impl Mock {
     }
 
     fn answer(&self, request: &Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-        let (target, mut seen) = (request.uri().to_string(), self.seen.lock().unwrap());
+        let (target, mut seen) = (request.uri().to_string(), self.seen.lock());
         let (status, headers, body) = (self.respond)(&target, &seen);
         seen.push(target);
         let response = Response::builder().status(status).header("replay-nonce", "n");
@@ -79,7 +79,7 @@ impl Mock {
     }
 
     fn count(&self, target: &str) -> usize {
-        self.seen.lock().unwrap().iter().filter(|seen| *seen == target).count()
+        self.seen.lock().iter().filter(|seen| *seen == target).count()
     }
 }
 

@@ -7,10 +7,10 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
 
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{Signal, raise};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -95,7 +95,7 @@ fn reply(reply: &Reply<impl Serialize>) -> io::Result<()> {
     static WRITING: Mutex<()> = Mutex::new(());
 
     let mut socket = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _writing = WRITING.lock();
     socket.write_all(&json_line(reply)?)
 }
 

@@ -6,9 +6,10 @@
 use std::cmp::Reverse;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::{Inner, Runtime, blocking};
@@ -67,7 +68,7 @@ impl Index {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<DeletedPod>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn take_excess(&self, limits: LogRetention, is_wanted: impl Fn(&DeletedPod) -> bool) -> Vec<DeletedPod> {

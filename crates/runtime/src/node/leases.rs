@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use images::files;
+use parking_lot::MutexGuard;
 
 use super::{Inner, Runtime, blocking, executable};
 use crate::clock;
@@ -41,7 +42,7 @@ impl Runtime {
 
 impl Inner {
     fn deadlines(&self) -> MutexGuard<'_, Deadlines> {
-        self.deadlines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.deadlines.lock()
     }
 
     pub(super) fn is_frozen(&self, uid: &PodUid) -> bool {

@@ -3,13 +3,14 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use agent::identity::pki;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection, StreamOwned};
 use rustls_pki_types::PrivateKeyDer;
@@ -84,12 +85,12 @@ impl Server {
     }
 
     pub fn reviews(&self, path: &str) -> Vec<Value> {
-        let all = self.reviews.lock().unwrap();
+        let all = self.reviews.lock();
         all.iter().filter(|(seen, _)| seen == path).map(|(_, request)| request.clone()).collect()
     }
 
     pub fn forget(&self) {
-        self.reviews.lock().unwrap().clear();
+        self.reviews.lock().clear();
     }
 
     fn serve(&self, stream: &mut BufReader<StreamOwned<ServerConnection, TcpStream>>) -> Option<()> {
@@ -140,7 +141,7 @@ impl Server {
     }
 
     fn review(&self, path: &str, request: Value) -> Option<Value> {
-        self.reviews.lock().unwrap().push((path.into(), request.clone()));
+        self.reviews.lock().push((path.into(), request.clone()));
         let add = |path: &str, value: Value| json!([{"op": "add", "path": path, "value": value}]);
         let patch = match path {
             "/hang" => return None,

@@ -2,9 +2,9 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use testbed::images::{self, Flavor};
 
@@ -167,7 +167,7 @@ impl Client {
     fn run(&self, is_done: impl Fn() -> bool) {
         while !is_done() {
             let response = request(self.address);
-            self.responses.lock().unwrap().push(response);
+            self.responses.lock().push(response);
 
             // Limits the rate, so that the nodes' connection tracking tables do not fill up.
             std::thread::sleep(Duration::from_millis(5));
@@ -175,7 +175,7 @@ impl Client {
     }
 
     fn avoids(&self, pod: &str) -> bool {
-        let responses = self.responses.lock().unwrap();
+        let responses = self.responses.lock();
         let Some(latest) = responses.last_chunk::<WINDOW>() else { return false };
 
         latest.iter().flatten().all(|name| name != pod)

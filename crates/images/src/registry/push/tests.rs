@@ -1,10 +1,10 @@
 //! Tests of pushing to a small fake registry that interrupts the first upload.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
 use hyper::body::Bytes;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -71,21 +71,21 @@ async fn respond(
         );
         return Some(answer(&format!("401 Unauthorized\r\nWWW-Authenticate: {asks}"), b""));
     }
-    shelf.lock().unwrap().asked.push(format!("{method} {path}"));
-    let there = |what: &str| shelf.lock().unwrap().kept.contains_key(what);
+    shelf.lock().asked.push(format!("{method} {path}"));
+    let there = |what: &str| shelf.lock().kept.contains_key(what);
     match method.as_str() {
         "HEAD" if there(path) => Some(answer("200 OK", b"")),
         "POST" if query.contains("&from=team/base") => Some(answer("201 Created", b"")),
         "POST" => Some(answer("202 Accepted\r\nLocation: /v2/up/1?_state=x%3D", b"")),
         "PUT" => {
             let mut body = vec![0; header("content-length")?.parse().ok()?];
-            if path.starts_with("/v2/up/") && !std::mem::replace(&mut shelf.lock().unwrap().broke, true) {
+            if path.starts_with("/v2/up/") && !std::mem::replace(&mut shelf.lock().broke, true) {
                 body.truncate(SIZE / 2);
                 stream.read_exact(&mut body).await.ok()?;
                 return None;
             }
             stream.read_exact(&mut body).await.ok()?;
-            shelf.lock().unwrap().kept.insert(path.clone(), body);
+            shelf.lock().kept.insert(path.clone(), body);
             Some(answer("201 Created", b""))
         }
         _ => Some(answer("404 Not Found", b"")),
@@ -128,7 +128,7 @@ fn a_registry_is_sent_what_it_lacks_again_where_the_line_broke() {
     let (open, sent) = (|| File::open(folder.path().join("blob")), AtomicU64::new(0));
     let [new, old, other] = [&bytes[..], b"old", b"other"].map(Digest::of);
     let shelf = Mutex::new(Shelf::default());
-    shelf.lock().unwrap().kept.insert(format!("/v2/team/app/blobs/{old}"), Vec::new());
+    shelf.lock().kept.insert(format!("/v2/team/app/blobs/{old}"), Vec::new());
     with_registry(&shelf, async |port| {
         let registry = registry(port, &keys(port));
         let blob =

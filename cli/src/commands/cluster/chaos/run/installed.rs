@@ -7,14 +7,15 @@ use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use agent::mesh::wire::ExecFrame;
 use agent::server::pod_streams::read_frame;
 use api::skein_v1::{DrillKind, DrillRequest, member_state};
 use hyper::Method;
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use scenario::clock;

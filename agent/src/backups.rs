@@ -183,7 +183,8 @@ pub(crate) struct Backups {
 
 impl Backups {
     pub fn new(images: Arc<Images>, runtime: Arc<Runtime>, jobs: jobs::Queue) -> Backups {
-        let (cluster, objects) = (images.cluster.clone(), images.objects.clone());
+        let cluster = images.cluster.clone();
+        let objects = images.objects.clone();
         Backups {
             cluster,
             objects,
@@ -258,7 +259,8 @@ impl Backups {
         if view.version() < features::BACKUPS {
             return Err(BackupError::Older);
         }
-        let (BackupChange { repository, node, every, keep }, old) = (change, Settings::of(&view).ok());
+        let BackupChange { repository, node, every, keep } = change;
+        let old = Settings::of(&view).ok();
         let before = old.as_ref().map_or(settings::DEFAULT_SCHEDULE, |old| old.schedule);
         let schedule = before.changed(&ScheduleChange { every, keep }).map_err(BackupError::Invalid)?;
         let is_directory = repository.as_ref().is_some_and(|new| settings::is_directory(&new.location));

@@ -130,15 +130,23 @@ impl Driver<'_> {
                 "planned"
             );
         }
-        batches.into_iter().for_each(|batch| self.propose(batch));
+        for batch in batches {
+            self.propose(batch);
+        }
         let (requests, events) = self.control.take_admissions();
-        requests.into_iter().for_each(|request| self.admit(request));
-        events.into_iter().for_each(|event| drop(self.events.try_send(event)));
+        for request in requests {
+            self.admit(request);
+        }
+        for event in events {
+            drop(self.events.try_send(event));
+        }
     }
 
     /// The task ends with the webhooks' timeouts at the latest.
     fn admit(&self, request: control::admission::Request) {
-        let (objects, sender, id) = (self.objects.clone(), self.sender.clone(), request.id);
+        let objects = self.objects.clone();
+        let sender = self.sender.clone();
+        let id = request.id;
         spawn(async move {
             let result = objects.admit_for_controller(request, WriteOptions::default()).await;
             let _ = sender.send(BatchOutcome::Admitted(id, result));
@@ -159,7 +167,9 @@ impl Driver<'_> {
     }
 
     fn propose(&self, batch: Batch) {
-        let (store, epoch, sender) = (self.cluster.store.clone(), self.epoch, self.sender.clone());
+        let store = self.cluster.store.clone();
+        let epoch = self.epoch;
+        let sender = self.sender.clone();
         spawn(async move {
             let Batch { id, transaction, events } = batch;
             let outcome = match store.transact(transaction, Some(epoch)).await {

@@ -52,11 +52,13 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
     clock::spawn(pinned::run(images.clone()));
     clock::spawn(async move {
         let cluster = &images.cluster;
-        let (mut waiting, mut checks) = (BTreeMap::new(), 0u32);
+        let mut waiting = BTreeMap::new();
+        let mut checks = 0u32;
         let mut is_recheck = false;
         for round in 1u32.. {
             images.catalog.uploads.give_up(clock::millis());
-            let (data, before) = (cluster.config.data.clone(), sender.borrow().clone());
+            let data = cluster.config.data.clone();
+            let before = sender.borrow().clone();
             // A disk that hangs keeps its last result.
             if let Ok(shortage) = clock::blocking(move || short(&data, before.is_some())).await {
                 // These logs go first, and that may be enough.
@@ -181,7 +183,8 @@ fn waiting_pods(view: &View, node: &str) -> Vec<Object> {
     let prefix = keys::prefix(Pod::KIND, None);
     let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
     let waits = |pod: &Object| {
-        let (spec, status) = (Pod::of(pod).spec(), Pod::of(pod).status());
+        let spec = Pod::of(pod).spec();
+        let status = Pod::of(pod).status();
         let mut containers = status.init_container_statuses().chain(status.container_statuses());
         let has_started = containers.any(|one| !one.state().waiting().exists() || one.restart_count() != 0);
         let is_pending = matches!(status.phase(), PodPhase::Unset | PodPhase::Other("") | PodPhase::Pending);

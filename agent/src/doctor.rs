@@ -220,7 +220,8 @@ async fn distance(others: &[Member]) -> Option<Finding> {
         Some((peer::round_trip((member.address.ip(), member.api_port).into()).await?, member.name.clone()))
     };
     let (longest, name) = join_all(others.iter().map(measure)).await.into_iter().flatten().max()?;
-    let (factor, recommended) = (crate::timing::factor(), timeout_factor::recommended(longest));
+    let factor = crate::timing::factor();
+    let recommended = timeout_factor::recommended(longest);
     let measured = format!("the longest round trip takes {} ms, to {name}", longest.as_millis());
     if recommended > factor {
         let remedy = format!("run 'skein cluster timeout-factor {recommended}'");

@@ -72,9 +72,10 @@ impl Drills {
         let _ = timeout(timing::DRILL_RETURN, changes.wait_for(have_returned)).await;
         let member = admission::check(&store.view(), &request)?;
         let order = Order { id: clock::uuid(), user: user.into(), request };
-        match member.node_id() == self.cluster.me() {
-            true => Ok(self.start_here(order).await?),
-            false => self.forward(&member, &order).await,
+        if member.node_id() == self.cluster.me() {
+            Ok(self.start_here(order).await?)
+        } else {
+            self.forward(&member, &order).await
         }
     }
 

@@ -61,7 +61,8 @@ impl Report {
 
     /// Writes it in the background.
     pub fn send_later(self, cluster: &Cluster) {
-        let (store, source) = (cluster.store.clone(), cluster.name().to_owned());
+        let store = cluster.store.clone();
+        let source = cluster.name().to_owned();
         spawn(async move { self.write(&store, &source).await });
     }
 

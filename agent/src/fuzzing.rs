@@ -341,22 +341,28 @@ fn replies() -> Vec<Vec<u8>> {
 
 fn frames() -> Vec<Vec<u8>> {
     let mut bytes = Vec::new();
-    some_questions().iter().for_each(|question| protocol::put_frame(question, &mut bytes));
+    for question in some_questions().iter() {
+        protocol::put_frame(question, &mut bytes);
+    }
     vec![bytes]
 }
 
 /// Decodes the complete frames, as the server does. They must survive a round trip.
 fn check_frame(bytes: &[u8]) -> Result<bool, String> {
     let take = |bytes: &[u8]| {
-        let (mut used, mut questions) = (0, Vec::new());
+        let mut used = 0;
+        let mut questions = Vec::new();
         while let Ok(Some((question, length))) = protocol::take_frame::<Question>(&bytes[used..]) {
             used += length;
             questions.push(question);
         }
         questions
     };
-    let (questions, mut again) = (take(bytes), Vec::new());
-    questions.iter().for_each(|question| protocol::put_frame(question, &mut again));
+    let questions = take(bytes);
+    let mut again = Vec::new();
+    for question in questions.iter() {
+        protocol::put_frame(question, &mut again);
+    }
     if take(&again) != questions {
         return Err("requests changed in an encode and decode round trip".into());
     }

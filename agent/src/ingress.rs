@@ -57,7 +57,8 @@ impl Ingresses {
 
     /// Returns the keys of the Ingresses that have changed, or whose class may have.
     fn follow(&mut self, view: &View) -> BTreeSet<Key> {
-        let (mut changed, mut has_new_classes) = (BTreeSet::new(), false);
+        let mut changed = BTreeSet::new();
+        let mut has_new_classes = false;
         self.objects.follow(view, |key, _, _| changed.extend([key.clone()]));
         self.classes.follow(view, |_, _, _| has_new_classes = true);
         if has_new_classes {
@@ -141,11 +142,13 @@ pub async fn run(
     let kinds = [Service::KIND, EndpointSlice::KIND, Node::KIND, Secret::KIND, Namespace::KIND];
     let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
     let mut suspects = paths.avoided.clone();
-    let (groups, settings) = (Groups::new(), ObjectCache::of(Namespace::KIND, trusted_proxies));
+    let groups = Groups::new();
+    let settings = ObjectCache::of(Namespace::KIND, trusted_proxies);
     let (opener, ports, ages) = Default::default();
     let mut driver =
         Driver { cluster, objects, paths, ingress, lifecycle, groups, settings, opener, ports, ages };
-    let (mut rounds, mut is_round) = (tokio::time::interval(ROUND), true);
+    let mut rounds = tokio::time::interval(ROUND);
+    let mut is_round = true;
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         driver.follow(&changes.view(), std::mem::take(&mut is_round)).await;

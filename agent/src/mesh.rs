@@ -206,7 +206,8 @@ impl Mesh {
             let server = tls::server(credential, roster.clone(), unknown.clone(), half, identity.epoch)?;
             Lane::start(half, socket, server, packets.clone()).map_err(failed)
         };
-        let (mesh, raft_lane) = (lane(Half::Mesh, mesh)?, lane(Half::Raft, raft)?);
+        let mesh = lane(Half::Mesh, mesh)?;
+        let raft_lane = lane(Half::Raft, raft)?;
         let mut client = HashMap::new();
         for class in [Class::Control, Class::Bulk, Class::Raft] {
             client.insert(

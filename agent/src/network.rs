@@ -93,7 +93,8 @@ pub struct FabricHandle {
 impl FabricHandle {
     /// Waits until this node's rules reflect the revision. False if the driver has stopped.
     pub async fn applied(&self, revision: Revision) -> bool {
-        let (mut views, mut applied) = (self.store.views(), self.applied.clone());
+        let mut views = self.store.views();
+        let mut applied = self.applied.clone();
         let _ = views.wait_for(|view| view.revision() >= revision).await;
         self.refresh.notify_one();
         applied.wait_for(|applied| *applied >= revision).await.is_ok()
@@ -161,8 +162,11 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let (published, addresses) = watch::channel(BTreeSet::new());
     let (applied, follows) = watch::channel(Revision(0));
     let mut pods: BTreeMap<String, Vec<LocalPod>> = BTreeMap::new();
-    sources.pods.iter().for_each(|pod| pods.entry(pod.uid.0.clone()).or_default().push(pod.clone()));
-    let (store, refresh) = (sources.store.clone(), Arc::new(Notify::new()));
+    for pod in sources.pods.iter() {
+        pods.entry(pod.uid.0.clone()).or_default().push(pod.clone());
+    }
+    let store = sources.store.clone();
+    let refresh = Arc::new(Notify::new());
     let kinds = [Node::KIND, Service::KIND, EndpointSlice::KIND, NetworkPolicy::KIND, Pod::KIND];
     let changes = store
         .subscribe()
@@ -172,7 +176,8 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
         .kinds(&kinds)
         .kinds(&[api::typed::IngressClass::KIND])
         .kinds(&networks::Networks::KINDS);
-    let (known, failed) = (NetworkState::new(sources.settings.clone()), Vec::new());
+    let known = NetworkState::new(sources.settings.clone());
+    let failed = Vec::new();
     let (held_sender, held) = watch::channel(None);
     spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender));
     spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
@@ -225,7 +230,9 @@ impl Driver {
         let mut full_pass = tokio::time::interval(FULL_PASS);
         loop {
             let mut waiting = Vec::new();
-            let (mut full, mut disturbed, mut stored) = (false, false, false);
+            let mut full = false;
+            let mut disturbed = false;
+            let mut stored = false;
             tokio::select! {
                 command = commands.recv() => match command {
                     Some(command) => waiting.push(command),
@@ -253,7 +260,8 @@ impl Driver {
                 continue;
             }
             let mut replies = Vec::new();
-            let (mut detached, mut checks) = (Vec::new(), Vec::new());
+            let mut detached = Vec::new();
+            let mut checks = Vec::new();
             for command in waiting {
                 match command {
                     Command::Attach(uid, interfaces, reply) => {
@@ -396,7 +404,8 @@ impl NetworkState {
         self.revision = view.revision();
         let mut differs = self.listed.has_changed(view);
         if differs {
-            (self.members, self.fixed) = (in_view(view), fixed::all(view));
+            self.members = in_view(view);
+            self.fixed = fixed::all(view);
         }
         self.unhealthy.follow(view, |_, _, _| differs = true);
         differs |= self.policies.follow(view);

@@ -206,7 +206,8 @@ impl Worker {
 
     /// Restores the pods' addresses from the store, because a reboot clears the allocations.
     fn keep_addresses(&self, view: &View, pods: &BTreeMap<PodUid, Object>) {
-        let (networks, machine) = (Networks::in_view(view), self.cluster.identity.member.block);
+        let networks = Networks::in_view(view);
+        let machine = self.cluster.identity.member.block;
         for (uid, pod) in pods {
             let stays = !pod.is_deleting() && !fields::has_ended(pod);
             if let Ok(address) = Pod::of(pod).status().pod_ip().parse()
@@ -298,7 +299,9 @@ impl Worker {
         }
         let (sender, receiver) = watch::channel(pod);
         let task = pod_task::PodTask::new(self.host.clone(), uid.clone(), receiver, self.shared.clone());
-        let (shared, addresses, name) = (self.shared.clone(), self.host.addresses.clone(), uid.clone());
+        let shared = self.shared.clone();
+        let addresses = self.host.addresses.clone();
+        let name = uid.clone();
         info!(pod = %uid.as_str(), "starting the pod's task");
         spawn(async move {
             task.run().await;

@@ -393,7 +393,8 @@ mod tests {
 
     #[test]
     fn independent_recoveries_create_different_epochs() {
-        let (one, other) = (next_epoch(3 << 32 | 9, 1), next_epoch(3 << 32 | 9, 2));
+        let one = next_epoch(3 << 32 | 9, 1);
+        let other = next_epoch(3 << 32 | 9, 2);
         assert_ne!(one, other);
         assert_eq!((number(one), number(other)), (4, 4));
     }

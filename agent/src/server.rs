@@ -95,7 +95,8 @@ pub(crate) async fn answer(
     if let "/healthz" | "/livez" | "/readyz" = path.strip_suffix("/ping").unwrap_or(&path) {
         return readiness::answer(&server.cluster, &server.lifecycle, &path, request.uri().query()).await;
     }
-    let (began, mut entry) = (crate::clock::monotonic(), Entry::begin(&server.audit, &request));
+    let began = crate::clock::monotonic();
+    let mut entry = Entry::begin(&server.audit, &request);
     let mut wanted = discovery::route(&server.objects, &path);
     let has_credentials = user.is_some() || request.headers().contains_key(hyper::header::AUTHORIZATION);
     if has_credentials && discovery::needs_newest_definitions(request.method(), &path, &wanted) {
@@ -167,11 +168,9 @@ async fn admit(
     }
     let permissions = asked.permissions(route.as_ref().ok());
     require(server, &user, &permissions, entry).await?;
-    permissions
-        .first()
-        .filter(|wanted| audit::is_notable(wanted))
-        .into_iter()
-        .for_each(|wanted| entry.describe(wanted));
+    for wanted in permissions.first().filter(|wanted| audit::is_notable(wanted)) {
+        entry.describe(wanted);
+    }
     let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
     entry.caller = Some(caller.clone());
     Ok((caller, route?))
@@ -203,7 +202,8 @@ pub(crate) async fn serve_store_stream<S>(
 {
     let mut request = Request::new(());
     request.extensions_mut().insert(connection);
-    let (mut entry, wanted) = (Entry::begin(&server.audit, &request), permissions::store_stream());
+    let mut entry = Entry::begin(&server.audit, &request);
+    let wanted = permissions::store_stream();
     entry.describe(&wanted);
     entry.code = Some(401);
     let Some(user) = authentication::authenticate(presented).map(|user| user.with_group(AUTHENTICATED))
@@ -222,7 +222,8 @@ pub(crate) async fn serve_store_stream<S>(
 }
 
 async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request: Request<Incoming>) -> Reply {
-    let (accept, objects) = (http::Accept::of(&request), &server.objects.on_behalf_of(caller));
+    let accept = http::Accept::of(&request);
+    let objects = &server.objects.on_behalf_of(caller);
     if server.lifecycle.is_removed() && matches!(wanted, Route::Resource(_) | Route::Aggregated(_)) {
         return http::refuse(request, ApiError::Unavailable(removal::ADVICE.into())).await;
     }

@@ -253,7 +253,9 @@ fn open_mode(config: &Config, identity: &Identity) -> OpenMode {
 
 fn handler(config: Config, state: State, requests: mpsc::Sender<SetupRequest>) -> Handler {
     Arc::new(move |user, request| {
-        let (config, state, requests) = (config.clone(), state.clone(), requests.clone());
+        let config = config.clone();
+        let state = state.clone();
+        let requests = requests.clone();
         Box::pin(async move {
             match state.get() {
                 Phase::Member(server) => server::answer(server, user, request).await,
@@ -317,7 +319,8 @@ async fn request_setup(
     requests: mpsc::Sender<SetupRequest>,
     request: Request<hyper::body::Incoming>,
 ) -> Result<Value, ApiError> {
-    let (method, path) = (request.method().clone(), request.uri().path().to_string());
+    let method = request.method().clone();
+    let path = request.uri().path().to_string();
     if (method.as_str(), path.as_str()) == ("POST", "/skein/v1/restore") {
         let name = server::path::Query::parse(request.uri().query()).get("name").map(String::from);
         let upload = Upload(config.data.join("uploads").join(clock::uuid()));

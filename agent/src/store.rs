@@ -565,7 +565,8 @@ pub mod testing {
             versions: None,
         };
         let ca_certificate = authority.certificate.clone();
-        let (cluster, known) = ("00".repeat(16), Vec::new());
+        let cluster = "00".repeat(16);
+        let known = Vec::new();
         let identity = Identity {
             local_address: None,
             network: Default::default(),
@@ -582,9 +583,11 @@ pub mod testing {
             Mesh::start(&identity, &credential, Roster::default(), tokio::sync::mpsc::channel(16).0).unwrap();
         let directory = std::env::temp_dir().join(format!("skein-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
-        let (me, seed) = (identity.member.node_id(), clock::random_u64());
+        let me = identity.member.node_id();
+        let seed = clock::random_u64();
         let config = Config::new(me, identity.store_id(0), seed);
-        let (sends, distrusted) = (Box::new(drop), Box::new(|_: &str| ()));
+        let sends = Box::new(drop);
+        let distrusted = Box::new(|_: &str| ());
         let log = directory.join("log");
         let running = start(&log, config, open_mode, sends, distrusted, &mesh).unwrap();
         let store = Store::new(me, running, mesh.clone());

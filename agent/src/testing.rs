@@ -90,7 +90,8 @@ impl Bed {
 
     /// Compacts the history up to the current revision.
     pub fn forget_history(&mut self) {
-        let (floor, epoch) = (self.view().revision(), self.view().epoch());
+        let floor = self.view().revision();
+        let epoch = self.view().epoch();
         self.propose(Command::Compact { floor, epoch });
         assert_eq!(self.view().floor(), floor, "the history is compacted");
     }

@@ -76,7 +76,8 @@ fn not_found(id: &str) -> ApiError {
 
 impl Mover {
     pub fn new(images: Arc<Images>, runtime: Arc<Runtime>) -> Mover {
-        let (cluster, objects) = (images.cluster.clone(), images.objects.clone());
+        let cluster = images.cluster.clone();
+        let objects = images.objects.clone();
         Mover { cluster, objects, images, runtime, fill: OnceLock::new(), tasks: Mutex::default() }
     }
 
@@ -91,7 +92,8 @@ impl Mover {
 
     /// Checks a request and records its move. With an `origin`, the data comes from the [`Fill`].
     pub async fn start(&self, request: MoveRequest, origin: Option<Value>) -> Result<VolumeMove, ApiError> {
-        let (id, epoch) = (format!("{:012x}", clock::random_u64() >> 16), self.cluster.identity.epoch);
+        let id = format!("{:012x}", clock::random_u64() >> 16);
+        let epoch = self.cluster.identity.epoch;
         let blank = VolumeMove { id, epoch, origin, started: clock::agreed(), ..VolumeMove::default() };
         for _ in 0..ATTEMPTS {
             let view = self.objects.view(Freshness::Linearizable).await?;
@@ -100,7 +102,9 @@ impl Mover {
                 return Err(ApiError::BadRequest(why.into()));
             }
             let setting = (Now { millis: clock::millis(), wall: clock::agreed() }, *self.cluster.network());
-            let (state, asked, blank) = (view.clone(), request.clone(), blank.clone());
+            let state = view.clone();
+            let asked = request.clone();
+            let blank = blank.clone();
             let planned = clock::blocking(move || moves::plan(&state, setting, &asked, blank)).await;
             let planned = planned.map_err(|error| ApiError::Internal(error.to_string()))?;
             let planned = planned.map_err(ApiError::BadRequest)?;
@@ -163,7 +167,8 @@ pub async fn run(mover: Arc<Mover>) {
             if mover.tasks().contains_key(&open.id) {
                 continue;
             }
-            let (mover, target) = (mover.clone(), Arc::new(Target::default()));
+            let mover = mover.clone();
+            let target = Arc::new(Target::default());
             mover.tasks().insert(open.id.clone(), target.clone());
             clock::spawn(async move {
                 drive(&mover, &open.id, &target).await;
@@ -253,7 +258,9 @@ struct Observer<'a> {
 impl Observer<'_> {
     /// `None` once the move is closed.
     fn decide(&mut self) -> Option<(VolumeMove, Action)> {
-        let (view, now, node) = (self.changes.view(), clock::millis(), self.cluster.name());
+        let view = self.changes.view();
+        let now = clock::millis();
+        let node = self.cluster.name();
         let record = moves::get(&view, self.id).filter(|record| !record.is_closed)?;
         for (since, name) in self.absent_since.iter_mut().zip([&record.from, &record.to]) {
             let is_up =

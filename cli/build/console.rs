@@ -32,7 +32,8 @@ fn bundle(work: &Path) -> io::Result<()> {
         copy(&source, &work.join(name))?;
     }
     run(work, "node", &["--version"])?;
-    let (lock, installed) = (fs::read(work.join("package-lock.json"))?, work.join("node_modules/.installed"));
+    let lock = fs::read(work.join("package-lock.json"))?;
+    let installed = work.join("node_modules/.installed");
     if fs::read(&installed).ok().as_ref() != Some(&lock) {
         run(work, "npm", &["ci", "--omit=dev", "--prefer-offline", "--fetch-retries=1"])?;
         fs::write(installed, lock)?;

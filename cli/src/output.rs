@@ -117,10 +117,7 @@ pub fn error(error: &dyn std::fmt::Display) {
 /// Colors the word on a terminal, unless the user has disabled color (<https://no-color.org>).
 fn marked(word: &str, colour: &str) -> String {
     let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    match std::io::stderr().is_terminal() && !refused {
-        true => format!("{colour}{word}\x1b[0m"),
-        false => word.into(),
-    }
+    if std::io::stderr().is_terminal() && !refused { format!("{colour}{word}\x1b[0m") } else { word.into() }
 }
 
 /// Pads text with spaces to `width` characters. `format!` panics on a width above 65,535.
@@ -144,7 +141,9 @@ pub fn layout(headers: &[String], rows: &[Vec<String>]) -> String {
         format!("{}\n", cells.join("   ").trim_end())
     };
     let mut text = if headers.is_empty() { String::new() } else { line(headers) };
-    rows.iter().for_each(|row| text.push_str(&line(row)));
+    for row in rows.iter() {
+        text.push_str(&line(row));
+    }
     text
 }
 

@@ -26,7 +26,8 @@ impl Drop for Raw {
 /// Reads a line without echo, and strips its newline.
 pub fn read_hidden() -> io::Result<String> {
     let raw = Raw::begin()?;
-    let (mut typed, mut keys) = (Vec::new(), io::stdin().lock().bytes());
+    let mut typed = Vec::new();
+    let mut keys = io::stdin().lock().bytes();
     let ended = loop {
         match keys.next().transpose()? {
             None | Some(b'\r' | b'\n') => break Ok(()),

@@ -49,7 +49,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 impl<'a> Schema<'a> {
     fn read(text: &'a str) -> Result<Schema<'a>, String> {
-        let (mut schema, mut current) = (Schema::default(), "");
+        let mut schema = Schema::default();
+        let mut current = "";
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             match line.split_whitespace().collect::<Vec<_>>()[..] {
                 [] => {}
@@ -82,7 +83,8 @@ impl<'a> Schema<'a> {
 
     /// The Rust name of each type that gets a view. A name that an earlier group also uses gets its group as a prefix.
     fn rust_names(&self) -> Result<BTreeMap<&'a str, String>, String> {
-        let (mut names, mut pending) = (BTreeMap::new(), [&self.kinds[..], &self.views].concat());
+        let mut names = BTreeMap::new();
+        let mut pending = [&self.kinds[..], &self.views].concat();
         while let Some(name) = pending.pop() {
             let fields = self.types.get(name).ok_or_else(|| format!("unknown type {name}"))?;
             let [group, _, short] = name.split('.').collect::<Vec<_>>()[..] else {
@@ -103,13 +105,15 @@ impl<'a> Schema<'a> {
 
     fn write_type(&self, name: &str, names: &BTreeMap<&str, String>, code: &mut String) -> std::fmt::Result {
         let rust = &names[name];
-        let (mut getters, mut editors) = (String::new(), String::new());
+        let mut getters = String::new();
+        let mut editors = String::new();
         if self.kinds.contains(&name) {
             writeln!(getters, "pub const KIND: &'static Kind = Kind::builtin({name:?});")?;
             writeln!(getters, "pub const ID: GroupKind<'static> = Kind::builtin({name:?}).id();")?;
         }
         for field in &self.types[name] {
-            let (key, method) = (field.name, method_name(field.name));
+            let key = field.name;
+            let method = method_name(field.name);
             let path = format!("{name}.{key}");
             let value = rust_type(field.shape, self.enum_fields.get(path.as_str()).copied(), names);
             let is_optional = field.is_optional || self.optional.contains(path.as_str());

@@ -51,7 +51,9 @@ pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
             let is_its = |link: &&InterfaceAddress| {
                 format!("{:.12}{HELD_LABEL}", link.interface_name) == held.interface_name
             };
-            all.iter().filter(is_its).for_each(|link| request(&socket, link, address, address));
+            for link in all.iter().filter(is_its) {
+                request(&socket, link, address, address);
+            }
         }
         Ok(())
     };
@@ -72,18 +74,20 @@ pub fn announce_loose(address: Ipv4Addr) -> io::Result<()> {
     let subnets = all.iter().filter_map(|own| {
         Some(((bits(own.address)? ^ address.to_bits()) & bits(own.netmask)? == 0, &own.interface_name))
     });
-    let (socket, subnets): (_, BTreeSet<_>) = (open()?, subnets.collect());
+    let socket = open()?;
+    let subnets: BTreeSet<_> = subnets.collect();
     let is_near = subnets.last().is_some_and(|(is_near, _)| *is_near);
-    all.iter()
-        .filter(|link| subnets.contains(&(is_near, &link.interface_name)))
-        .for_each(|link| request(&socket, link, address, address));
+    for link in all.iter().filter(|link| subnets.contains(&(is_near, &link.interface_name))) {
+        request(&socket, link, address, address);
+    }
     Ok(())
 }
 
 /// Answers ARP requests for an unassigned address, until the future is dropped. Does not block.
 pub async fn answer_for(address: Ipv4Addr) -> io::Result<()> {
-    let (socket, wanted, mut frame) =
-        (crate::sys::watched_descriptor(open()?.into())?, address.octets(), [0; 42]);
+    let socket = crate::sys::watched_descriptor(open()?.into())?;
+    let wanted = address.octets();
+    let mut frame = [0; 42];
     loop {
         let (_, from) = socket
             .async_io(Interest::READABLE, |socket| Ok(recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame)?))
@@ -108,7 +112,9 @@ pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>>
     let links: Vec<InterfaceAddress> =
         getifaddrs()?.filter(|link| !is_our_link(&link.interface_name)).collect();
     for link in links.iter().filter(|link| link.flags.contains(InterfaceFlags::IFF_BROADCAST)) {
-        addresses.iter().for_each(|address| request(&socket, link, Ipv4Addr::UNSPECIFIED, *address));
+        for address in addresses.iter() {
+            request(&socket, link, Ipv4Addr::UNSPECIFIED, *address);
+        }
     }
     std::thread::sleep(TIMEOUT);
     // Two interfaces of this machine may receive each other's frames.

@@ -235,7 +235,8 @@ pub struct HostPort {
 impl HostPort {
     /// The frontend that receives this port's connections.
     pub(crate) fn frontend(&self) -> Frontend {
-        let (protocol, port) = (self.protocol, self.port);
+        let protocol = self.protocol;
+        let port = self.port;
         match self.address {
             Some(address) => Frontend::Vip { address, protocol, port },
             None => Frontend::NodePort { protocol, port },

@@ -115,7 +115,8 @@ fn advice(
         ));
     }
     let names: Vec<_> = blocking.iter().map(|chain| format!("chain {}", place(chain))).collect();
-    let (mut commands, mut rules) = (Vec::new(), Vec::new());
+    let mut commands = Vec::new();
+    let mut rules = Vec::new();
     for chain in blocking {
         match iptables_program(chain, items) {
             Some(program) => commands.extend(iptables_opening(program, chain, ports)),

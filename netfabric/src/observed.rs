@@ -291,7 +291,8 @@ impl Observed {
             }
             Action::SetTunnelKey { link, public_key, port, .. } => {
                 let device = self.tunnels.entry(link).or_default();
-                (device.public_key, device.port) = (Some(public_key), port);
+                device.public_key = Some(public_key);
+                device.port = port;
             }
             Action::PutTunnelPeer { link, key, peer } => {
                 self.tunnels.entry(link).or_default().peers.insert(key, peer);

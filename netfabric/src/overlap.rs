@@ -71,7 +71,8 @@ impl HostNetwork {
     pub fn free_range(&self, length: u8, taken: Ipv4Net) -> Option<Ipv4Net> {
         let size = 1u32.checked_shl(32 - u32::from(length))?;
         let candidates = PRIVATE.into_iter().flat_map(|(first, last)| {
-            let (first, last) = (u32::from_be_bytes(first), u32::from_be_bytes(last));
+            let first = u32::from_be_bytes(first);
+            let last = u32::from_be_bytes(last);
             let starts = (first.next_multiple_of(size)..=last).step_by(size as usize);
             starts
                 .filter(move |start| last - start >= size - 1)

@@ -46,7 +46,8 @@ pub enum Ethtool {
 pub fn ethtool(link: &str, command: Ethtool, value: u32) -> io::Result<[u32; ETHTOOL_WORDS]> {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::DGRAM, None)?;
     let mut argument = [0; ETHTOOL_WORDS];
-    (argument[0], argument[1]) = (command as u32, value);
+    argument[0] = command as u32;
+    argument[1] = value;
     let mut ifr_name = [0; libc::IFNAMSIZ];
     for (to, byte) in ifr_name[..libc::IFNAMSIZ - 1].iter_mut().zip(link.bytes()) {
         *to = libc::c_char::from_ne_bytes([byte]);

@@ -57,9 +57,10 @@ pub(crate) fn decode_command_for(bytes: &[u8], newest: Version) -> Result<Comman
         return Err(CodecError::ClusterVersion { needed, newest });
     }
     let command = decode::<Command, { limits::COMMAND_CLAIM }>(rest)?;
-    match command.needs() == needed {
-        true => Ok(command),
-        false => Err(CodecError::Malformed(format!("not a valid command in cluster version {needed}"))),
+    if command.needs() == needed {
+        Ok(command)
+    } else {
+        Err(CodecError::Malformed(format!("not a valid command in cluster version {needed}")))
     }
 }
 

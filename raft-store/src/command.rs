@@ -305,7 +305,9 @@ impl Command {
         let Command::Transact { epoch, transaction, .. } = self else { return true };
         let used = objects.bytes();
         let weigh = |key: &Key| objects.get(&key.0).map_or(0, |entry| weight(entry.key(), entry.value()));
-        let (mut comes, mut goes, mut adds) = (0, 0, false);
+        let mut comes = 0;
+        let mut goes = 0;
+        let mut adds = false;
         for op in &transaction.ops {
             let before = weigh(op.key());
             goes += before;

@@ -147,7 +147,8 @@ fn segments() -> Vec<Vec<u8>> {
         salt: SALT,
         length: 0,
     };
-    let (mut file, mut chain) = (header((1, 1)).encode_header(&OWNER), Chain::default());
+    let mut file = header((1, 1)).encode_header(&OWNER);
+    let mut chain = Chain::default();
     for (sequence, batch) in (1..).zip(some_batches()) {
         let (bytes, after) = batch.encode(sequence, &chain, SALT);
         file.extend_from_slice(&bytes);
@@ -163,14 +164,18 @@ fn check_segment(bytes: &[u8]) -> Result<bool, String> {
     segment::seal(&mut sealed);
     let header = Segment::decode_header(&sealed);
     let salt = header.map_or(SALT, |header| header.salt);
-    let (mut at, mut chain, mut sequence) = (segment::HEADER_BYTES, Chain::default(), 1);
+    let mut at = segment::HEADER_BYTES;
+    let mut chain = Chain::default();
+    let mut sequence = 1;
     while at + batch::HEADER_BYTES <= sealed.len() {
         let batch = batch::resealed(&sealed[at..], sequence, &chain, salt);
         let Some(header) = batch::decode_header(&batch, salt) else { break };
         let span = header.span().min(sealed.len() - at);
         sealed[at..at + span].copy_from_slice(&batch[..span]);
         let Some((_, after)) = batch::decode(&header, &sealed[at..], salt) else { break };
-        (at, chain, sequence) = (at + span, after, sequence + 1);
+        at = at + span;
+        chain = after;
+        sequence = sequence + 1;
     }
     Ok(check_log(bytes)? | check_log(&sealed)?)
 }

@@ -49,7 +49,8 @@ struct Gate<'a> {
 
 impl Gate<'_> {
     fn addressed(&self, from: NodeId) -> Option<()> {
-        let (m, own) = (self.message, self.node.raft.id);
+        let m = self.message;
+        let own = self.node.raft.id;
         (m.from == from.0 && m.to == own && m.from != own && m.from != INVALID_ID).then_some(())
     }
 

@@ -167,7 +167,8 @@ impl<D: Disk> Log<D> {
     /// recovery validated; reading again might return the disk's version instead of the cache's.
     fn rewrite_last_segment(&mut self, read: &[u8]) -> Result<(), LogError> {
         let Some(last) = self.segments.last() else { return Ok(()) };
-        let (name, length) = (last.name(), last.length);
+        let name = last.name();
+        let length = last.length;
         if planted!(ReadCountsAsDurable) {
             self.disk.truncate(&name, length)?;
             return Ok(self.disk.sync(&name)?);
@@ -298,7 +299,8 @@ impl<D: Disk> Log<D> {
             self.snapshot_index = state.applied_index;
             self.drop_covered()?;
         }
-        let (sequence, log_bytes) = (self.next_sequence - 1, self.bytes_since_snapshot);
+        let sequence = self.next_sequence - 1;
+        let log_bytes = self.bytes_since_snapshot;
         match snapfile::Writing::begin(&mut self.disk, &self.identity, state, sequence, log_bytes) {
             Ok(writing) => {
                 self.writing = Some(writing);

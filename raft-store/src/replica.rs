@@ -413,9 +413,12 @@ impl<D: Disk> Replica<D> {
 
     fn send(&mut self, messages: Vec<Cleared>) {
         for message in messages {
-            match message.is_longer_than(limits::APPEND_BYTES) {
-                true => message.split(limits::APPEND_BYTES).into_iter().for_each(|part| self.send_one(part)),
-                false => self.send_one(message),
+            if message.is_longer_than(limits::APPEND_BYTES) {
+                for part in message.split(limits::APPEND_BYTES) {
+                    self.send_one(part);
+                }
+            } else {
+                self.send_one(message)
             }
         }
     }

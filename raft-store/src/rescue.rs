@@ -115,7 +115,8 @@ impl Rescued {
             return Err(damaged("wrong length"));
         }
         let state = snapshot::read(&mut from, inner).map_err(|error| damaged(&error.to_string()))?;
-        let (sum, mut checksum) = (from.checksum, [0; CHECKSUM_BYTES]);
+        let sum = from.checksum;
+        let mut checksum = [0; CHECKSUM_BYTES];
         from.read_exact(&mut checksum).map_err(|error| damaged(&error.to_string()))?;
         if sum.to_le_bytes() != checksum {
             return Err(damaged("checksum mismatch"));
@@ -142,7 +143,8 @@ impl Rescued {
         config: Config,
         changes: &Transaction,
     ) -> Result<Replica<D>, RescueError> {
-        let (cluster, supported) = (self.state.version, config.supported);
+        let cluster = self.state.version;
+        let supported = config.supported;
         if !supported.holds(cluster) {
             return Err(OpenError::ClusterVersion { cluster, supported }.into());
         }

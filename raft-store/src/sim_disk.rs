@@ -137,7 +137,9 @@ impl MemDisk {
             *byte = new;
         }
         let durable = inode.durable.iter_mut().skip(offset).take(count).enumerate();
-        durable.for_each(|(at, byte)| *byte = to(at, *byte));
+        for (at, byte) in durable {
+            *byte = to(at, *byte);
+        }
         changed
     }
 
@@ -167,7 +169,9 @@ impl MemDisk {
 
 impl Platter {
     fn crash(&mut self, rng: &mut SmallRng) {
-        self.files.values_mut().for_each(|inode| inode.crash(rng));
+        for inode in self.files.values_mut() {
+            inode.crash(rng);
+        }
         let kept = rng.random_range(0..=self.name_changes.len());
         if let Some(names) = kept.checked_sub(1).and_then(|last| self.name_changes.get(last)) {
             self.durable_names = names.clone();

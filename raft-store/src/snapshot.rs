@@ -218,7 +218,8 @@ pub(crate) fn read(from: impl Read + Send, length: u64) -> Result<State, Snapsho
         return read_apart(Pieces { from, left: length });
     }
     let mut decoder = Decoder::new();
-    let (mut pieces, mut piece) = (Pieces { from, left: length }, Vec::new());
+    let mut pieces = Pieces { from, left: length };
+    let mut piece = Vec::new();
     while pieces.read(&mut piece)? {
         decoder.take(&piece);
     }
@@ -245,12 +246,15 @@ fn read_apart(mut pieces: Pieces<impl Read + Send>) -> Result<State, SnapshotErr
         });
         let ordering = thread::Builder::new().name("order".into()).spawn_scoped(scope, move || {
             let mut objects = Summed::default();
-            to_order.into_iter().for_each(|entries| objects.add(entries));
+            for entries in to_order {
+                objects.add(entries);
+            }
             objects
         });
         let failed =
             |error: io::Error| SnapshotError::Read(format!("cannot start a snapshot reader thread: {error}"));
-        let (reading, ordering) = (reading.map_err(failed)?, ordering.map_err(failed)?);
+        let reading = reading.map_err(failed)?;
+        let ordering = ordering.map_err(failed)?;
         let mut decoder = Decoder::new();
         for piece in to_decode {
             // If the thread has exited, joining it reports why.
@@ -331,7 +335,9 @@ mod tests {
         let changed = Entry::new(b"k0", b"another", Revision(1), Revision(2));
         other.insert(changed);
         let mut decoder = Decoder::beside(other);
-        bytes.chunks(50).for_each(|piece| decoder.take(piece));
+        for piece in bytes.chunks(50) {
+            decoder.take(piece);
+        }
         let again = decoder.finish().unwrap();
         assert_eq!(encode(&again), bytes);
         let shared = again.objects.iter().filter(|entry| {
@@ -391,7 +397,9 @@ mod tests {
         assert!(length > APART);
         let apart = decode(&bytes).unwrap();
         let mut decoder = Decoder::new();
-        bytes.chunks(100_000).for_each(|piece| decoder.take(piece));
+        for piece in bytes.chunks(100_000) {
+            decoder.take(piece);
+        }
         let at_once = decoder.finish().unwrap();
         assert_eq!(apart.objects.len(), 20_007);
         assert_eq!(apart.content, at_once.content);

@@ -51,7 +51,8 @@ impl State {
     /// The state every cluster begins with: one voter, as if by an entry at index 1 of term 1. Joining replicas get
     /// it by snapshot, because no log ever holds entry 1.
     pub(crate) fn first(id: NodeId) -> State {
-        let (members, version) = (Arc::new(Members::only(id)), Supported::OURS.newest);
+        let members = Arc::new(Members::only(id));
+        let version = Supported::OURS.newest;
         State { members, version, applied_index: 1, applied_term: 1, ..State::default() }
     }
 
@@ -89,7 +90,9 @@ impl State {
         let members = self.members.voters.iter().chain(&self.members.learners).map(|id| id.0);
         let mut marks = Vec::with_capacity(256);
         marks.extend_from_slice(&self.hash);
-        numbers.into_iter().chain(members).for_each(|number| marks.extend_from_slice(&number.to_le_bytes()));
+        for number in numbers.into_iter().chain(members) {
+            marks.extend_from_slice(&number.to_le_bytes());
+        }
         marks.extend_from_slice(&self.version.0.to_le_bytes());
         marks.extend_from_slice(&self.content.to_bytes());
         self.hash = sum::over(marks, data);

@@ -65,7 +65,9 @@ impl Memory {
         if !planted!(ReplacedTailKept) {
             self.entries.truncate(first.index.saturating_sub(self.base.0 + 1) as usize);
         }
-        entries.iter().for_each(|entry| self.entries.push(entry));
+        for entry in entries.iter() {
+            self.entries.push(entry);
+        }
     }
 
     /// Resets the log to start at an installed snapshot.
@@ -115,7 +117,8 @@ impl Memory {
     /// Drops the entries at and below the applied `index`, except for the last `trailing` bytes of them. Entries from
     /// `needed` on, which must still be in the log, are kept too, up to `limits::LOG_KEPT_BYTES`.
     pub(crate) fn compact(&mut self, index: u64, trailing: u64, needed: Option<u64>) {
-        let (base, after) = (self.base, self.after(index));
+        let base = self.base;
+        let after = self.after(index);
         let needed = needed.filter(|needed| *needed <= index);
         if let Some(needed) = needed {
             self.forget(needed - 1, after + trailing);
@@ -200,7 +203,8 @@ impl Storage for Memory {
             return Err(Error::Store(StorageError::Unavailable));
         }
         let limit = max_size.into().unwrap_or(u64::MAX);
-        let (from, to) = ((low - self.base.0 - 1) as usize, (high - self.base.0 - 1) as usize);
+        let from = (low - self.base.0 - 1) as usize;
+        let to = (high - self.base.0 - 1) as usize;
         Ok(self.entries.from(from).take(self.entries.fit(from, to, limit)).collect())
     }
 

@@ -19,7 +19,9 @@ fn config(id: u64) -> Config {
 }
 
 fn run(replica: &mut Replica<FileDisk>, inputs: impl IntoIterator<Item = Input>) -> Vec<Outcome> {
-    inputs.into_iter().for_each(|input| replica.handle(Millis(1), input));
+    for input in inputs {
+        replica.handle(Millis(1), input);
+    }
     let effects = replica.advance(Millis(1)).unwrap();
     let outcome = |effect| match effect {
         Effect::Answer { outcome, .. } => Some(outcome),
@@ -118,7 +120,9 @@ fn measure_writes() {
             &mut replica,
             [Input::Propose { id: ProposalId(0), command: Command::OpenSession { session: SESSION } }],
         );
-        let (begin, mut sequence, mut rounds) = (SystemTime::now(), 0, 0);
+        let begin = SystemTime::now();
+        let mut sequence = 0;
+        let mut rounds = 0;
         while begin.elapsed().unwrap().as_secs() < 3 {
             run(&mut replica, (1..=batch).map(|n| put(sequence + n, 256)));
             sequence += batch;

@@ -120,7 +120,8 @@ impl Bed {
         let record = Record::claim(&config.directory, &run)?;
         let addresses: Vec<Ipv4Addr> = (0..count).map(host_address).collect();
         let names = addresses.iter().zip(1..).map(|(a, n)| (format!("host{n}"), a.to_string())).collect();
-        let (program, skein) = (config.program()?, config.skein());
+        let program = config.program()?;
+        let skein = config.skein();
         let switch = Switch::create(OUTSIDE)?;
         let outside = Outside::new(switch.outside());
         let shared = Arc::new(Shared { run, config, program, skein, switch, record, names });

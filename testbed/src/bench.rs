@@ -117,7 +117,8 @@ impl BenchConfig {
         std::fs::create_dir_all(directory)?;
         let archive = directory.join("small.tar");
         small_image::write(&archive)?;
-        let (directory, image) = (directory.to_owned(), small_image::NAME.to_owned());
+        let directory = directory.to_owned();
+        let image = small_image::NAME.to_owned();
         Ok(BenchConfig { directory, archive, image, only: Vec::new() })
     }
 }

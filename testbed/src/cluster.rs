@@ -81,7 +81,8 @@ impl Cluster {
     pub fn start(config: &ClusterConfig) -> Result<Cluster, ClusterError> {
         let cluster = Cluster::create(config, false)?;
         cluster.inner.form(config.nodes)?;
-        let (path, kubeconfig) = (cluster.directory().join(KUBECONFIG), cluster.kubeconfig()?);
+        let path = cluster.directory().join(KUBECONFIG);
+        let kubeconfig = cluster.kubeconfig()?;
         let file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
         file.and_then(|mut file| file.write_all(kubeconfig.as_bytes())).map_err(error::at(&path))?;
         Ok(cluster)
@@ -115,7 +116,8 @@ impl Cluster {
                 is_bare,
             )?),
         };
-        let (network, nodes) = (Network::new(Arc::clone(&bed)), vec![Node::default(); config.nodes]);
+        let network = Network::new(Arc::clone(&bed));
+        let nodes = vec![Node::default(); config.nodes];
         let inner = Nodes {
             network,
             driver,
@@ -268,7 +270,8 @@ impl Cluster {
         address: Option<Ipv4Addr>,
         port: u16,
     ) -> Result<Forward, ClusterError> {
-        let (inner, outside) = (Arc::downgrade(&self.inner), self.outside().clone());
+        let inner = Arc::downgrade(&self.inner);
+        let outside = self.outside().clone();
         Forward::tcp(listener, move |client| {
             let any = || Some(inner.upgrade()?.reachable().iter().map(|host| host.address()).collect());
             let addresses: Vec<Ipv4Addr> = address.map(|one| vec![one]).or_else(any).unwrap_or_default();

@@ -99,7 +99,8 @@ fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Ima
     let images = prepare_images(transcript)?;
     transcript.title("A cluster");
     let cluster = transcript.step("skein init on host1, skein join on the others", || {
-        let (directory, driver) = (config.directory.clone(), DriverKind::Namespaces);
+        let directory = config.directory.clone();
+        let driver = DriverKind::Namespaces;
         let config = ClusterConfig {
             nodes: HOSTS,
             directory,

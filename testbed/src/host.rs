@@ -99,7 +99,8 @@ fn unlisted_kubectl() -> Option<PathBuf> {
 
 impl Host {
     pub(crate) fn new(number: usize, address: Ipv4Addr, shared: Arc<Shared>) -> Host {
-        let (name, port) = (format!("host{number}"), format!("p{number}"));
+        let name = format!("host{number}");
+        let port = format!("p{number}");
         Host { name, port, address, shared, running: Mutex::new(None) }
     }
 
@@ -273,7 +274,8 @@ impl Host {
 
     fn plug(&self, network: &OwnedFd) -> Result<(), ToolError> {
         self.shared.switch.plug(&self.port, network)?;
-        let (address, outside) = (self.address, OUTSIDE);
+        let address = self.address;
+        let outside = OUTSIDE;
         let lines = format!(
             "link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\nroute add default via {outside}\n"
         );
@@ -283,7 +285,8 @@ impl Host {
     /// Kills the init, and with it every process in its PID namespace, then cleans up after the host.
     fn bury(&self, mut running: Running) -> Result<(), HostError> {
         running.init.kill().map_err(|source| self.io("killing its init", source))?;
-        let (run, name) = (&self.shared.run, &self.name);
+        let run = &self.shared.run;
+        let name = &self.name;
         let end = clock::now() + slowdown::stretch(DEATH_LIMIT);
         while running.init.try_wait().map_err(|source| self.io("waiting for its init", source))?.is_none() {
             if clock::now() > end {

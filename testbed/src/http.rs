@@ -98,7 +98,8 @@ impl Api {
         body: &str,
     ) -> Result<(Value, bool), HttpError> {
         let (head, mut reader) = self.send(method, path, content_type, body)?;
-        let (code, mut bytes) = (head.code, Vec::new());
+        let code = head.code;
+        let mut bytes = Vec::new();
         if head.chunked {
             while read_chunk(&mut reader, &mut bytes)? {}
         } else {

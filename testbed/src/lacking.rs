@@ -50,9 +50,12 @@ pub fn without_sync(argv: &[String]) -> io::Error {
 
 /// Executes the program with syncs of this type failing while the file `there` exists. Returns only with an error.
 pub fn without_sync_once(what: Syncs, there: PathBuf, argv: &[String]) -> io::Error {
-    let decide = move |listener: &OwnedFd, held: &Held| match what.is(held) && there.exists() {
-        true => sys::refuse(listener, held, libc::EIO),
-        false => sys::let_go(listener, held),
+    let decide = move |listener: &OwnedFd, held: &Held| {
+        if what.is(held) && there.exists() {
+            sys::refuse(listener, held, libc::EIO)
+        } else {
+            sys::let_go(listener, held)
+        }
     };
     become_with(argv, || supervise(&[what.call()], decide))
 }
@@ -77,7 +80,8 @@ pub fn delay_syncs(file: PathBuf, argv: &[String]) -> io::Error {
         let Some(delay) = milliseconds.filter(|n| *n > 0).map(Duration::from_millis) else {
             return sys::let_go(listener, held);
         };
-        let (copy, call) = (listener.try_clone(), *held);
+        let copy = listener.try_clone();
+        let call = *held;
         let delayed = crate::clock::thread("testbed-sync", move || {
             std::thread::sleep(delay);
             let _ = copy.and_then(|listener| sys::let_go(&listener, &call));

@@ -128,9 +128,12 @@ fn main() -> ExitCode {
     runtime::use_builtin_name_services();
     // A fault is also a line of a scenario, so `--directory` is added to it here.
     let matches = Testbed::command()
-        .mut_subcommands(|command| match Fault::has_subcommand(command.get_name()) {
-            true => command.args(Place::augment_args(clap::Command::new("")).get_arguments()),
-            false => command,
+        .mut_subcommands(|command| {
+            if Fault::has_subcommand(command.get_name()) {
+                command.args(Place::augment_args(clap::Command::new("")).get_arguments())
+            } else {
+                command
+            }
         })
         .get_matches();
     let command = Testbed::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;

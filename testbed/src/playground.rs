@@ -177,7 +177,9 @@ impl Place {
     fn ask<T: DeserializeOwned>(&self, request: &Request) -> io::Result<T> {
         let directory = self.path()?;
         let stream = forward::connect_unix(&directory.join(protocol::CONTROL_SOCKET)).map_err(|error| {
-            let (path, up, down) = (directory.display(), self.hint("up"), self.hint("down"));
+            let path = directory.display();
+let up = self.hint("up");
+let down = self.hint("down");
             io::Error::other(match bed::owner_of(&directory) {
                 Some(pid) => format!("{path} is in use by process {pid}, which takes no commands: a scenario is running there, or 'up' has not finished"),
                 None if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -193,7 +195,8 @@ impl Place {
     fn up(&self, launch: &Launch) -> io::Result<()> {
         let directory = launch.config.directory.display();
         if self.is_running()? {
-            let (status, down) = (self.hint("status"), self.hint("down"));
+            let status = self.hint("status");
+            let down = self.hint("down");
             return Err(io::Error::other(format!(
                 "a cluster is already running in {directory}: see '{status}', or stop it with '{down}'"
             )));
@@ -231,9 +234,9 @@ impl Place {
                 "  {} >kubeconfig && kubectl --kubeconfig kubeconfig get nodes",
                 self.hint("kubeconfig")
             );
-            ["shell host1", "kill leader", "heal --all", "down"]
-                .iter()
-                .for_each(|w| println!("  {}", self.hint(w)));
+            for w in ["shell host1", "kill leader", "heal --all", "down"].iter() {
+                println!("  {}", self.hint(w));
+            }
             if !launch.config.allow_pulls {
                 println!(
                     "\nNodes cannot pull images unless you start the cluster with --allow-pulls. Use 'skein image load',\n\
@@ -270,9 +273,10 @@ impl Place {
                 || io::Error::other(format!("the cluster's process {pid} did not exit: kill it and retry"));
             clock::poll(Duration::from_secs(120), Duration::from_millis(10), gone).ok_or_else(late)?;
         }
-        match bed::clean_up(&directory).map_err(io::Error::other)? {
-            true => println!("The cluster is down. Its logs are in {}.", directory.display()),
-            false => println!("No cluster is running in {}.", directory.display()),
+        if bed::clean_up(&directory).map_err(io::Error::other)? {
+            println!("The cluster is down. Its logs are in {}.", directory.display());
+        } else {
+            println!("No cluster is running in {}.", directory.display());
         }
         Ok(())
     }

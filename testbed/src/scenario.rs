@@ -215,7 +215,9 @@ fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, R
         return Err(ClusterError::from(BedError::Foreign(directory.to_owned())).into());
     }
     // A run that cannot start must not leave an earlier run's verdict for CI to read.
-    results.iter().for_each(|path| drop(fs::remove_file(path)));
+    for path in results.iter() {
+        drop(fs::remove_file(path));
+    }
     let config = ClusterConfig {
         nodes,
         directory: cluster,

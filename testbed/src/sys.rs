@@ -234,7 +234,8 @@ impl SharedPage {
     /// The file must not be empty, or be truncated while it is mapped.
     pub fn map(path: &std::path::Path) -> io::Result<SharedPage> {
         let file = std::fs::OpenOptions::new().read(true).write(true).open(path)?;
-        let (access, anywhere) = (libc::PROT_READ | libc::PROT_WRITE, std::ptr::null_mut());
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let anywhere = std::ptr::null_mut();
         // SAFETY: the kernel chooses the address, so no existing mapping is replaced.
         match unsafe { libc::mmap(anywhere, 1, access, libc::MAP_SHARED, file.as_raw_fd(), 0) } {
             libc::MAP_FAILED => Err(io::Error::last_os_error()),

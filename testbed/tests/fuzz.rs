@@ -73,7 +73,8 @@ fn fuzz(target: Target, limit: Limit, seed: u64) -> (u64, u64) {
     let own = pool.len();
     assert!(own > 0, "{name} has no inputs to begin with");
     let began = spent();
-    let (mut tried, mut taken) = (0, 0);
+    let mut tried = 0;
+    let mut taken = 0;
     let goes_on = |tried| match limit {
         Limit::Inputs(count) => tried < count,
         Limit::Time(time) => spent() < began + time,
@@ -352,7 +353,8 @@ fn sources() -> Vec<(String, String)> {
 
 #[test]
 fn every_function_that_decodes_bytes_is_reached_by_a_target() {
-    let (mut found, mut unknown) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut unknown = Vec::new();
     for (file, text) in sources() {
         for name in readers(&text) {
             let row = READERS.iter().find(|row| (row.0, row.1) == (file.as_str(), name));
@@ -381,7 +383,9 @@ fn bytes_that_are_handed_to_others_decoders_are_reached_by_a_target() {
     known.sort();
     assert_eq!(found, known, "what is new wants a target, or a reason in HANDED_ON");
     let targets = HANDED_ON.iter().filter_map(|row| row.2.ok());
-    targets.for_each(|target| assert!(NAMES.contains(&target), "no target {target}"));
+    for target in targets {
+        assert!(NAMES.contains(&target), "no target {target}");
+    }
 }
 
 /// Finds, by reading: tar's long names were taken into memory whole, and a compressed archive makes long ones of few bytes.

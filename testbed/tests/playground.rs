@@ -454,12 +454,14 @@ fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
     let config = config.to_string().into_bytes();
     let describe = |kind: &str, bytes: &[u8]| serde_json::json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest(bytes), "size": bytes.len()});
     let kind = "application/vnd.oci.image.manifest.v1+json";
-    let (described, layers) = (describe("config.v1+json", &config), [describe("layer.v1.tar", &layer)]);
+    let described = describe("config.v1+json", &config);
+    let layers = [describe("layer.v1.tar", &layer)];
     let manifest =
         serde_json::json!({"schemaVersion": 2, "mediaType": kind, "config": described, "layers": layers});
     let manifest = manifest.to_string().into_bytes();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (port, (seen, heads)) = (listener.local_addr().unwrap().port(), std::sync::mpsc::channel());
+    let port = listener.local_addr().unwrap().port();
+    let (seen, heads) = std::sync::mpsc::channel();
     let serve = move || {
         for mut stream in listener.incoming().flatten() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
@@ -482,7 +484,8 @@ fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
 
 #[test]
 fn allow_pulls_reaches_a_registry_on_loopback_directly_or_through_the_users_proxy() {
-    let (play, (port, heads)) = (Playground::new(), registry());
+    let play = Playground::new();
+    let (port, heads) = registry();
     let proxy = format!("http://me:secret@127.0.0.1:{port}");
     ok(play.command("up --nodes 1 --allow-pulls").env("HTTPS_PROXY", &proxy).env("HTTP_PROXY", &proxy));
     let seen = || heads.try_iter().collect::<Vec<_>>().join("\n");

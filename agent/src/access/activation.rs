@@ -38,8 +38,9 @@ fn survey(view: &View) -> AccessStatus {
             .flatten()
             .any(|(key, _)| key.starts_with("pod-security.kubernetes.io/"))
     };
-    let (namespaces, roles, defaults) =
-        (all(view, Namespace::KIND), all(view, ClusterRole::KIND), default_roles::all());
+    let namespaces = all(view, Namespace::KIND);
+    let roles = all(view, ClusterRole::KIND);
+    let defaults = default_roles::all();
     let shadows =
         |role: &&Object| !is_default(role) && defaults.iter().any(|(_, other)| other.name() == role.name());
     AccessStatus {

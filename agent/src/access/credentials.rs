@@ -144,7 +144,8 @@ impl Certificate {
         } else {
             let record = Record::of(view.get(key(self.id()).as_bytes())?)?;
             (record.info.user == user.name && record.has_user(view)).then_some(())?;
-            (user.uid, user.groups) = (record.user_uid, record.info.groups);
+            user.uid = record.user_uid;
+            user.groups = record.info.groups;
         }
         Some(user)
     }
@@ -177,7 +178,8 @@ mod tests {
     use crate::testing::view;
 
     fn record(id: &str, user_uid: &str, expires: i64) -> Record {
-        let (user, groups) = ("ann".into(), vec!["staff".into()]);
+        let user = "ann".into();
+        let groups = vec!["staff".into()];
         let info = CredentialInfo { id: id.into(), user, groups, created: 50, expires, ..Default::default() };
         Record { info, user_uid: user_uid.into() }
     }
@@ -196,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_certificate_needs_its_record_and_the_user_that_it_was_issued_to() {
-        let (own, first) = (stored(&record("a", "1", 100)), ann(json!({"uid": "1"})));
+        let own = stored(&record("a", "1", 100));
+        let first = ann(json!({"uid": "1"}));
         let both = view(&[own.clone(), first.clone()]);
         assert_eq!(certificate("a", "ann", false).user(&both).unwrap().groups, ["staff"]);
         assert_eq!(certificate("b", "ann", false).user(&both), None);
@@ -215,7 +218,8 @@ mod tests {
 
     #[test]
     fn legacy_certificates_are_revoked_together() {
-        let (admin, other) = (certificate("a", "skein-admin", true), ann(json!({})));
+        let admin = certificate("a", "skein-admin", true);
+        let other = ann(json!({}));
         assert!(admin.user(&view(&[other])).unwrap().is_admin());
         let revoked = view(&[(key(LEGACY_CREDENTIALS), b"{}".into())]);
         assert_eq!((admin.user(&revoked), live(&revoked, 0)), (None, vec![]));

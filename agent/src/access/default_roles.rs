@@ -192,9 +192,9 @@ pub fn all() -> Vec<(&'static Kind, Object)> {
     }
     // Charts of API extensions and metrics proxies bind this role.
     let mut reader = rules(&[(READ, "", "configmaps")]);
-    reader
-        .iter_mut()
-        .for_each(|rule| rule.resource_names = vec!["extension-apiserver-authentication".into()]);
+    for rule in reader.iter_mut() {
+        rule.resource_names = vec!["extension-apiserver-authentication".into()];
+    }
     let reader = json!({"metadata": {"namespace": "kube-system"}, "rules": reader});
     all.push(object(Role::KIND, "extension-apiserver-authentication-reader", reader));
     all

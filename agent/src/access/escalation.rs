@@ -123,7 +123,8 @@ mod tests {
             binding("a", ("ClusterRole", "reader"), ann),
             binding("a", ("ClusterRole", extra.name()), ann),
         ]);
-        let (user, kind) = (User::remote("ann", false), Kind::by_name(new.kind()).unwrap());
+        let user = User::remote("ann", false);
+        let kind = Kind::by_name(new.kind()).unwrap();
         let grant = grant(&policy, &user, kind, old, new);
         let checked =
             grant.and_then(|grant| grant.map_or(Ok(()), |grant| grant.check(&user, kind, new.name())));
@@ -132,7 +133,8 @@ mod tests {
 
     #[test]
     fn only_held_permissions_can_be_granted() {
-        let (none, bob) = (role("", "extra", &[], "", "none"), ("User", "bob"));
+        let none = role("", "extra", &[], "", "none");
+        let bob = ("User", "bob");
         let mut aggregated = role("", "r", &[], "", "pods");
         aggregated.0["aggregationRule"] = json!({"clusterRoleSelectors": [{}]});
         for (new, code) in [
@@ -155,10 +157,11 @@ mod tests {
 
     #[test]
     fn escalate_and_bind_lift_the_restriction_and_a_finalizer_needs_neither() {
-        let (strong, bound) =
-            (role("a", "r", &["*"], "*", "*"), binding("a", ("ClusterRole", "root"), ("User", "b")));
+        let strong = role("a", "r", &["*"], "*", "*");
+        let bound = binding("a", ("ClusterRole", "root"), ("User", "b"));
         let extra = |verb, resource| role("", "extra", &[verb], Role::ID.group, resource);
-        let (escalate, bind) = (extra("escalate", "roles"), extra("bind", "clusterroles"));
+        let escalate = extra("escalate", "roles");
+        let bind = extra("bind", "clusterroles");
         assert_eq!([status(&escalate, None, &strong), status(&escalate, None, &bound)], [200, 403]);
         assert_eq!([status(&bind, None, &strong), status(&bind, None, &bound)], [403, 200]);
         let mut changed = strong.clone();

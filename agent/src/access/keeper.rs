@@ -119,7 +119,8 @@ fn aggregate(roles: &[(&String, &Object)]) -> Vec<(String, Vec<Rule>)> {
     };
     let parts: Vec<Option<Vec<usize>>> = roles.iter().map(|(_, role)| selected(role)).collect();
     let aggregated = (0..roles.len()).filter(|at| parts[*at].is_some()).map(|start| {
-        let (mut reached, mut next) = (BTreeSet::new(), vec![start]);
+        let mut reached = BTreeSet::new();
+        let mut next = vec![start];
         while let Some(at) = next.pop() {
             next.extend(parts[at].iter().flatten().filter(|part| reached.insert(**part)));
         }

@@ -30,13 +30,15 @@ pub struct Binding {
 impl Binding {
     /// `None` if its role is invalid. Earlier releases stored such bindings; they grant nothing.
     pub fn of(object: &Object) -> Option<Binding> {
-        let (binding, namespace) = (RoleBinding::of(object), object.namespace());
+        let binding = RoleBinding::of(object);
+        let namespace = object.namespace();
         let role_kind = match binding.role_ref().kind() {
             "ClusterRole" => ClusterRole::KIND,
             "Role" if !namespace.is_empty() => Role::KIND,
             _ => return None,
         };
-        let (mut users, mut groups) = (Vec::new(), Vec::new());
+        let mut users = Vec::new();
+        let mut groups = Vec::new();
         for subject in binding.subjects() {
             match subject.kind() {
                 "User" => users.push(subject.name().into()),
@@ -50,7 +52,9 @@ impl Binding {
         }
         let role_name = binding.role_ref().name();
         let role_key = keys::object(role_kind, namespace, role_name).into_bytes();
-        let (namespace, name, role_name) = (namespace.into(), object.name().into(), role_name.into());
+        let namespace = namespace.into();
+        let name = object.name().into();
+        let role_name = role_name.into();
         Some(Binding { namespace, name, role_kind, role_name, role_key, users, groups })
     }
 }
@@ -121,7 +125,9 @@ impl Policy {
         if self.revision.replace(view.revision()) == Some(view.revision()) {
             return;
         }
-        self.roles.iter_mut().for_each(|roles| roles.follow(view, |_, _, _| {}));
+        for roles in self.roles.iter_mut() {
+            roles.follow(view, |_, _, _| {});
+        }
         for bindings in &mut self.bindings {
             bindings.follow(view, |_, old, new| {
                 if let Some(old) = old {
@@ -225,7 +231,8 @@ pub(crate) mod tests {
             binding("", ("ClusterRole", "reader"), ("Group", "staff")),
             binding("", ("Role", "reader"), ("User", "eve")),
         ]);
-        let (ann, bot) = (User::remote("ann", false), User::service_account("a", "bot"));
+        let ann = User::remote("ann", false);
+        let bot = User::service_account("a", "bot");
         let staff = User::remote("bob", false).with_group("staff");
         for (user, resource, namespace, allowed) in [
             (&ann, "pods", "a", true),

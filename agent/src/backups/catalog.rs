@@ -336,7 +336,8 @@ mod tests {
         let mut repository = Repository::default();
         repository.add("i1".into(), tags("a", "1", IMAGES));
         repository.previous.blobs = BTreeMap::from([("i1".into(), [a, b].into()), ("i2".into(), [c].into())]);
-        let (mut manifest, mut missing) = (Manifest::default(), BTreeSet::from([b, c]));
+        let mut manifest = Manifest::default();
+        let mut missing = BTreeSet::from([b, c]);
         manifest.take_over(&repository.previous, &repository.snapshots, &mut missing);
         assert_eq!((manifest.blobs, missing), (BTreeMap::from([("i1".into(), [b].into())]), [c].into()));
     }

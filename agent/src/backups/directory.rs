@@ -52,7 +52,8 @@ impl Drop for Tunnel {
 
 impl Tunnel {
     pub async fn open(cluster: Arc<Cluster>, to: NodeId) -> io::Result<Tunnel> {
-        let (listener, token) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?, clock::uuid());
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let token = clock::uuid();
         let location = format!("rest:http://{}/{token}/", listener.local_addr()?);
         let task = clock::spawn(async move {
             let mut connections = FuturesUnordered::new();
@@ -158,7 +159,8 @@ async fn answer(root: &Path, request: Request<Incoming>) -> io::Result<Answer> {
 /// Lists the files in a directory and below it. An error must never look like a shorter list, because restic
 /// deletes data that no listed file refers to.
 fn list(directory: &Path) -> io::Result<Vec<u8>> {
-    let (mut directories, mut json) = (vec![directory.to_path_buf()], b"[".to_vec());
+    let mut directories = vec![directory.to_path_buf()];
+    let mut json = b"[".to_vec();
     while let Some(directory) = directories.pop() {
         let entries = match std::fs::read_dir(directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -239,7 +241,8 @@ mod tests {
 
     #[test]
     fn only_the_files_of_a_repository_can_be_named() {
-        let (id, named) = ("ab".repeat(32), |path: &str| target(Path::new("/r"), &format!("/token/{path}")));
+        let id = "ab".repeat(32);
+        let named = |path: &str| target(Path::new("/r"), &format!("/token/{path}"));
         assert_eq!(named("config"), Some(Target::Config));
         assert_eq!(named("locks/"), Some(Target::List("/r/locks".into())));
         assert_eq!(named(&format!("data/{id}")), Some(Target::File(format!("/r/data/ab/{id}").into())));

@@ -63,13 +63,15 @@ pub async fn fetch(config: &Config, request: ClusterRestore, state: &Path) -> Re
 impl Fetched {
     /// Adds the blobs to the image store in `data`, which nothing else may have open. Returns warnings.
     pub async fn restore_images(&self, data: &Path) -> Result<Vec<String>, BackupError> {
-        let (staging, mut warnings) = (data.join(restic::DIRECTORY).join("images"), Vec::new());
+        let staging = data.join(restic::DIRECTORY).join("images");
+        let mut warnings = Vec::new();
         for (snapshot, blobs) in &self.manifest.blobs {
             on_disk(&staging, |staging| {
                 files::remove_tree(staging).and_then(|()| files::private_dir(staging))
             })
             .await?;
-            let (data, blobs) = (data.to_path_buf(), blobs.clone());
+            let data = data.to_path_buf();
+            let blobs = blobs.clone();
             let added = match self.restic.restore(snapshot, &staging).await {
                 Ok(()) => {
                     on_disk(&staging, move |staging| add_blobs(&data, &restored_directory(staging)?, &blobs))
@@ -141,7 +143,8 @@ pub fn end_moves(view: &View, mut plan: TransactionBuilder) -> TransactionBuilde
 
 /// A blob that was corrupt when it was saved must not prevent the restore, so it yields only a warning.
 fn add_blobs(data: &Path, from: &Path, blobs: &BTreeSet<Digest>) -> std::io::Result<Vec<String>> {
-    let (store, mut warnings) = (ImageStore::open(data).map_err(std::io::Error::other)?, Vec::new());
+    let store = ImageStore::open(data).map_err(std::io::Error::other)?;
+    let mut warnings = Vec::new();
     for blob in blobs {
         let path = from.join(blob.hex());
         let file = std::fs::File::open(&path)?;

@@ -105,7 +105,8 @@ mod tests {
             "pre.hook.backup.velero.io/command": r#"["a", "b c"]"#, "pre.hook.backup.velero.io/container": "db",
             "pre.hook.backup.velero.io/timeout": "1m30s", "pre.hook.backup.velero.io/on-error": "Continue",
         }));
-        let (command, timeout) = (vec!["a".into(), "b c".into()], Duration::from_secs(90));
+        let command = vec!["a".into(), "b c".into()];
+        let timeout = Duration::from_secs(90);
         assert_eq!(velero, Ok(Some(Hook { container: "db".into(), command, timeout, may_fail: true })));
     }
 

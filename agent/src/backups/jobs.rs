@@ -245,7 +245,8 @@ impl Backups {
         revision: u64,
         mut blobs: BTreeSet<Digest>,
     ) -> Result<SavedBlobs, BackupError> {
-        let (store, links) = (self.images.store.clone(), self.path(LINKS));
+        let store = self.images.store.clone();
+        let links = self.path(LINKS);
         let link = move |links: &Path| {
             files::remove_tree(links)?;
             files::private_dir(links)?;
@@ -271,7 +272,8 @@ impl Backups {
     ) -> Result<SavedVolumes, BackupError> {
         let read = |key: &String| decode_object(self.cluster.store.view().get(key.as_bytes())?).ok();
         let pods: Vec<Object> = group.pods.iter().filter_map(read).collect();
-        let (mut saved, mut refusal) = (SavedVolumes::default(), None::<String>);
+        let mut saved = SavedVolumes::default();
+        let mut refusal = None::<String>;
         if !pods.is_empty() {
             let owed: Value = pods.iter().map(|pod| pod.0.clone()).collect();
             on_disk(&self.path(OWED_HOOKS), move |path| images::durable::write_json(path, &owed)).await?;
@@ -311,7 +313,8 @@ impl Backups {
                 .then(|| (PathBuf::from(path), selection::label(&volume)))
         };
         let gone = || BackupError::Invalid("it was moved or deleted during the backup".into());
-        let ((path, claim), time) = (here().ok_or_else(gone)?, clock::agreed());
+        let (path, claim) = here().ok_or_else(gone)?;
+        let time = clock::agreed();
         let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME);
         tags.push(format!("claim={claim}"));
         let Saved { snapshot, bytes } = restic.save(&path, &tags, &[]).await?;

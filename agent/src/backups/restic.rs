@@ -105,7 +105,8 @@ impl Restic {
         repository: BackupRepository,
         tunnel: Option<Tunnel>,
     ) -> Result<Restic, BackupError> {
-        let (version, directory) = (version(node).await?, data.join(DIRECTORY));
+        let version = version(node).await?;
+        let directory = data.join(DIRECTORY);
         let temporary = directory.join("tmp");
         for path in [&directory, &temporary] {
             images::files::private_dir(path).map_err(at(path))?;
@@ -324,7 +325,8 @@ impl Restic {
     pub async fn split_file(&self, snapshot: &str, name: &str, rest: &Path) -> Result<Vec<u8>, BackupError> {
         let mut file = tokio::fs::File::create(rest).await.map_err(at(rest))?;
         let exchange = |_: ChildStdin, output: ChildStdout| async move {
-            let (mut output, mut line) = (BufReader::new(output), Vec::new());
+            let mut output = BufReader::new(output);
+            let mut line = Vec::new();
             (&mut output).take(OUTPUT_MAX).read_until(b'\n', &mut line).await?;
             tokio::io::copy_buf(&mut output, &mut file).await?;
             file.flush().await.map(|()| line)
@@ -406,7 +408,8 @@ struct Messages {
 
 impl Messages {
     async fn read(&mut self, errors: ChildStderr) {
-        let (mut errors, mut line) = (BufReader::new(errors), Vec::new());
+        let mut errors = BufReader::new(errors);
+        let mut line = Vec::new();
         while let Ok(1..) = (&mut errors).take(LINE_MAX).read_until(b'\n', &mut line).await {
             self.add(&String::from_utf8_lossy(&line));
             line.clear();
@@ -415,7 +418,8 @@ impl Messages {
 
     fn add(&mut self, line: &str) {
         let json: Value = serde_json::from_str(line).unwrap_or_default();
-        let (error, text) = (&json["error"], |value: &Value| value.as_str().map(String::from));
+        let error = &json["error"];
+        let text = |value: &Value| value.as_str().map(String::from);
         let line = if json["message_type"] == "error" {
             // Older versions report the error's number, newer ones its text.
             let number = error["Err"].as_i64().map(|number| io::Error::from_raw_os_error(number as i32));
@@ -467,14 +471,17 @@ mod tests {
     #[test]
     fn only_the_end_of_a_long_error_output_is_kept() {
         let mut messages = Messages::default();
-        (0..100_000).for_each(|number| messages.add(&format!("Fatal: {number}\n")));
+        for number in 0..100_000 {
+            messages.add(&format!("Fatal: {number}\n"));
+        }
         assert_eq!(messages.text(), "99996 99997 99998 99999");
     }
 
     #[tokio::test]
     async fn a_process_that_transfers_nothing_has_stalled() {
         let start = |line| Command::new("sh").args(["-c", line]).kill_on_drop(true).spawn().unwrap();
-        let (idle, busy) = (start("exec sleep 60"), start("exec cat /dev/zero >/dev/null"));
+        let idle = start("exec sleep 60");
+        let busy = start("exec cat /dev/zero >/dev/null");
         let period = Duration::from_millis(500);
         tokio::select! {
             () = stalled(busy.id().unwrap(), period) => panic!("a busy process has not stalled"),

@@ -62,7 +62,9 @@ impl Backups {
         let view = self.view().await?;
         let restic = self.open(&view).await?;
         let snapshots = restic.snapshots().await?;
-        let (mut result, mut origin, mut new) = (VolumeRestoring::default(), BTreeMap::new(), Vec::new());
+        let mut result = VolumeRestoring::default();
+        let mut origin = BTreeMap::new();
+        let mut new = Vec::new();
         for name in &claims {
             let wanted = from.as_ref().unwrap_or(name);
             let label = if wanted.contains('/') { wanted.clone() } else { format!("{namespace}/{wanted}") };
@@ -104,20 +106,21 @@ impl Backups {
 
     /// The volume comes first, so that the claim never gets an empty one.
     async fn create(&self, [volume, claim]: [Object; 2], has_claim: bool) -> Result<(), BackupError> {
-        let (objects, options, name) = (&self.objects, WriteOptions::default, volume.name().to_string());
+        let objects = &self.objects;
+        let options = WriteOptions::default;
+        let name = volume.name().to_string();
         objects.create(PersistentVolume::KIND, "", volume.0.into(), options()).await?;
-        let (kind, namespace) = (PersistentVolumeClaim::KIND, claim.namespace());
+        let kind = PersistentVolumeClaim::KIND;
+        let namespace = claim.namespace();
         let bind = |claim: &Object| {
             let mut claim = claim.clone();
             PersistentVolumeClaim::edit(&mut claim).spec().volume_name().set(&name);
             Ok(claim)
         };
-        let bound = match has_claim {
-            true => objects
-                .change(Target { kind, namespace, name: claim.name() }, options(), bind)
-                .await
-                .map(drop),
-            false => objects.create(kind, namespace, bind(&claim)?.0.into(), options()).await.map(drop),
+        let bound = if has_claim {
+            objects.change(Target { kind, namespace, name: claim.name() }, options(), bind).await.map(drop)
+        } else {
+            objects.create(kind, namespace, bind(&claim)?.0.into(), options()).await.map(drop)
         };
         if bound.is_err() {
             let target = Target { kind: PersistentVolume::KIND, namespace: "", name: &name };
@@ -188,7 +191,8 @@ fn new_objects(
     });
     let on_node =
         json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
-    let (id, wanted) = (clock::uuid(), &claim.0["spec"]);
+    let id = clock::uuid();
+    let wanted = &claim.0["spec"];
     let mut volume = Object(json!({
         "apiVersion": "v1", "kind": "PersistentVolume",
         "metadata": {

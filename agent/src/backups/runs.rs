@@ -52,7 +52,8 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
             }
             continue;
         };
-        let (history, now) = (History::of(&view), clock::agreed());
+        let history = History::of(&view);
+        let now = clock::agreed();
         let due = || settings.is_due(&history, now.as_second()).then(super::new_id);
         if let Some((id, started)) = history.running.clone() {
             let why = "it was interrupted, because the leader changed".into();
@@ -143,10 +144,13 @@ async fn attempt(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
 }
 
 async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, BackupError> {
-    let (view, cluster, time) = (backups.view().await?, &backups.cluster.identity.cluster, clock::agreed());
+    let view = backups.view().await?;
+    let cluster = &backups.cluster.identity.cluster;
+    let time = clock::agreed();
     // After the view, so that they decrypt all that is in it.
     let keys = backups.objects.keys.data_keys().await?;
-    let (revision, read) = (view.revision().0, view.clone());
+    let revision = view.revision().0;
+    let read = view.clone();
     let stopped = |error: tokio::task::JoinError| BackupError::Invalid(error.to_string());
     let planned = clock::blocking(move || (selection::select(&read), images(&read))).await;
     let (selection::Selection { volumes, objects, groups, left_out }, images) = planned.map_err(stopped)?;
@@ -189,7 +193,8 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
 
 /// The blobs of each image. An image that only containers still use goes by its digest.
 fn images(view: &View) -> BTreeMap<String, Vec<Digest>> {
-    let (mut images, mut named) = (BTreeMap::new(), BTreeSet::new());
+    let mut images = BTreeMap::new();
+    let mut named = BTreeSet::new();
     for image in selection::all(view, Image::KIND) {
         let spec = Image::of(&image).spec();
         named.insert(spec.digest().to_string());
@@ -235,12 +240,15 @@ async fn save_node(
     node: String,
     groups: Vec<Group>,
 ) -> SavedVolumes {
-    let (_slot, mut all, mut is_lost) = (slots.acquire().await, SavedVolumes::default(), false);
+    let _slot = slots.acquire().await;
+    let mut all = SavedVolumes::default();
+    let mut is_lost = false;
     for group in groups {
         let job = Job::Volumes { backup: backup.into(), revision, group: group.clone() };
-        let saved = match is_lost {
-            true => Err(BackupError::Unreachable { node: node.clone() }),
-            false => backups.ask::<SavedVolumes>(&node, &job).await,
+        let saved = if is_lost {
+            Err(BackupError::Unreachable { node: node.clone() })
+        } else {
+            backups.ask::<SavedVolumes>(&node, &job).await
         };
         match saved {
             Ok(saved) => {
@@ -263,13 +271,16 @@ async fn save_blobs(
     missing: &mut BTreeSet<Digest>,
     manifest: &mut Manifest,
 ) -> u64 {
-    let (mut members, suspects) = (backups.cluster.roster.all(), backups.cluster.suspects());
+    let mut members = backups.cluster.roster.all();
+    let suspects = backups.cluster.suspects();
     // Always in the same order, so that a node finds its blobs unchanged in its previous snapshot.
     members.sort_by_key(|member| (suspects.contains(&member.node_id()), member.name.clone()));
-    let (mut bytes, mut failures) = (0, Vec::new());
+    let mut bytes = 0;
+    let mut failures = Vec::new();
     for member in members {
         for blobs in Vec::from_iter(missing.clone()).chunks(BLOBS_AT_ONCE) {
-            let (backup, blobs) = (manifest.contents.id.clone(), blobs.iter().copied().collect());
+            let backup = manifest.contents.id.clone();
+            let blobs = blobs.iter().copied().collect();
             match backups.ask::<SavedBlobs>(&member.name, &Job::Blobs { backup, revision, blobs }).await {
                 Ok(Some((saved, blobs))) => {
                     missing.retain(|blob| !blobs.contains(blob));
@@ -292,7 +303,8 @@ async fn expire(backups: &Backups, restic: &Restic, current: &str) -> Result<(),
     let snapshots = restic.snapshots_for_removal().await?;
     let view = backups.view().await?;
     let Some(in_use) = super::in_use(&view) else { return Ok(()) };
-    let (cluster, keep) = (backups.cluster.identity.cluster.as_str(), Settings::of(&view)?.schedule.keep);
+    let cluster = backups.cluster.identity.cluster.as_str();
+    let keep = Settings::of(&view)?.schedule.keep;
     let may_prune = History::of(&view).may_prune(clock::agreed().as_second())
         && !backups.has_abandoned.load(Ordering::Relaxed);
     drop(view);

@@ -85,9 +85,11 @@ fn is_excluded(claim: &Object) -> bool {
 }
 
 pub fn select(view: &View) -> Selection {
-    let (mut selection, mut wishes) = (Selection::default(), wishes(view));
+    let mut selection = Selection::default();
+    let mut wishes = wishes(view);
     for volume in all(view, PersistentVolume::KIND) {
-        let (claim, label) = (claim_of(view, &volume), label(&volume));
+        let claim = claim_of(view, &volume);
+        let label = label(&volume);
         let wishes = claim.as_ref().and_then(|_| wishes.remove(&label)).unwrap_or_default();
         let Some(node) = provisioned_path(&volume).and(volume_node(&volume)) else {
             selection.left_out.push(format!("{label}: it is not a directory that skein provisioned"));
@@ -101,7 +103,8 @@ pub fn select(view: &View) -> Selection {
             selection.left_out.push(format!("{label}: it is excluded"));
             continue;
         }
-        let (name, copy) = (volume.name().to_string(), pending::of(&volume));
+        let name = volume.name().to_string();
+        let copy = pending::of(&volume);
         if copy.is_none() {
             let groups = selection.groups.entry(node.into()).or_default();
             let mut group = Group { volumes: [name.clone()].into(), pods: wishes.pods.clone() };

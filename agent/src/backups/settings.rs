@@ -203,7 +203,8 @@ mod tests {
 
     #[test]
     fn a_backup_is_due_after_its_interval_and_sooner_after_a_failure() {
-        let (hourly, none) = (settings(3_600), History::default());
+        let hourly = settings(3_600);
+        let none = History::default();
         assert!(
             !hourly.is_due(&none, 999) && hourly.is_due(&none, 1_000) && !settings(0).is_due(&none, 1_000)
         );
@@ -218,7 +219,8 @@ mod tests {
 
     #[test]
     fn failed_partial_and_overdue_backups_need_attention() {
-        let (hourly, none) = (settings(3_600), History::default());
+        let hourly = settings(3_600);
+        let none = History::default();
         assert!(!hourly.health(&none, 2_800).overdue && hourly.health(&none, 2_801).overdue);
         assert!(!settings(0).health(&none, 900_000).overdue);
         let good = run(&none, 1_000, BackupResult::Complete);

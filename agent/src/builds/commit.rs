@@ -64,7 +64,8 @@ async fn create_image(
     PodCommit { pod, request }: PodCommit,
 ) -> io::Result<Digest> {
     let _building = images.building.read().await;
-    let (pod, store) = (Object(pod), images.store.clone());
+    let pod = Object(pod);
+    let store = images.store.clone();
     let (uid, name) = names(pod.uid(), &request.container)?;
     let made = runtime.changes(&uid, &name, request.pause, move |image, changes| {
         let mut draft = Draft::of(&store, &image).map_err(io::Error::other)?;
@@ -84,7 +85,9 @@ async fn create_image(
 
 fn apply_settings(draft: &mut Draft, pod: &Object, name: &str) {
     let Some(container) = Pod::of(pod).spec().containers().find(|one| one.name() == name) else { return };
-    literal_variables(container).for_each(|(name, value)| draft.set_variable(name, &value));
+    for (name, value) in literal_variables(container) {
+        draft.set_variable(name, &value);
+    }
     let [command, args] =
         [container.command(), container.args()].map(|list| list.map(unescape).collect::<Vec<_>>());
     let user = user(pod, container);
@@ -113,7 +116,8 @@ fn literal_variables(container: Container<'_>) -> impl Iterator<Item = (&str, St
 
 /// `USER` or `USER:GROUP`, or empty if the image's user applies.
 fn user(pod: &Object, container: Container<'_>) -> String {
-    let (own, shared) = (container.security_context(), Pod::of(pod).spec().security_context());
+    let own = container.security_context();
+    let shared = Pod::of(pod).spec().security_context();
     let ids = [own.run_as_user().or(shared.run_as_user()), own.run_as_group().or(shared.run_as_group())];
     let ids: Vec<String> = ids.into_iter().map_while(|id| Some(id?.to_string())).collect();
     containers::user(pod).map_or(ids.join(":"), String::from)

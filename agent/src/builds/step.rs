@@ -41,14 +41,18 @@ pub(super) async fn run(host: &Host, run: Run) -> io::Result<Option<Layer>> {
 }
 
 async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>> {
-    let (runtime, name) = (&host.builder.runtime, ContainerName::new(NAME).map_err(io::Error::other)?);
+    let runtime = &host.builder.runtime;
+    let name = ContainerName::new(NAME).map_err(io::Error::other)?;
     sandbox(host, uid, if run.has_network { host.network.as_deref() } else { Some("none") }).await?;
     let mut spec = ContainerSpec::new(name.clone(), run.image);
-    (spec.command, spec.env) = (Some(run.command), run.env.into_iter().collect());
+    spec.command = Some(run.command);
+    spec.env = run.env.into_iter().collect();
     // Like a best-effort pod: sudo works, and it is killed first when memory runs out.
-    (spec.security.no_new_privileges, spec.resources.oom_score_adj) = (false, Some(1000));
+    spec.security.no_new_privileges = false;
+    spec.resources.oom_score_adj = Some(1000);
     for (number, mount) in run.mounts.into_iter().enumerate() {
-        let (source, target) = (source(host, uid, number, mount.source)?, mount.target.display().to_string());
+        let source = source(host, uid, number, mount.source)?;
+        let target = mount.target.display().to_string();
         spec.mounts.push(Mount {
             source,
             target,
@@ -82,7 +86,8 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
 
 async fn sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result<()> {
     let Builder { images, runtime, fabric, addresses } = &*host.builder;
-    let (cluster, is_alone) = (&images.cluster, network == Some("none"));
+    let cluster = &images.cluster;
+    let is_alone = network == Some("none");
     let (gateways, fixed): (Vec<_>, Vec<_>) =
         host.hosts.iter().partition(|(_, address)| address == "host-gateway");
     let aliases: Vec<_> =

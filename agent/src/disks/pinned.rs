@@ -56,7 +56,8 @@ pub async fn run(local: Arc<Images>) {
 /// What the leader writes: pins, holds and untagged records. Empty when everything is in place.
 fn plan(view: &View, uid: &dyn Fn() -> String) -> Vec<Transaction> {
     let unchanged = |key: &str| TransactionBuilder::new().expect_unchanged(key, view.get(key.as_bytes()));
-    let (mut plans, mut pinned) = (Vec::new(), BTreeSet::new());
+    let mut plans = Vec::new();
+    let mut pinned = BTreeSet::new();
     for pod in holds::containers(view) {
         let Some(digest) = containers::image(&pod) else { continue };
         pinned.insert(digest.to_string());
@@ -173,7 +174,9 @@ mod tests {
     /// Applies the plan, and returns the references of all records.
     fn settle(bed: &mut Bed) -> Vec<String> {
         let uid = || "u".to_string();
-        plan(&bed.view(), &uid).into_iter().for_each(|transaction| bed.write(transaction.ops));
+        for transaction in plan(&bed.view(), &uid) {
+            bed.write(transaction.ops);
+        }
         let view = bed.view();
         assert!(plan(&view, &uid).is_empty(), "the second pass");
         let prefix = keys::prefix(images(), None);

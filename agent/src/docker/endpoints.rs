@@ -25,7 +25,8 @@ pub async fn connect(
     settings: Value,
 ) -> Result<Vec<String>, ApiError> {
     let view = objects.view(Freshness::Linearizable).await?;
-    let (network, usual) = (name_of(&view, word)?, networks::of_namespace(&view, pod.namespace));
+    let network = name_of(&view, word)?;
+    let usual = networks::of_namespace(&view, pod.namespace);
     let (endpoint, warnings) =
         docker_compat::network::endpoint(&network, settings).map_err(ApiError::BadRequest)?;
     let changed = change(objects, pod, |object| {

@@ -90,15 +90,16 @@ pub(super) fn own_ports(config: &Config, vxlan_port: u16) -> Finding {
         .is_ok_and(|mut all| all.any(|link| netfabric::is_our_link(&link.interface_name)));
     Finding::of(
         "ports",
-        match () {
-            () if TcpListener::bind((any, config.api_port)).is_err() => Err(taken(config.api_port, "tcp")),
-            () if UdpSocket::bind((any, config.mesh_port)).is_err() => Err(taken(config.mesh_port, "udp")),
-            () if !is_ours && UdpSocket::bind((any, vxlan_port)).is_err() => Err(format!(
+        if TcpListener::bind((any, config.api_port)).is_err() {
+            Err(taken(config.api_port, "tcp"))
+        } else if UdpSocket::bind((any, config.mesh_port)).is_err() {
+            Err(taken(config.mesh_port, "udp"))
+        } else if !is_ours && UdpSocket::bind((any, vxlan_port)).is_err() {
+            Err(format!(
                 "{vxlan_port}/udp is in use: remove the overlay that 'ip -d link show type vxlan' shows"
-            )),
-            () => {
-                Ok(format!("{}/tcp, {}/udp and {vxlan_port}/udp are free", config.api_port, config.mesh_port))
-            }
+            ))
+        } else {
+            Ok(format!("{}/tcp, {}/udp and {vxlan_port}/udp are free", config.api_port, config.mesh_port))
         },
     )
 }
@@ -109,11 +110,12 @@ fn read(path: &str) -> String {
 
 fn kernel(release: &str, has_cgroup_v2: bool) -> CheckResult {
     let oldest @ [major, minor] = if has_cgroup_v2 { OLDEST_KERNEL_WITH_CGROUP_V2 } else { OLDEST_KERNEL };
-    match release.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok()).ge(oldest) {
-        true => Ok(release.into()),
-        false => Err(format!(
+    if release.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok()).ge(oldest) {
+        Ok(release.into())
+    } else {
+        Err(format!(
             "{release} is older than {major}.{minor}, which containers need: install a newer kernel and reboot"
-        )),
+        ))
     }
 }
 
@@ -130,20 +132,20 @@ pub(super) async fn nfs_client(view: &raft_store::View) -> Option<Finding> {
     if !is_used {
         return None;
     }
-    let found = match blocking(|| has_file_system("nfs")).await.ok()? {
-        true => Ok("the kernel has an NFS client".into()),
-        false => Err("the kernel has no NFS client, so pods with NFS volumes cannot start here: install the kernel's full module package, then run 'modprobe nfs'".into()),
+    let found = if blocking(|| has_file_system("nfs")).await.ok()? {
+        Ok("the kernel has an NFS client".into())
+    } else {
+        Err("the kernel has no NFS client, so pods with NFS volumes cannot start here: install the kernel's full module package, then run 'modprobe nfs'".into())
     };
     Some(Finding::of("nfs", found))
 }
 
 fn overlay_module() -> CheckResult {
-    match has_file_system("overlay") {
-        true => Ok("vxlan, nf_tables, overlay".into()),
-        false => {
-            Err("overlayfs is not available: install the kernel's full module package, then run 'modprobe overlay'"
+    if has_file_system("overlay") {
+        Ok("vxlan, nf_tables, overlay".into())
+    } else {
+        Err("overlayfs is not available: install the kernel's full module package, then run 'modprobe overlay'"
                 .into())
-        }
     }
 }
 

@@ -52,7 +52,8 @@ impl Peer {
 
     /// `overlay_is_ready` waits for both nodes to set up the overlay, and yields whether they have.
     pub(super) async fn examine_member(self, overlay_is_ready: impl Future<Output = bool>) -> Vec<Finding> {
-        let (Peer { name, mesh, api_port, .. }, mut faults) = (&self, Vec::new());
+        let Peer { name, mesh, api_port, .. } = &self;
+        let mut faults = Vec::new();
         let connect =
             |to: IpAddr| with_retries(move || async move { TcpStream::connect((to, *api_port)).await.ok() });
         let (mtu, api) = tokio::join!(with_retries(|| probe_mesh(*mesh, MIN_PACKET)), connect(mesh.ip()));
@@ -217,7 +218,8 @@ async fn find_path_mtu(mesh: SocketAddr, mut lost: usize) -> usize {
 
 /// Reads the peer's time from the `Date` header of an API response.
 async fn peer_time(api: TcpStream) -> Option<Timestamp> {
-    let (mut api, mut response) = (tls::over(api, "skein").await.ok()?, [0; 512]);
+    let mut api = tls::over(api, "skein").await.ok()?;
+    let mut response = [0; 512];
     api.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await.ok()?;
     let count = api.read(&mut response).await.ok()?;
     let date =

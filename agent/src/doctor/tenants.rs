@@ -58,19 +58,21 @@ fn findings(view: &View) -> Vec<Finding> {
     let note = |((index, is_enforced), names): ((usize, bool), Vec<String>)| {
         let Grant { binding, subject, .. } = &grants[index];
         let kind = if binding.namespace.is_empty() { "ClusterRoleBinding" } else { "RoleBinding" };
-        let (who, list) = (format!("{subject} ({kind} {})", binding.name), names.join(", "));
+        let who = format!("{subject} ({kind} {})", binding.name);
+        let list = names.join(", ");
         let fixes = names
             .iter()
             .map(|name| format!("skein label --overwrite namespace {name} {}=baseline", ENFORCE[0]));
-        let text = match is_enforced {
-            true => format!(
+        let text = if is_enforced {
+            format!(
                 "{who} can remove the Pod Security labels of namespace {list}: bind a role that cannot change \
                  namespaces, such as admin"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "{who} can run privileged pods in namespace {list}, and so become root on a node: run '{}'",
                 fixes.collect::<Vec<_>>().join("; ")
-            ),
+            )
         };
         Finding::note(TOPIC, text)
     };

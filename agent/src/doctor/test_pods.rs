@@ -108,15 +108,18 @@ impl TestPods {
             if let Some(pods) = running.upgrade() {
                 return Ok(pods);
             }
-            let (client, server) = (Namespace::create().await?, Namespace::create().await?);
+            let client = Namespace::create().await?;
+            let server = Namespace::create().await?;
             let listener = listen(&server, addresses.server.port()).await?;
             let service = service_port(layout.test_service(), addresses.server);
             let pods = [
                 client.pod("client", addresses.client, Vec::new()),
                 server.pod("server", *addresses.server.ip(), vec![service]),
             ];
-            let ((stop, stopped), (attached, ready)) = (oneshot::channel(), oneshot::channel());
-            let (fabric, namespaces) = (fabric.clone(), (client.clone(), server));
+            let (stop, stopped) = oneshot::channel();
+            let (attached, ready) = oneshot::channel();
+            let fabric = fabric.clone();
+            let namespaces = (client.clone(), server);
             spawn(async move {
                 run(&fabric, pods, listener, attached, stopped).await;
                 drop(namespaces);

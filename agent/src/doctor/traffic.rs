@@ -78,7 +78,8 @@ async fn to_node(cluster: &Cluster, pods: &TestPods, layout: &Layout, member: &M
 /// Sends random bytes to an echo server and compares the response.
 async fn exchange(pods: &TestPods, server: SocketAddrV4) -> Result<(), Failure> {
     let mut stream = connect(pods, server).await?;
-    let (mut sent, mut received) = (vec![0; PAYLOAD_BYTES], vec![0; PAYLOAD_BYTES]);
+    let mut sent = vec![0; PAYLOAD_BYTES];
+    let mut received = vec![0; PAYLOAD_BYTES];
     clock::fill_random(&mut sent);
     let (mut reader, mut writer) = stream.split();
     let transfer = async { tokio::try_join!(writer.write_all(&sent), reader.read_exact(&mut received)) };

@@ -97,7 +97,8 @@ impl Drills {
     /// Probes the voters, because the store learns of a failure only a moment later.
     async fn situation(&self, view: &View) -> Situation {
         let Cluster { mesh, store, .. } = &*self.cluster;
-        let (me, voters) = (self.cluster.me(), &view.members().voters);
+        let me = self.cluster.me();
+        let voters = &view.members().voters;
         let is_silent = async |id: &NodeId| (*id != me && !self.pings.reach(mesh, *id).await).then_some(*id);
         let silent = join_all(voters.iter().map(is_silent)).await.into_iter().flatten();
         let down = silent.chain(unable_to_write(store, view)).map(|id| mesh.name_of(id));
@@ -112,7 +113,8 @@ impl Drills {
 
     /// The drill takes effect after [`DRILL_DELAY`], in which the response and the audit entry are written.
     async fn perform(&self, record: Record) -> io::Result<()> {
-        let (run, mesh_port) = (self.cluster.config.run.clone(), self.cluster.identity.member.address.port());
+        let run = self.cluster.config.run.clone();
+        let mesh_port = self.cluster.identity.member.address.port();
         let kind = record.drill.kind;
         let isolation = match kind {
             DrillKind::StopAgent => None,
@@ -161,7 +163,8 @@ impl Drills {
 
     /// Ends this node's drill if it has this ID.
     pub(super) async fn end_here(&self, id: &str) -> Result<(), DrillError> {
-        let (_changing, run) = (self.changing.lock().await, &self.cluster.config.run);
+        let _changing = self.changing.lock().await;
+        let run = &self.cluster.config.run;
         if local::running(run).is_some_and(|own| own.record.drill.id == id) {
             info!("ending the drill early");
             local::end(run).map_err(failed)?;
@@ -171,7 +174,8 @@ impl Drills {
 
     /// This node's running drill. Without one, removes any leftovers.
     async fn running_or_clean_up(&self) -> Option<Drill> {
-        let (_changing, run) = (self.changing.lock().await, &self.cluster.config.run);
+        let _changing = self.changing.lock().await;
+        let run = &self.cluster.config.run;
         let running = local::running(run);
         if running.is_none()
             && let Err(error) = local::end(run)

@@ -27,7 +27,8 @@ struct Inner {
 
 impl Credential {
     pub fn new(identity: &Identity) -> Result<Credential, PkiError> {
-        let (ca, key) = (identity.ca_certificate.clone(), identity.key.clone());
+        let ca = identity.ca_certificate.clone();
+        let key = identity.key.clone();
         let pair = certified(&identity.certificate, &ca, &key)?;
         let current = RwLock::new((identity.certificate.clone(), pair));
         Ok(Credential(Arc::new(Inner { ca_certificate: ca, key, current })))

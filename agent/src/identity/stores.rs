@@ -110,7 +110,8 @@ impl Stores {
 
     /// A path with this name that does not exist yet.
     fn unused_path(&self, name: &str) -> PathBuf {
-        let (mut path, mut count) = (self.0.join(name), 1);
+        let mut path = self.0.join(name);
+        let mut count = 1;
         while path.exists() {
             count += 1;
             path = self.0.join(format!("{name}.{count}"));

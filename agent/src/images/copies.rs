@@ -121,7 +121,8 @@ impl Images {
         if blobs.iter().all(|(digest, _)| self.store.has(digest)) {
             return Ok(());
         }
-        let (holders, failed) = (holders(image), Mutex::new(self.cluster.suspects()));
+        let holders = holders(image);
+        let failed = Mutex::new(self.cluster.suspects());
         let fetch = async |(digest, size): &(Digest, u64)| {
             let lock = self.lock_of(digest);
             let _one = lock.lock().await;
@@ -132,9 +133,10 @@ impl Images {
             let holders = if holders.is_empty() { "none".into() } else { holders.join(", ") };
             let digest = digest.to_string();
             let reference = Image::of(image).spec().reference().to_string();
-            Err(match damaged {
-                true => ImageError::NoGoodCopy { digest, reference, holders },
-                false => ImageError::NoHolder { digest, holders },
+            Err(if damaged {
+                ImageError::NoGoodCopy { digest, reference, holders }
+            } else {
+                ImageError::NoHolder { digest, holders }
             })
         };
         stream::iter(blobs.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_BLOBS, fetch).await
@@ -212,8 +214,8 @@ impl Images {
         let (sender, writer) = self.writer(*digest, size);
         // The writer detects a truncated stream, whatever the cause.
         loop {
-            let (mut chunk, mut next) =
-                (Vec::with_capacity(CHUNK_BYTES), (&mut receive).take(CHUNK_BYTES as u64));
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+            let mut next = (&mut receive).take(CHUNK_BYTES as u64);
             let Ok(Ok(1..)) = tokio::time::timeout(IDLE_TIMEOUT, next.read_to_end(&mut chunk)).await else {
                 break;
             };
@@ -241,7 +243,8 @@ impl Images {
 
     /// Sends a blob. One that turns out to be corrupt no longer counts as a copy.
     pub async fn send(&self, digest: &Digest, file: std::fs::File, to: &mut (impl AsyncWrite + Unpin)) {
-        let (mut file, mut hasher) = (tokio::fs::File::from_std(file), Sha256::new());
+        let mut file = tokio::fs::File::from_std(file);
+        let mut hasher = Sha256::new();
         let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(count @ 1..) = file.read(&mut buffer).await {
             hasher.update(&buffer[..count]);
@@ -250,7 +253,8 @@ impl Images {
             }
         }
         if Digest::from_bytes(hasher.finalize().into()) != *digest {
-            let (store, digest) = (self.store.clone(), *digest);
+            let store = self.store.clone();
+            let digest = *digest;
             if let Ok(false) = clock::blocking(move || store.verify(&digest)).await {
                 warn!(%digest, "a blob is corrupted on this node: moved it aside");
             }
@@ -263,7 +267,8 @@ impl Images {
         archive: impl BufRead + Send + 'static,
         name: Option<String>,
     ) -> Result<Vec<Object>, ImageError> {
-        let (store, wanted) = (self.store.clone(), platforms::wanted(&self.cluster.store.view()));
+        let store = self.store.clone();
+        let wanted = platforms::wanted(&self.cluster.store.view());
         let refuses = |name: Option<&str>| match name {
             None => Some(ImageError::NoName.to_string()),
             Some(name) => named(name).err().map(|error| error.to_string()),

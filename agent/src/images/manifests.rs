@@ -70,7 +70,8 @@ impl Images {
         let mut entries = self.pushed_platforms(&view, repository, &document).await?;
         let image = entries.first().and_then(|(_, image)| *image);
         let needed = self.needed(&view, repository, (digest, bytes), image).await?;
-        let (store, copy) = (self.store.clone(), bytes.to_vec());
+        let store = self.store.clone();
+        let copy = bytes.to_vec();
         let put = clock::blocking(move || store.put(&digest, copy.len() as u64, copy.as_slice())).await;
         put.map_err(|error| busy(&error))?.map_err(|error| busy(&error))?;
         for blob in needed.seen.iter().filter(|(blob, _)| !self.store.renew(blob)) {
@@ -118,7 +119,8 @@ impl Images {
         repository: &str,
         index: &Document,
     ) -> Result<Vec<(String, Option<Digest>)>, Fault> {
-        let (mut architectures, mut entries) = (["amd64", "arm64"].map(String::from), Vec::new());
+        let mut architectures = ["amd64", "arm64"].map(String::from);
+        let mut entries = Vec::new();
         let wanted = platforms::wanted(view);
         architectures.sort_by_key(|architecture| !wanted.contains(architecture));
         for architecture in architectures {

@@ -152,7 +152,8 @@ impl Images {
             return Value::Null;
         };
         let pull_request = PullRequest { reference, ..pull_request.clone() };
-        let (key, first) = (pull_request.key(), puller(cluster, &pull_request.reference));
+        let key = pull_request.key();
+        let first = puller(cluster, &pull_request.reference);
         let here = self.progress_of(&key);
         if !here.is_null() || first == cluster.me() || cluster.store.view().version() < features::PULLS {
             return here;
@@ -187,9 +188,11 @@ impl Images {
             let mut running = self.pulls.running.lock();
             let joined = running.get(&key).map(|running| running.ended.clone());
             joined.filter(|ended| ended.has_changed().is_ok()).unwrap_or_else(|| {
-                let ((sender, ended), progress) = (watch::channel(None), Arc::<Progress>::default());
+                let (sender, ended) = watch::channel(None);
+                let progress = Arc::<Progress>::default();
                 running.insert(key.clone(), Running { ended: ended.clone(), progress: progress.clone() });
-                let (images, pull_request) = (self.clone(), pull_request.clone());
+                let images = self.clone();
+                let pull_request = pull_request.clone();
                 clock::spawn(async move {
                     let outcome = images.pull_now(&pull_request, &progress).await;
                     let mut running = images.pulls.running.lock();
@@ -288,7 +291,9 @@ impl Images {
         stream::iter(lacking.into_iter().map(Ok))
             .try_for_each_concurrent(CONCURRENT_BLOBS, |blob| self.download_blob(registry, blob, progress))
             .await?;
-        let (store, manifest, size) = (self.store.clone(), found.manifest, found.document.len() as u64);
+        let store = self.store.clone();
+        let manifest = found.manifest;
+        let size = found.document.len() as u64;
         let put = clock::blocking(move || store.put(&manifest, size, found.document.as_slice()));
         put.await.map_err(|error| PullError::Store(error.to_string()))?.map_err(store_error)?;
         let blobs = std::iter::once((manifest, size)).chain(found.blobs).collect();
@@ -334,7 +339,8 @@ fn check_space(data: &Path, blobs: &[(Digest, u64)]) -> Result<(), PullError> {
     if needed <= free {
         return Ok(());
     }
-    let (needed, free) = (needed >> 20, free >> 20);
+    let needed = needed >> 20;
+    let free = free >> 20;
     Err(PullError::Store(format!(
         "not enough disk space: the image is {needed} MiB compressed, and {} has {free} MiB free; remove images with 'skein image rm'",
         data.display()

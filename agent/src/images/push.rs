@@ -98,7 +98,9 @@ impl Images {
         root: Digest,
         all: &[(Digest, u64)],
     ) -> Result<Option<Payload>, ImageError> {
-        let (mut manifests, mut blobs, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut manifests = Vec::new();
+        let mut blobs = Vec::new();
+        let mut seen = BTreeSet::new();
         let mut waiting = VecDeque::from([root]);
         while let Some(digest) = waiting.pop_front() {
             if !all.iter().any(|(blob, _)| *blob == digest) {

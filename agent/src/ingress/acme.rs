@@ -27,7 +27,8 @@ const ISSUERS: [&Kind; 2] = [Issuer::KIND, ClusterIssuer::KIND];
 
 pub fn proofs(store: Store) -> Challenges {
     Box::new(move |token| {
-        let (store, key) = (store.clone(), format!("{PROOFS}{token}"));
+        let store = store.clone();
+        let key = format!("{PROOFS}{token}");
         Box::pin(async move { Some(store.linearizable().await?.get(key.as_bytes())?.value().to_vec()) })
     })
 }
@@ -111,12 +112,13 @@ pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
         let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
         changes.set_keys(kinds.map(|kind| api::definitions::key(kind.group, kind.plural)));
         let leader = Arc::new(Leader::new(cluster.clone(), objects.clone(), epoch));
-        let (mut ordering, mut signing) = (BTreeMap::new(), BTreeMap::new());
+        let mut ordering = BTreeMap::new();
+        let mut signing = BTreeMap::new();
         loop {
             let view = changes.view();
             ingresses.follow(&view);
-            let (mut ordered, signed) =
-                (desired_certificates(&ingresses, &view), signed::desired(&ingresses.ours(), &view));
+            let mut ordered = desired_certificates(&ingresses, &view);
+            let signed = signed::desired(&ingresses.ours(), &view);
             drop(view);
             for place in signed.values().filter_map(signed::Desired::claim) {
                 ordered.remove(&place);

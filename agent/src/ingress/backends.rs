@@ -70,7 +70,8 @@ impl Backends {
         if dead.is_empty() {
             return Vec::new();
         }
-        let (networks, members) = (Networks::in_view(view), roster::in_view(view));
+        let networks = Networks::in_view(view);
+        let members = roster::in_view(view);
         let members = members.iter().filter(|member| dead.contains(&&member.name));
         members.flat_map(|member| networks.all().filter_map(|network| network.block(member.block))).collect()
     }

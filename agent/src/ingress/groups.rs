@@ -106,7 +106,8 @@ impl Groups {
 
     /// Advances the routes to this view. Returns whether any were rebuilt.
     pub fn follow(&mut self, view: &View, opener: &Opener) -> bool {
-        let (mut changed, mut stale) = (self.ingresses.follow(view), self.with_changed_secrets(view));
+        let mut changed = self.ingresses.follow(view);
+        let mut stale = self.with_changed_secrets(view);
         stale.extend(changed.iter().flat_map(|key| self.readers_of(key)));
         changed.retain(|key| {
             match self.ingresses.why_unserved(key) {
@@ -153,7 +154,8 @@ impl Groups {
         }
         let served = loose.into_iter().filter_map(|key| Some((self.ingresses.served(&key)?, key)));
         for members in connected(served.collect()) {
-            let ((group, is_locked), id) = (Group::of(members, view, opener), self.next_id);
+            let (group, is_locked) = Group::of(members, view, opener);
+            let id = self.next_id;
             self.readers.extend(group.inputs.iter().map(|key| (key.clone(), id)));
             self.locked.extend(is_locked.then_some(id));
             self.unpublished.insert(id);
@@ -205,11 +207,15 @@ impl Groups {
 fn connected(all: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
     let mut users: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
     for (index, (one, _)) in all.iter().enumerate() {
-        host_keys(one).for_each(|host| users.entry(host).or_default().push(index));
+        for host in host_keys(one) {
+            users.entry(host).or_default().push(index);
+        }
     }
-    let (mut left, mut parts) = (all.into_iter().map(Some).collect::<Vec<_>>(), Vec::new());
+    let mut left = all.into_iter().map(Some).collect::<Vec<_>>();
+    let mut parts = Vec::new();
     for first in 0..left.len() {
-        let (mut part, mut waiting) = (Vec::new(), vec![first]);
+        let mut part = Vec::new();
+        let mut waiting = vec![first];
         while let Some(index) = waiting.pop() {
             let Some(member) = left[index].take() else { continue };
             waiting.extend(host_keys(member.0).filter_map(|host| users.remove(&host)).flatten());
@@ -224,7 +230,9 @@ fn connected(all: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
 impl Group {
     /// Also returns whether a Secret could not be decrypted.
     fn of(members: Vec<(&Object, Key)>, view: &View, opener: &Opener) -> (Group, bool) {
-        let (mut group, mut routes, mut is_locked) = (Group::default(), Routes::default(), false);
+        let mut group = Group::default();
+        let mut routes = Routes::default();
+        let mut is_locked = false;
         for (ingress, key) in &members {
             let faults = routes.add(ingress, &mut |namespace, name| {
                 let key = keys::object(Secret::KIND, namespace, name).into_bytes();
@@ -255,7 +263,9 @@ impl Group {
 fn shared_hosts(ingresses: &[(&Object, Key)]) -> Vec<Fault> {
     let mut users: BTreeMap<&str, Vec<&(&Object, Key)>> = BTreeMap::new();
     for one in ingresses {
-        ingress::hosts(one.0).for_each(|host| users.entry(host).or_default().push(one));
+        for host in ingress::hosts(one.0) {
+            users.entry(host).or_default().push(one);
+        }
     }
     users.retain(|_, users| users.iter().any(|(one, _)| one.namespace() != users[0].0.namespace()));
     let faults = users.iter().flat_map(|(host, users)| {

@@ -64,11 +64,14 @@ impl Ports {
     /// Opens or closes the ports to match the desired state.
     pub fn open(&mut self, view: &View, me: &str) -> Listening {
         let Some((proxy, threads)) = self.running.as_ref().filter(|_| self.is_wanted) else {
-            self.served.iter_mut().filter_map(Option::take).for_each(|served| served.abort());
+            for served in self.served.iter_mut().filter_map(Option::take) {
+                served.abort();
+            }
             return Listening::Unwanted;
         };
         proxy.sweep();
-        let (_there, mut state) = (threads.enter(), Listening::Open);
+        let _there = threads.enter();
+        let mut state = Listening::Open;
         for (served, port) in self
             .served
             .iter_mut()
@@ -119,7 +122,8 @@ fn bind(port: u16, restricted_to: Option<&[Ipv4Net]>) -> io::Result<TcpListener>
 
 /// A published port has no socket, but still receives the connections.
 fn publisher(view: &View, me: &str, port: u16) -> Option<String> {
-    let (prefix, text) = (keys::prefix(Pod::KIND, None), format!("\"hostPort\":{port}"));
+    let prefix = keys::prefix(Pod::KIND, None);
+    let text = format!("\"hostPort\":{port}");
     let named = view
         .prefix(prefix.as_bytes(), None)
         .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(|pod| pod.contains(&text)));
@@ -143,7 +147,8 @@ fn start(cluster: &Cluster) -> io::Result<(Arc<Proxy>, &'static Runtime)> {
 
 async fn keep_log(proxy: Arc<Proxy>, path: PathBuf) {
     loop {
-        let (lines, path) = (proxy.logged().await, path.clone());
+        let lines = proxy.logged().await;
+        let path = path.clone();
         // A full disk is reported elsewhere.
         let _ = blocking(move || append(&path, &lines)).await;
         tokio::time::sleep(LOG_PAUSE).await;

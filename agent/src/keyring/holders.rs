@@ -82,7 +82,10 @@ mod tests {
     }
 
     fn step(core: &mut Holders, at: u64, voters: &[u64], promoting: &[u64], held: &[u64]) -> Step {
-        let (voters, promoting, all, held) = (ids(voters), ids(promoting), keys(&[1, 2, 3, 4]), keys(held));
+        let voters = ids(voters);
+        let promoting = ids(promoting);
+        let all = keys(&[1, 2, 3, 4]);
+        let held = keys(held);
         core.next(Millis(at), &Inputs { voters: &voters, promoting: &promoting, keys: &all, held: &held })
     }
 
@@ -131,7 +134,9 @@ mod tests {
     #[test]
     fn a_removed_voter_keeps_its_wrap_until_it_is_demoted() {
         let mut core = Holders::default();
-        let (voters, held, listed) = (ids(&[1, 2]), keys(&[1, 2]), keys(&[1]));
+        let voters = ids(&[1, 2]);
+        let held = keys(&[1, 2]);
+        let listed = keys(&[1]);
         let inputs = Inputs { voters: &voters, promoting: &BTreeSet::new(), keys: &listed, held: &held };
         assert_eq!(core.next(Millis(0), &inputs), Step::Nothing);
         assert_eq!(core.next(Millis(60_000), &inputs), Step::Nothing);
@@ -140,7 +145,8 @@ mod tests {
     #[test]
     fn a_node_with_a_new_key_gets_a_new_wrap() {
         let mut core = Holders::default();
-        let (voters, mut held) = (ids(&[1, 2]), keys(&[1, 2]));
+        let voters = ids(&[1, 2]);
+        let mut held = keys(&[1, 2]);
         held.insert(NodeId(2), [99; 32]);
         let inputs =
             Inputs { voters: &voters, promoting: &BTreeSet::new(), keys: &keys(&[1, 2]), held: &held };

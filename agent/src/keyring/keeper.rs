@@ -105,7 +105,8 @@ impl Keeper {
     ) -> Result<bool, KeepError> {
         let members = view.members();
         let voters = members.voters.iter().chain(&members.voters_outgoing).copied().collect();
-        let (keys, held) = (self.cache.keys.clone(), ring.held());
+        let keys = self.cache.keys.clone();
+        let held = ring.held();
         let inputs = Inputs { voters: &voters, promoting, keys: &keys, held: &held };
         let Step::Seal { to, new_data_key } = self.core.next(Millis(clock::millis()), &inputs) else {
             if view.version() >= features::ACCESS_CONTROL && ring.token_key().is_none() {
@@ -202,7 +203,8 @@ pub async fn publish(keyring: KeyAccess) {
     let own = roster::key(cluster.name());
     let mut changes = cluster.store.subscribe().prefix(KEY).prefix(own.as_str());
     let mut prefix_changes = PrefixChanges::below([KEY, own.as_str()]);
-    let (mut cleaned, mut published) = (false, false);
+    let mut cleaned = false;
+    let mut published = false;
     loop {
         let view = changes.view();
         if !cleaned && view.get(KEY.as_bytes()).is_some() {
@@ -277,20 +279,19 @@ pub fn note(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String
     let voters: BTreeSet<NodeId> = members.voters.iter().chain(&members.voters_outgoing).copied().collect();
     let held: BTreeSet<NodeId> = ring.held().into_keys().collect();
     let list = |ids: &BTreeSet<NodeId>| ids.iter().map(|id| name(*id)).collect::<Vec<_>>().join(", ");
-    match () {
-        () if leader.is_some_and(|leader| !held.contains(&leader)) => Some(format!(
+    if leader.is_some_and(|leader| !held.contains(&leader)) {
+        Some(format!(
             "the leader cannot open the keyring (sealed to: {}): nodes cannot join and certificates cannot \
              be renewed. On the leader, run 'skein cluster unlock --recovery-key FILE'. If the recovery key \
              is lost, move to a new cluster with 'skein snapshot save' and 'skein snapshot restore' before \
              the certificates expire in a few days",
             list(&held)
-        )),
-        () if held != voters => {
-            Some(format!("the keyring is sealed to {}, but the voters are {}", list(&held), list(&voters)))
-        }
-        () if ring.recovery().is_none() => {
-            Some("the keyring has no recovery key: create one with 'skein cluster recovery-key'".into())
-        }
-        () => None,
+        ))
+    } else if held != voters {
+        Some(format!("the keyring is sealed to {}, but the voters are {}", list(&held), list(&voters)))
+    } else if ring.recovery().is_none() {
+        Some("the keyring has no recovery key: create one with 'skein cluster recovery-key'".into())
+    } else {
+        None
     }
 }

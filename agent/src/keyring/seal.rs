@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn opening_requires_the_recipients_key_and_the_same_context() {
-        let (own, other) = (SealKey::from_bytes([1; 32]), SealKey::from_bytes([2; 32]));
+        let own = SealKey::from_bytes([1; 32]);
+        let other = SealKey::from_bytes([2; 32]);
         let sealed = seal(&own.public(), [3; 32], b"here", b"secret").unwrap();
         assert_eq!(open(&own, b"here", &sealed).unwrap().as_slice(), b"secret");
         assert!(open(&other, b"here", &sealed).is_none());

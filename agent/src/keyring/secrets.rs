@@ -69,7 +69,8 @@ impl Secrets {
 
     /// A copy with only the data keys, for a node that needs to read Secrets.
     pub fn only_data_keys(&self) -> Secrets {
-        let (generation, data_keys) = (self.generation, self.data_keys.clone());
+        let generation = self.generation;
+        let data_keys = self.data_keys.clone();
         Secrets { ca_key: String::new(), generation, data_keys, service_account_key: None }
     }
 
@@ -178,7 +179,9 @@ mod tests {
         assert_eq!(generation_of(&first), Some(1));
         assert_eq!(generation_of(&first[..20]), None);
         let in_use = BTreeSet::from([1]);
-        (2..=5).for_each(|byte| secrets.rotate([byte; 32], &in_use));
+        for byte in 2..=5 {
+            secrets.rotate([byte; 32], &in_use);
+        }
         let kept = |secrets: &Secrets| secrets.data_keys.keys().copied().collect::<Vec<u64>>();
         assert_eq!(kept(&secrets), [1, 4, 5]);
         assert!(secrets.open_secret(b"a/b", &first).is_ok());

@@ -24,7 +24,8 @@ pub struct TokenKey(EcdsaKeyPair);
 impl TokenKey {
     pub fn from_pem(pem: &str) -> Option<TokenKey> {
         let der = Zeroizing::new(PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).ok()?);
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, clock::secure_random());
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = clock::secure_random();
         EcdsaKeyPair::from_pkcs8(algorithm, der.secret_pkcs8_der(), &random).ok().map(TokenKey)
     }
 

@@ -54,9 +54,10 @@ pub struct Addresses {
 
 impl std::fmt::Display for Addresses {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.listed == self.local {
-            true => write!(f, "{}", self.listed),
-            false => write!(f, "{} (advertised as {})", self.local, self.listed),
+        if self.listed == self.local {
+            write!(f, "{}", self.listed)
+        } else {
+            write!(f, "{} (advertised as {})", self.local, self.listed)
         }
     }
 }
@@ -123,7 +124,8 @@ pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
 pub fn new_address(cluster: &Cluster) -> Option<Addresses> {
     let others = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
     let others = others.map(|member| cluster.mesh.hint(member.node_id()).unwrap_or(member.address));
-    let (old, own) = (Addresses::of(&cluster.identity), own());
+    let old = Addresses::of(&cluster.identity);
+    let own = own();
     let local = choose_address(old.local, cluster.config.address, &own, others.chain([DEFAULT_ROUTE_PROBE]));
     Some(old.moved(local.unwrap_or(old.local), cluster.config.advertise_address, &own))
         .filter(|new| *new != old)
@@ -220,7 +222,8 @@ mod tests {
     fn an_address_is_replaced_only_by_a_local_one_that_reaches_the_others() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let others = || ["127.0.0.1:7443".parse().unwrap()].into_iter();
-        let (old, new) = (ip("10.0.0.1"), ip("127.0.0.1"));
+        let old = ip("10.0.0.1");
+        let new = ip("127.0.0.1");
         assert_eq!(
             choose_address(old, None, &[old, new].into(), others()),
             None,

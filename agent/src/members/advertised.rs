@@ -65,9 +65,10 @@ fn is_local(address: IpAddr) -> bool {
 /// Whether a node that is seen as `seen` may be listed as `advertised`. Without NAT, a machine with several
 /// addresses may be seen with any of them.
 fn compare(seen: IpAddr, advertised: IpAddr, is_local: impl Fn(IpAddr) -> bool) -> Result<(), AddressError> {
-    match seen == advertised || is_local(seen) && is_local(advertised) {
-        true => Ok(()),
-        false => Err(AddressError::SeenAs { seen, advertised }),
+    if seen == advertised || is_local(seen) && is_local(advertised) {
+        Ok(())
+    } else {
+        Err(AddressError::SeenAs { seen, advertised })
     }
 }
 

@@ -41,8 +41,8 @@ pub fn report_duplicate(cluster: &Cluster, from: NodeId, [one, other]: &[String;
     error!(%name, %one, %other, "two machines have the same node identity because a disk was cloned; rejecting both");
     let places = format!("{one} and {other}");
     // The other machine may be talking to a different member, so the store notifies it and everyone else.
-    let (store, record) =
-        (cluster.store.clone(), TransactionBuilder::new().put(&key(&name), &places).build());
+    let store = cluster.store.clone();
+    let record = TransactionBuilder::new().put(&key(&name), &places).build();
     clock::spawn(async move {
         if let Err(error) = store.transact(record, None).await {
             error!(%error, "cannot record the duplicate identity in the store: only machines that contact this node are notified");

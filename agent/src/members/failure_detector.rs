@@ -97,7 +97,8 @@ async fn store(cluster: &Cluster, epoch: Epoch, write: Write) -> bool {
 fn members_input(store: &Store) -> liveness::Input {
     let view = store.view();
     let members = in_view(&view);
-    let (millis, now) = (clock::millis(), clock::agreed());
+    let millis = clock::millis();
+    let now = clock::agreed();
     let wall = now.as_millisecond();
     let at = |written: i64| millis.saturating_sub(u64::try_from(wall - written).unwrap_or(0));
     let node = |member: &Member| {

@@ -102,7 +102,9 @@ fn exchange_state(
         return;
     }
     let to = others[(crate::clock::random_u64() % others.len() as u64) as usize];
-    let (mesh, feedback, state) = (mesh.clone(), feedback.clone(), core.state());
+    let mesh = mesh.clone();
+    let feedback = feedback.clone();
+    let state = core.state();
     spawn(async move {
         if let Ok(Response::Exchanged(theirs)) = mesh.request(to, Request::Exchange(state)).await {
             let _ = feedback.send(GossipRequest::Input(Input::Exchange(theirs)));

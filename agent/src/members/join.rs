@@ -306,7 +306,9 @@ pub fn joining(member: &Member, network: &ClusterNetwork, view: &View) -> Transa
         }
         // Older agents run only on amd64 and do not label their nodes.
         if view.version() < control::features::PLATFORMS {
-            ARCHITECTURE_LABELS.iter().for_each(|label| node.set_label(label, "amd64"));
+            for label in ARCHITECTURE_LABELS.iter() {
+                node.set_label(label, "amd64");
+            }
         }
         node
     };

@@ -111,8 +111,11 @@ impl Liveness {
             Input::Suspects(suspects) => self.suspects = suspects,
             Input::Members { members, voters, dead, away, upgrading, paused_since, released } => {
                 self.upgrading = upgrading;
-                (self.members, self.voters, self.away) = (members, voters, away);
-                (self.paused_since, self.released) = (paused_since, released);
+                self.members = members;
+                self.voters = voters;
+                self.away = away;
+                self.paused_since = paused_since;
+                self.released = released;
                 self.update_dead(now, dead, &mut effects);
             }
             Input::Report { inquiry, voter, found } => {
@@ -173,7 +176,8 @@ impl Liveness {
         if !inquiry.waiting.iter().all(|waiting| *waiting == node) {
             return;
         }
-        let (unreached, kernel) = (inquiry.unreached.len(), inquiry.kernel);
+        let unreached = inquiry.unreached.len();
+        let kernel = inquiry.kernel;
         self.open.remove(&node);
         match unreached * 2 > self.voters.len() {
             true if !kernel => self.handle_silence(now, node, effects),
@@ -298,8 +302,10 @@ mod tests {
         released: Option<u64>,
     ) -> Input {
         let dead = dead.iter().map(|(node, at)| (NodeId(*node), *at)).collect();
-        let (members, voters) = (ids(1..=members), ids(1..=voters));
-        let (away, upgrading) = (BTreeSet::new(), BTreeMap::new());
+        let members = ids(1..=members);
+        let voters = ids(1..=voters);
+        let away = BTreeSet::new();
+        let upgrading = BTreeMap::new();
         Input::Members { members, voters, dead, away, upgrading, paused_since, released }
     }
 
@@ -486,7 +492,9 @@ mod tests {
     #[test]
     fn the_eviction_pause_ends_after_five_quiet_minutes() {
         let mut core = cluster(9, 3);
-        (5..=8).for_each(|node| drop(kill(&mut core, 2_000, node)));
+        for node in 5..=8 {
+            drop(kill(&mut core, 2_000, node));
+        }
         assert!(!core.handle(301_999, Input::Tick).contains(&Effect::EvictionPause(false)));
         assert!(core.handle(302_000, Input::Tick).contains(&Effect::EvictionPause(false)));
     }

@@ -102,7 +102,8 @@ impl Membership {
 
     /// For simulations: a core that has known these members for long, and its first timers.
     pub fn settled(me: NodeId, ids: &[u64], seed: u64) -> (Membership, Vec<Effect>) {
-        let (mut core, mut runtime) = (Membership::new(me, 1, seed), AccumulatingRuntime::new());
+        let mut core = Membership::new(me, 1, seed);
+        let mut runtime = AccumulatingRuntime::new();
         let others = ids.iter().filter(|id| **id != me.0).map(|id| Gossiper { id: *id, boot: 1 << 20 });
         let _ = core.foca.apply_many(others.map(Known::alive), false, &mut runtime);
         let effects = core.effects(runtime, false);

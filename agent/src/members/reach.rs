@@ -19,7 +19,8 @@ const MISSED_ROUNDS: u32 = 3;
 
 /// Runs while this node is the leader.
 pub async fn run(cluster: &Cluster, pings: &Pings) {
-    let (mut missed, mut rounds) = (BTreeSet::new(), 0);
+    let mut missed = BTreeSet::new();
+    let mut rounds = 0;
     loop {
         tokio::time::sleep(timing::PATH_ROUND.get()).await;
         // A node's announcements of its incarnation keep its connection to the leader open.

@@ -25,9 +25,10 @@ pub async fn run(store: &Store, epoch: Epoch) {
         }
         // A failed attempt is retried even if nothing changes.
         let changed = views.changed();
-        let ended = match due {
-            true => matches!(tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changed).await, Ok(Err(_))),
-            false => changed.await.is_err(),
+        let ended = if due {
+            matches!(tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changed).await, Ok(Err(_)))
+        } else {
+            changed.await.is_err()
         };
         if ended {
             return;
@@ -55,10 +56,12 @@ async fn try_raise(store: &Store, epoch: Epoch, view: &View) -> bool {
 /// Why a binary with these supported versions cannot join this cluster. `None` if it can.
 pub fn incompatibility(cluster: Version, binary: Supported) -> Option<String> {
     let Supported { oldest, newest } = binary;
-    let how = match () {
-        () if binary.holds(cluster) => return None,
-        () if newest < cluster => "too old: upgrade skein on this machine, then join again",
-        () => "too new: upgrade skein on all nodes first, or join with the version that they run",
+    let how = if binary.holds(cluster) {
+        return None;
+    } else if newest < cluster {
+        "too old: upgrade skein on this machine, then join again"
+    } else {
+        "too new: upgrade skein on all nodes first, or join with the version that they run"
     };
     Some(format!(
         "the cluster is at version {cluster}, and the binary on this machine supports {oldest} to {newest}: it is {how}"

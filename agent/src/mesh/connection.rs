@@ -142,7 +142,8 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
         packets.restart(pair.0);
     }
     let send = |datagram| drop(connection.send_datagram(wire::encode(&datagram).into()));
-    let (serving, mut idleness) = (Arc::new(()), Idleness::default());
+    let serving = Arc::new(());
+    let mut idleness = Idleness::default();
     let mut checks = tokio::time::interval(timing::MESH_IDLE_CHECK);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     checks.reset();

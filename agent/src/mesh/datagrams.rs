@@ -56,7 +56,9 @@ impl Mesh {
     /// Sends a datagram to every other member.
     pub fn broadcast(&self, datagram: &Datagram) {
         let others = self.0.roster.all().into_iter().map(|member| member.node_id());
-        others.filter(|id| *id != self.me()).for_each(|id| self.send_datagram(id, datagram));
+        for id in others.filter(|id| *id != self.me()) {
+            self.send_datagram(id, datagram);
+        }
     }
 
     /// Opens a connection, or keeps it from becoming idle.
@@ -74,7 +76,8 @@ impl Mesh {
 
     /// Returns whether the member is known to read packets, if one was sent.
     fn send_packet(&self, to: NodeId, datagram: &Datagram) -> Option<bool> {
-        let (member, socket) = (self.0.roster.get(to)?, self.0.mesh.socket.get()?.upgrade()?);
+        let member = self.0.roster.get(to)?;
+        let socket = self.0.mesh.socket.get()?.upgrade()?;
         let mut nonce = [0; ring::aead::NONCE_LEN];
         clock::fill_random(&mut nonce);
         let contents = &self.packets()?.seal(&member, nonce, &wire::encode(datagram))?;

@@ -52,13 +52,17 @@ impl Mesh {
         let ids: Vec<NodeId> = self.0.hints.lock().keys().copied().collect();
         let connected = ids.into_iter().filter(|id| self.is_connected(*id));
         let hints: Vec<_> = connected.filter_map(|id| Some((id.0, self.hint(id)?))).collect();
-        hints.chunks(PER_DATAGRAM).for_each(|hints| self.broadcast(&Datagram::Hints(hints.to_vec())));
+        for hints in hints.chunks(PER_DATAGRAM) {
+            self.broadcast(&Datagram::Hints(hints.to_vec()));
+        }
     }
 
     /// Merges another member's hints about nodes that this one has no connection to.
     pub(super) fn merge_hints(&self, hints: &[(u64, SocketAddr)]) {
         let unconnected = hints.iter().filter(|(id, _)| !self.is_connected(NodeId(*id)));
-        unconnected.for_each(|(id, address)| self.found_at(NodeId(*id), *address));
+        for (id, address) in unconnected {
+            self.found_at(NodeId(*id), *address);
+        }
     }
 
     /// Replaces every open connection with a new one, and dials all other members, so that each learns this
@@ -66,7 +70,9 @@ impl Mesh {
     pub fn reconnect(&self) {
         let others = self.0.roster.all().into_iter().map(|member| (member.node_id(), Class::Control));
         let pairs = self.0.links.pairs().into_iter().chain(others).filter(|(to, _)| *to != self.me());
-        pairs.collect::<HashSet<_>>().into_iter().for_each(|(to, class)| self.dial_in_background(to, class));
+        for (to, class) in pairs.collect::<HashSet<_>>() {
+            self.dial_in_background(to, class);
+        }
     }
 
     /// Connects to whichever member is at this address.

@@ -93,12 +93,13 @@ pub(super) async fn connect_with(
     let supports = Supports { oldest: supported.oldest.0, newest: supported.newest.0 };
     wire::write_frame(&mut send, &supports).await.map_err(broken(address))?;
     // An older member can only be in a cluster with the default ranges and port.
-    let greeting = match is_old(&connection) {
-        true => Greeting::default(),
-        false => match read_answer(&mut receive, address).await? {
+    let greeting = if is_old(&connection) {
+        Greeting::default()
+    } else {
+        match read_answer(&mut receive, address).await? {
             JoinAnswer::Network(text) => serde_json::from_str(&text).map_err(broken(address))?,
             _ => return Err(broken(address)("the network settings are missing")),
-        },
+        }
     };
     Ok(Joining { greeting, address, endpoint, connection, send, receive })
 }

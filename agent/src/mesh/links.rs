@@ -119,7 +119,8 @@ impl Links {
 
     /// Starts no more work on a connection.
     pub fn retire(&self, pair: Pair, connection: &Connection) {
-        let (mut table, id) = (self.table(), connection.stable_id());
+        let mut table = self.table();
+        let id = connection.stable_id();
         if table.used.get(&pair).is_some_and(|used| used.connection.stable_id() == id) {
             table.used.remove(&pair);
         }
@@ -152,7 +153,8 @@ mod tests {
 
     #[test]
     fn both_ends_keep_the_same_connection_after_simultaneous_dials() {
-        let (low, high) = (NodeId(1), NodeId(2));
+        let low = NodeId(1);
+        let high = NodeId(2);
         // One end sees the lower ID's connection first, the other end the higher ID's.
         assert!(keeps_old(low, 5, high));
         assert!(!keeps_old(high, 5, low));

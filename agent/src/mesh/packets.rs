@@ -105,7 +105,8 @@ impl Packets {
     /// Decrypts a packet of this member. `None` if it is forged, damaged or a duplicate.
     pub fn open(&mut self, from: &Member, packet: &[u8]) -> Option<Vec<u8>> {
         let (nonce, body) = packet.get(MARKER.len() + size_of::<u64>()..)?.split_first_chunk()?;
-        let (peer, mut body) = (self.peer(from)?, body.to_vec());
+        let peer = self.peer(from)?;
+        let mut body = body.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let plain = peer.receiving.open_in_place(nonce, Aad::empty(), &mut body).ok()?;
         let (number, message) = plain.split_first_chunk()?;
@@ -148,7 +149,9 @@ mod tests {
 
     #[test]
     fn only_the_recipient_opens_a_packet_and_only_unchanged_and_once() {
-        let ((a, mut at_a), (b, mut at_b), (c, mut at_c)) = (node(1, 0), node(2, 0), node(3, 0));
+        let (a, mut at_a) = node(1, 0);
+        let (b, mut at_b) = node(2, 0);
+        let (c, mut at_c) = node(3, 0);
         let packet = at_a.seal(&b, [1; NONCE_LEN], b"message").unwrap();
         assert_eq!(sender(&packet), Some(a.node_id()));
         assert_eq!(at_c.open(&a, &packet), None);
@@ -169,7 +172,9 @@ mod tests {
 
     #[test]
     fn a_member_that_restarts_with_an_earlier_clock_is_heard_once_it_has_connected() {
-        let ((a, mut before), (_, mut after), (b, mut at_b)) = (node(1, 9_000), node(1, 5), node(2, 0));
+        let (a, mut before) = node(1, 9_000);
+        let (_, mut after) = node(1, 5);
+        let (b, mut at_b) = node(2, 0);
         assert!(at_b.open(&a, &before.seal(&b, [1; NONCE_LEN], b"").unwrap()).is_some());
         assert!(at_b.open(&a, &after.seal(&b, [2; NONCE_LEN], b"").unwrap()).is_none());
         at_b.restart(a.node_id());

@@ -53,7 +53,8 @@ impl Refusals {
     /// Records that a member has accepted this node, or has connected to it.
     pub fn record_accepted(&self, peer: NodeId) {
         let mut state = self.0.lock();
-        (state.since, state.reported) = (None, false);
+        state.since = None;
+        state.reported = false;
         state.by_peer.remove(&peer);
         state.accepted.insert(peer);
     }
@@ -108,7 +109,8 @@ mod tests {
     #[test]
     fn a_voter_that_was_down_when_this_node_joined_does_not_prove_its_removal() {
         let close = ApplicationClose { error_code: VarInt::from_u32(1), reason: NOT_A_MEMBER.into() };
-        let (refusal, voters) = (ConnectionError::ApplicationClosed(close), [1, 2, 3].map(NodeId));
+        let refusal = ConnectionError::ApplicationClosed(close);
+        let voters = [1, 2, 3].map(NodeId);
         let refuse =
             |refusals: &Refusals, peer| [0, 6_000].map(|now| refusals.ended(NodeId(peer), &refusal, now));
         let refusals = Refusals::default();

@@ -27,7 +27,8 @@ use crate::timing;
 pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     let mut end = signal(SignalKind::terminate())?;
     let identity = Identity::load(data)?.ok_or("this machine is not a cluster member")?;
-    let (roster, mut endpoint) = (Roster::default(), Endpoint::client(listen_address(0))?);
+    let roster = Roster::default();
+    let mut endpoint = Endpoint::client(listen_address(0))?;
     roster.replace(identity.known.clone());
     let unknown = UnknownNodes::new(&identity.ca_certificate).into();
     let config = tls::client(&Credential::new(&identity)?, roster, unknown, Class::Control, identity.epoch)?;

@@ -93,7 +93,8 @@ async fn end_of(connection: &Connection) -> ConnectionError {
 
 #[tokio::test]
 async fn a_removed_members_open_connections_are_closed_and_its_key_is_refused() {
-    let (mut stays, removed) = (side("stays"), side("removed"));
+    let mut stays = side("stays");
+    let removed = side("removed");
     let both = vec![stays.member.clone(), removed.member.clone()];
     stays.roster.replace(both.clone());
     removed.roster.replace(both);
@@ -127,7 +128,8 @@ async fn a_removed_members_open_connections_are_closed_and_its_key_is_refused() 
 async fn raft_handshakes_fail_across_cluster_epochs_but_control_connections_work() {
     const RECOVERED: u64 = 0x1234_0001;
     for (ours, theirs) in [(0, RECOVERED), (RECOVERED, 0), (RECOVERED, RECOVERED + 1)] {
-        let (mut here, mut there) = (side_in("here", ours), side_in("there", theirs));
+        let mut here = side_in("here", ours);
+        let mut there = side_in("there", theirs);
         let both = vec![here.member.clone(), there.member.clone()];
         here.roster.replace(both.clone());
         there.roster.replace(both);
@@ -140,7 +142,8 @@ async fn raft_handshakes_fail_across_cluster_epochs_but_control_connections_work
         );
         assert!(round_trip(&there, &mut here, Class::Raft).await.is_err());
     }
-    let (here, mut there) = (side_in("here", RECOVERED), side_in("there", RECOVERED));
+    let here = side_in("here", RECOVERED);
+    let mut there = side_in("there", RECOVERED);
     let both = vec![here.member.clone(), there.member.clone()];
     here.roster.replace(both.clone());
     there.roster.replace(both);
@@ -149,7 +152,8 @@ async fn raft_handshakes_fail_across_cluster_epochs_but_control_connections_work
 
 #[tokio::test]
 async fn a_snapshots_delivery_result_is_always_reported() {
-    let (mut here, there) = (side("here"), side("there"));
+    let mut here = side("here");
+    let there = side("there");
     let both = vec![here.member.clone(), there.member.clone()];
     here.roster.replace(both.clone());
     there.roster.replace(both);
@@ -187,7 +191,8 @@ async fn a_snapshots_delivery_result_is_always_reported() {
 
 #[tokio::test]
 async fn an_unauthenticated_peer_gets_one_stream_and_no_datagrams_and_a_member_many() {
-    let (here, member) = (side("here"), side("member"));
+    let here = side("here");
+    let member = side("member");
     let both = vec![here.member.clone(), member.member.clone()];
     here.roster.replace(both.clone());
     member.roster.replace(both);
@@ -225,7 +230,8 @@ async fn a_node_that_cannot_learn_the_network_settings_joins_only_a_cluster_with
     ] {
         let mut here = side_with("here", 0, network);
         let ca_hash = <Sha256 as sha2::Digest>::digest(pki::certificate_der(&here.authority).unwrap()).into();
-        let (address, token) = (here.member.address, pki::Token { ca_hash, secret: String::new() });
+        let address = here.member.address;
+        let token = pki::Token { ca_hash, secret: String::new() };
         let joining =
             join::connect_with(address, &token, raft_store::Supported::OURS, &[protocol]).await.unwrap();
         assert!(protocol == tls::OLD_JOIN || joining.greeting.network == network);
@@ -241,12 +247,14 @@ async fn a_node_that_cannot_learn_the_network_settings_joins_only_a_cluster_with
 
 #[tokio::test]
 async fn datagrams_use_packets_only_once_all_members_support_them() {
-    let (here, mut there) = (side("here"), side("there"));
+    let here = side("here");
+    let mut there = side("there");
     for side in [&here, &there] {
         side.roster.replace(vec![here.member.clone(), there.member.clone()]);
         side.mesh.set_agreement(Box::new(|_| Some([7; 32].into())));
     }
-    let (from, to) = (here.member.node_id(), there.member.node_id());
+    let from = here.member.node_id();
+    let to = there.member.node_id();
     let has_packet = |mesh: &Mesh| mesh.packets().unwrap().is_heard(from);
     let next = async |side: &mut Side| {
         let incoming = tokio::time::timeout(Duration::from_secs(5), side.incoming.recv()).await;

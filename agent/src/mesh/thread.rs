@@ -63,7 +63,8 @@ pub fn start(
         let _inside = runtime.enter();
         listen(timers.clone())?
     };
-    let (ending, open) = (handle.ending.clone(), endpoint.clone());
+    let ending = handle.ending.clone();
+    let open = endpoint.clone();
     std::thread::Builder::new().name(name.into()).spawn(move || {
         raise_priority(name);
         let waking = timers.clone().run();

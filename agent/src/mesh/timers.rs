@@ -258,7 +258,8 @@ mod tests {
             let (sender, mut order) = tokio::sync::mpsc::unbounded_channel();
             // The deadlines are far enough away that all are registered before the first fires.
             for wait in [800u64, 500, 700, 600, 500] {
-                let (timer, sender) = (timers.at(started + Duration::from_millis(wait)), sender.clone());
+                let timer = timers.at(started + Duration::from_millis(wait));
+                let sender = sender.clone();
                 clock::spawn(async move {
                     timer.await;
                     sender.send((wait, clock::monotonic())).unwrap();

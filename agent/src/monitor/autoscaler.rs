@@ -107,10 +107,8 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
         let state = states.entry(autoscaler.uid().into()).or_default();
         let pods: Vec<Measured> =
             found.iter().flat_map(|(.., pods)| pods).map(|pod| measured(pod, &nodes)).collect();
-        let (workload, now) = (
-            found.as_ref().map(|(workload, ..)| workload),
-            control::Now { millis: clock::millis(), wall: clock::agreed() },
-        );
+        let workload = found.as_ref().map(|(workload, ..)| workload);
+        let now = control::Now { millis: clock::millis(), wall: clock::agreed() };
         let decision = state.decide(autoscaler, workload, &pods, now);
         if let Some((replicas, reason)) = &decision.scale
             && let Some((workload, scaled_kind, _)) = found
@@ -148,8 +146,8 @@ async fn scale(
     replicas: i64,
 ) -> Result<Object, ApiError> {
     let target = Target { kind, namespace: seen.namespace(), name: seen.name() };
-    let (model, objects) =
-        (objects.model(kind).await?, objects.managed_by(api::managed::system::AUTOSCALER, kind));
+    let model = objects.model(kind).await?;
+    let objects = objects.managed_by(api::managed::system::AUTOSCALER, kind);
     let scaled = |current: &Object| {
         if model.scale_of(current)["spec"] != seen.0["spec"] {
             return Err(ApiError::Unavailable("the workload was scaled by someone else meanwhile".into()));

@@ -46,7 +46,8 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
 
     members.retain(|member| names.is_empty() || names.contains(member.name.as_str()));
     let survey = Survey::of(images, view.clone()).await;
-    let (now, network) = (Now { millis: clock::millis(), wall: clock::agreed() }, *cluster.network());
+    let now = Now { millis: clock::millis(), wall: clock::agreed() };
+    let network = *cluster.network();
     let (sender, receiver) = oneshot::channel();
     clock::blocking(move || {
         let _permit = permit;

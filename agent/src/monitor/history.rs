@@ -84,13 +84,16 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
             add("NodeUpgraded", name, format!("from {} to {}", before.build, now.build));
         }
     }
-    old.nodes
-        .keys()
-        .filter(|name| !new.nodes.contains_key(*name))
-        .for_each(|name| add("NodeRemoved", name, String::new()));
+    for name in old.nodes.keys().filter(|name| !new.nodes.contains_key(*name)) {
+        add("NodeRemoved", name, String::new());
+    }
     let voters = || format!("the voters are {}", Vec::from_iter(new.voters.iter().cloned()).join(", "));
-    new.voters.difference(&old.voters).for_each(|name| add("VoterAdded", name, voters()));
-    old.voters.difference(&new.voters).for_each(|name| add("VoterRemoved", name, voters()));
+    for name in new.voters.difference(&old.voters) {
+        add("VoterAdded", name, voters());
+    }
+    for name in old.voters.difference(&new.voters) {
+        add("VoterRemoved", name, voters());
+    }
     if old.version != new.version {
         add("ClusterVersion", "", format!("the cluster version is {}", new.version));
     }
@@ -172,7 +175,9 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
     while leadership.wait_for(|now| now.leader.is_some()).await.is_ok()
         && leadership.wait_for(|now| now.leader.is_none()).await.is_ok()
     {
-        let (since, began, mut missing) = (clock::agreed(), clock::millis(), BTreeSet::new());
+        let since = clock::agreed();
+        let began = clock::millis();
+        let mut missing = BTreeSet::new();
         let voters = cluster.store.view().members().voters.clone();
         while tokio::time::timeout(QUORUM_LOSS, leadership.wait_for(|now| now.leader.is_some()))
             .await
@@ -185,8 +190,10 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
         if missing.is_empty() || !voters.contains(&cluster.me()) {
             continue;
         }
-        let (ended, seconds) = (clock::agreed(), (clock::millis() - began) / 1000);
-        let (since, missing) = (api::duration::rfc3339(since), Vec::from_iter(missing).join(", "));
+        let ended = clock::agreed();
+        let seconds = (clock::millis() - began) / 1000;
+        let since = api::duration::rfc3339(since);
+        let missing = Vec::from_iter(missing).join(", ");
         let detail = format!("no leader for {seconds} s from {since}; this node could not reach {missing}");
         for _ in 0..5 {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -245,7 +252,8 @@ mod tests {
         let node = |(name, problem, build): &(&str, &str, &str)| {
             (name.to_string(), NodeState { problem: problem.to_string(), build: build.to_string() })
         };
-        let (leader, voters) = (voters[0].into(), voters.iter().map(|name| name.to_string()).collect());
+        let leader = voters[0].into();
+        let voters = voters.iter().map(|name| name.to_string()).collect();
         Summary { recorded: 1, leader, epoch, version: 5, voters, nodes: nodes.iter().map(node).collect() }
     }
 
@@ -257,7 +265,8 @@ mod tests {
             node: String::new(),
             detail: String::new(),
         };
-        let (ended, elected) = ("2027-01-01T00:10:00Z".parse().unwrap(), || entry("LeaderElected", "10:01"));
+        let ended = "2027-01-01T00:10:00Z".parse().unwrap();
+        let elected = || entry("LeaderElected", "10:01");
         assert!(is_unreported(&[elected(), entry("NodeDied", "10:02")], ended));
         assert!(!is_unreported(&[elected(), entry("QuorumLost", "10:02")], ended));
         assert!(!is_unreported(&[entry("LeaderElected", "09:00")], ended));

@@ -60,7 +60,8 @@ fn by<const N: usize>(label: &'static str, counts: [(&str, usize); N]) -> [(Labe
 }
 
 pub async fn page(monitor: &Monitor) -> String {
-    let (cluster, mut page) = (&monitor.cluster, Page::default());
+    let cluster = &monitor.cluster;
+    let mut page = Page::default();
     let view = cluster.store.view();
     METRICS.register(&mut page.0);
     let build =
@@ -135,7 +136,8 @@ fn raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
 
 fn nodes(page: &mut Page, cluster: &Cluster, view: &View) {
     let count = |wanted| nodes_with_health(view, |health| health == wanted).len();
-    let (dead, away) = (count(Health::Dead), count(Health::AgentDown));
+    let dead = count(Health::Dead);
+    let away = count(Health::AgentDown);
     let alive = view.prefix(roster::PREFIX.as_bytes(), None).count().saturating_sub(dead + away);
     page.add(
         "skein_nodes",

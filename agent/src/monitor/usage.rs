@@ -100,7 +100,8 @@ fn network(pid: i32) -> Option<[u64; 2]> {
 pub async fn read(runtime: &Runtime) -> NodeUsage {
     let mut pods = BTreeMap::new();
     for pod in runtime.pods().await {
-        let (mut usage, spec) = (PodUsage::default(), pod.spec);
+        let mut usage = PodUsage::default();
+        let spec = pod.spec;
         for container in pod.containers {
             let ContainerStatus::Running(started) = container.status else { continue };
             let counters = runtime.counters(&spec.uid, &container.name).await;
@@ -181,7 +182,8 @@ impl Sampler {
                 (at, first)
             }
         };
-        let (reading, now) = (read(runtime).await, clock::millis());
+        let reading = read(runtime).await;
+        let now = clock::millis();
         last.insert((now, Arc::new(reading.since(&earlier, now - then)))).1.clone()
     }
 }

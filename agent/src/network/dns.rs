@@ -43,7 +43,8 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
         cluster.store.subscribe().kinds(&kinds).kinds(&[typed::Node::KIND]).kinds(&Networks::KINDS);
     let own @ [local, _] = cluster.network().dns_addresses();
     let mut names = Names::new(*cluster.network());
-    (names.node, names.run) = (cluster.name().into(), cluster.config.run.clone());
+    names.node = cluster.name().into();
+    names.run = cluster.config.run.clone();
     names.search = search_domains();
     let (sender, records) = watch::channel(Records::default());
     names.follow(&changes.view(), &sender);
@@ -52,7 +53,8 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
     let mut domains = names.forwarders();
     server.forward_domains(domains.clone());
     fabric.named.send_replace(names.revision);
-    let (mut ticks, mut logged) = (tokio::time::interval(CHECK_INTERVAL), None);
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
+    let mut logged = None;
     loop {
         tokio::select! {
             changed = changes.changed() => {
@@ -192,7 +194,8 @@ impl Names {
     }
 
     fn changes(&mut self, view: &View) -> Changes {
-        let (mut changes, mut has_policies) = (Changes::default(), false);
+        let mut changes = Changes::default();
+        let mut has_policies = false;
         self.revision = view.revision();
         self.services.follow(view, |key, _, _| changes.services.extend([key.clone()]));
         self.slices.follow(view, |key, old, new| {
@@ -218,12 +221,13 @@ impl Names {
 
     fn apply(&mut self, changes: Changes, records: &mut Records) {
         for key in changes.services {
-            let (old, new) = (self.published.remove(&key), self.service(&key));
+            let old = self.published.remove(&key);
+            let new = self.service(&key);
             for (version, is_present) in [(&old, false), (&new, true)] {
                 let Some((service, networks)) = version.as_ref().filter(|_| old != new) else { continue };
-                networks
-                    .iter()
-                    .for_each(|network| records.of_address(*network).set_service(service, is_present));
+                for network in networks.iter() {
+                    records.of_address(*network).set_service(service, is_present);
+                }
             }
             self.published.extend(new.map(|new| (key, new)));
         }
@@ -235,7 +239,9 @@ impl Names {
             pod.set_client(records, &server, is_present);
         }
         if changes.has_restrictions {
-            self.pods.all().for_each(|pod| pod.set_client(records, &server, true));
+            for pod in self.pods.all() {
+                pod.set_client(records, &server, true);
+            }
         }
         if changes.has_custom {
             let custom = self.custom.all().flat_map(|settings| settings.records.clone()).collect();

@@ -150,16 +150,19 @@ impl Tunnels {
 }
 
 async fn run(cluster: Arc<Cluster>, current: watch::Sender<Saved>, mut applied: watch::Receiver<Applied>) {
-    let (store, data) = (&cluster.store, &cluster.config.data);
+    let store = &cluster.store;
+    let data = &cluster.config.data;
     let mut on_disk = Saved::load(data);
     let mut changes = store.subscribe().key(SETTING).key(encryption::report_key(cluster.name()));
     // Without a quorum, the node starts from what it has saved.
     current.send_replace(on_disk.clone());
     store.startup_view().await;
-    let (mut is_confirmed, mut probes) = (false, None);
+    let mut is_confirmed = false;
+    let mut probes = None;
     loop {
         let view = changes.view();
-        let (stored, saved) = (encryption::setting(&view), current.borrow().clone());
+        let stored = encryption::setting(&view);
+        let saved = current.borrow().clone();
         let mut is_done = is_confirmed;
         if let Some(setting) =
             if is_confirmed { Some(stored) } else { Setting::unconfirmed(stored, saved.setting) }
@@ -193,7 +196,8 @@ async fn run(cluster: Arc<Cluster>, current: watch::Sender<Saved>, mut applied: 
 
 async fn save(new: &Saved, on_disk: &mut Saved, data: &Path) -> Result<(), String> {
     if new != on_disk {
-        let (copy, data) = (new.clone(), data.to_owned());
+        let copy = new.clone();
+        let data = data.to_owned();
         let saved = blocking(move || copy.save(&data)).await.map_err(|error| error.to_string())?;
         saved.map_err(|error| format!("cannot save its keys: {error}"))?;
         *on_disk = new.clone();
@@ -261,7 +265,8 @@ async fn probe(
         members.iter().filter(|member| member.name != cluster.name()).filter_map(target).collect();
     probes.heard.extend(probes.prober.received());
     let unheard = peers.iter().filter(|peer| !probes.heard.contains(&peer.overlay));
-    let (unheard, prober) = (unheard.map(|peer| peer.name.to_string()).collect(), probes.prober.clone());
+    let unheard = unheard.map(|peer| peer.name.to_string()).collect();
+    let prober = probes.prober.clone();
     blocking(move || prober.send(&origin, &peers))
         .await
         .map_err(|error| error.to_string())?

@@ -56,7 +56,8 @@ pub fn all(view: &View) -> BTreeMap<Ipv4Addr, String> {
 /// Checks that no other running pod has claimed the address or was given it by its node.
 pub fn check_free(view: &View, pod: &Object, address: Ipv4Addr) -> Result<(), String> {
     let claimant = view.get(key(address).as_bytes()).and_then(Claim::of).and_then(|claim| claim.pod(view));
-    let (prefix, text) = (keys::prefix(Pod::KIND, None), address.to_string());
+    let prefix = keys::prefix(Pod::KIND, None);
+    let text = address.to_string();
     let entries = view.prefix(prefix.as_bytes(), None);
     let mentioning =
         entries.filter(|entry| str::from_utf8(entry.value()).is_ok_and(|all| all.contains(&text)));
@@ -77,7 +78,8 @@ pub fn check_free(view: &View, pod: &Object, address: Ipv4Addr) -> Result<(), St
 /// Claims an address for a pod on this node. Writes nothing if it has the claim already.
 pub async fn claim(store: &Store, node: &str, pod: &Object, address: Ipv4Addr) -> Result<(), String> {
     let value = format!("{node} {} {}", pod.uid(), keys::object(Pod::KIND, pod.namespace(), pod.name()));
-    let (key, mut view) = (key(address), store.view());
+    let key = key(address);
+    let mut view = store.view();
     let unavailable = |why: &dyn std::fmt::Display| format!("cannot reserve address {address}: {why}");
     for _ in 0..ATTEMPTS {
         if view.get(key.as_bytes()).is_some_and(|entry| entry.value() == value.as_bytes()) {
@@ -102,9 +104,11 @@ pub async fn claim(store: &Store, node: &str, pod: &Object, address: Ipv4Addr) -
 
 /// On the leader, deletes the claims that their pods no longer need. Runs until the process ends.
 pub async fn release_unused(store: Store, me: NodeId) {
-    let (mut changes, mut leadership) = (store.subscribe().prefix(PREFIX), store.leadership());
+    let mut changes = store.subscribe().prefix(PREFIX);
+    let mut leadership = store.leadership();
     loop {
-        let (view, leads) = (changes.view(), leadership.borrow_and_update().leader == Some(me));
+        let view = changes.view();
+        let leads = leadership.borrow_and_update().leader == Some(me);
         let entries: Vec<Entry> = view.prefix(PREFIX.as_bytes(), None).filter(|_| leads).cloned().collect();
         changes.set_keys(entries.iter().filter_map(Claim::of).map(|claim| claim.pod_key.into()));
         let mut has_failed = false;

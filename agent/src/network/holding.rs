@@ -70,7 +70,8 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
     let mut nodes = ObjectCache::of(Node::KIND, |node| Some(Health::of(node)));
     // The addresses assigned to this node, and whether an address or a node was added or removed.
     let mut read_assigned = || {
-        let (view, mut differs) = (store.view(), false);
+        let view = store.view();
+        let mut differs = false;
         services.follow(&view, |_, _, _| differs = true);
         nodes.follow(&view, |_, _, _| differs = true);
         (
@@ -102,7 +103,8 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
             })
             .await;
         }
-        (given, has_changed) = (newest, differs);
+        given = newest;
+        has_changed = differs;
         let mut rest = std::pin::pin!(tokio::time::sleep(HOLDER_ROUND));
         while !has_changed {
             tokio::select! {
@@ -176,7 +178,8 @@ mod tests {
 
     #[test]
     fn a_holder_without_a_quorum_keeps_its_address_unannounced_until_another_node_claims_it() {
-        let (given, none) = (Addresses::from([[192, 0, 2, 100].into()]), Addresses::new());
+        let given = Addresses::from([[192, 0, 2, 100].into()]);
+        let none = Addresses::new();
         let mut holder = Holder::default();
         let announced = (0..40).filter(|_| holder.decide(&given, RoundResult::Confirmed, false).1).count();
         assert_eq!(announced, 6);

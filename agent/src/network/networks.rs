@@ -167,7 +167,8 @@ pub fn named(view: &View, name: &str) -> Result<Network, String> {
 /// The block of the node with this block number, or why there is none.
 pub fn block(view: &View, network: &Network, block_number: u16) -> Result<Block, String> {
     let range = network.block(block_number).ok_or_else(|| {
-        let (name, room) = (&network.name, network.machines());
+        let name = &network.name;
+let room = network.machines();
         format!("network {name} has addresses for the first {room} nodes only: run the pod on one of them, or create a larger network")
     })?;
     // The default network has no fixed addresses.

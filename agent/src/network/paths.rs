@@ -43,7 +43,8 @@ struct Prober {
 
 /// Starts probing, for as long as the process runs.
 pub fn start(cluster: &Arc<Cluster>, pings: &Arc<Pings>) -> Paths {
-    let (unreachable, avoided) = (watch::Sender::default(), watch::Sender::default());
+    let unreachable = watch::Sender::default();
+    let avoided = watch::Sender::default();
     let broken = watch::Sender::default();
     let paths = Paths { avoided: avoided.subscribe(), broken: broken.subscribe() };
     spawn(unite([cluster.suspects.clone(), unreachable.subscribe()], avoided));

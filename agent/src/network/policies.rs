@@ -124,7 +124,8 @@ impl Policies {
     /// Advances to this view. Returns whether the last filters may be outdated. Without policies, pods are not read.
     pub fn follow(&mut self, view: &View) -> bool {
         let Policies { policies, pods, namespaces, traefik, by_uid, rules, members, filters } = self;
-        let (was_empty, mut changed) = (policies.all().next().is_none(), BTreeSet::new());
+        let was_empty = policies.all().next().is_none();
+        let mut changed = BTreeSet::new();
         policies
             .follow(view, |_, old, new| changed.extend(old.or(new).map(|policy| policy.namespace.clone())));
         if policies.all().next().is_none() {
@@ -153,7 +154,9 @@ impl Policies {
         pods.follow(view, |key, old, new| {
             old.iter().for_each(|old| _ = by_uid.remove(&old.uid));
             by_uid.extend(new.map(|new| (new.uid.clone(), key.clone())));
-            old.iter().chain(&new).for_each(|pod| differs |= rules.remove(&pod.uid).is_some());
+            for pod in old.iter().chain(&new) {
+                differs |= rules.remove(&pod.uid).is_some();
+            }
             let new = new.map(|new| (new, namespaces.labels(&new.namespace)));
             for (peers, members) in members.iter_mut() {
                 differs |= members.remove(key);
@@ -208,7 +211,8 @@ impl Policies {
     /// Tracks exactly the peers of the local pods' rules, and returns their addresses.
     fn resolve(&mut self, built_in: &[Pod]) -> Resolved {
         let Policies { pods, namespaces, rules, members, .. } = self;
-        let (mut known, mut resolved) = (std::mem::take(members), Resolved::new());
+        let mut known = std::mem::take(members);
+        let mut resolved = Resolved::new();
         for peers in rules.values().flat_map(|both| both.iter().flatten()).flat_map(Rules::keys) {
             if resolved.contains_key(peers) {
                 continue;
@@ -234,7 +238,8 @@ type Resolved = BTreeMap<Arc<Peers>, Vec<Allowed>>;
 
 /// Rules with the same peers have been merged, and now those with the same ports are. The kernel is slow to load many.
 fn allowed(rules: &Rules, resolved: &Resolved) -> Vec<Allowed> {
-    let (mut by_ports, mut named) = (BTreeMap::<&Ports, Allowed>::new(), Vec::new());
+    let mut by_ports = BTreeMap::<&Ports, Allowed>::new();
+    let mut named = Vec::new();
     for (peers, ports) in rules {
         for found in &resolved[peers] {
             if found.ports.is_some() {

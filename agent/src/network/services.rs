@@ -206,10 +206,9 @@ impl Services {
         let network = self.networks.of_service(&spec.network, ready, unready)?;
         let home = (spec.network != NetworkChoice::All).then(|| networks::id(network));
         let mut traffic = Traffic { network: home, ..spec.traffic.clone() };
-        traffic
-            .balancer
-            .iter_mut()
-            .for_each(|balancer| balancer.held = self.held.contains(&balancer.address));
+        for balancer in traffic.balancer.iter_mut() {
+            balancer.held = self.held.contains(&balancer.address);
+        }
         let ports = spec.ports.iter().map(|port| ServicePort {
             protocol: port.protocol,
             port: port.port,

@@ -225,10 +225,13 @@ fn incremental_state_equals_a_full_rebuild_after_any_changes() {
     let roster = Roster::default();
     roster.replace((1..=3).map(member).collect());
     for seed in 0..8 {
-        let (mut bed, mut rng) = (Bed::new(&["host1", "host2", "host3"]), Rng(seed));
+        let mut bed = Bed::new(&["host1", "host2", "host3"]);
+        let mut rng = Rng(seed);
         let mut known = fresh(&bed.view());
         for round in 0..60 {
-            (0..=rng.below(3)).for_each(|_| random_change(&mut bed, &mut rng));
+            for _ in 0..=rng.below(3) {
+                random_change(&mut bed, &mut rng);
+            }
             if rng.below(20) == 0 {
                 bed.forget_history();
             }

@@ -40,8 +40,9 @@ fn check_eviction(mut budgets: Vec<Object>, pod: &Object) -> Result<Option<Objec
     }
     let name = budget.name();
     let status = |field: &str| budget.int(&format!("/status/{field}"));
-    let (healthy, needed, allowed) =
-        (status("currentHealthy"), status("desiredHealthy"), status("disruptionsAllowed"));
+    let healthy = status("currentHealthy");
+    let needed = status("desiredHealthy");
+    let allowed = status("disruptionsAllowed");
     let conditions = pod.list("/status/conditions");
     let is_ready = conditions.iter().any(|one| one["type"] == "Ready" && one["status"] == "True");
     let always = budget.text("/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow";

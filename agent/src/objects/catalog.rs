@@ -93,7 +93,8 @@ impl Definition {
             let whole = decode_object(&entry)?;
             let versions = CustomResourceDefinition::of(&whole).spec().versions().map(|version| {
                 let source = &version.schema().json()["openAPIV3Schema"];
-                let (schema, topology) = (Schema::compile(source), Topology::from_open_api(source));
+                let schema = Schema::compile(source);
+                let topology = Topology::from_open_api(source);
                 (version.name().into(), Version { schema, columns: Columns::of(version), topology })
             });
             Ok(Arc::new(versions.collect()))

@@ -77,7 +77,8 @@ impl Objects {
         options: WriteOptions,
         mut make: impl FnMut(&Object) -> Result<Object, ApiError>,
     ) -> Result<Object, ApiError> {
-        let (model, rules) = (self.model(target.kind).await?, Rules::of(target.kind));
+        let model = self.model(target.kind).await?;
+        let rules = Rules::of(target.kind);
         let opener = self.opener(target.kind).await?;
         let hooks = self.admission(&model, Operation::Update, target.namespace, options);
         for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
@@ -137,9 +138,10 @@ impl Objects {
             let new = new.without_resource_version();
             let stored = model.stored(&new).await?;
             // An unchanged custom object is rewritten if it lacks a default or is in an earlier storage version.
-            let same = match target.kind.is_custom() {
-                true => stored.to_vec() == entry.value(),
-                false => new == old.clone().without_resource_version(),
+            let same = if target.kind.is_custom() {
+                stored.to_vec() == entry.value()
+            } else {
+                new == old.clone().without_resource_version()
             };
             // A no-op must not be reported from a view that may lag behind an acknowledged write.
             if same && attempt == 0 {

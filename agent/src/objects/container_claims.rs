@@ -49,7 +49,8 @@ pub fn name_in_use(name: &str) -> ApiError {
 
 /// Fails if another pod of the namespace has this container's name.
 pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, ApiError> {
-    let (name, mut locks) = (names::shown(&pod.0), Locks::default());
+    let name = names::shown(&pod.0);
+    let mut locks = Locks::default();
     let is_rival = |other: &Object| names::shown(&other.0) == name && other.uid() != pod.uid();
     if let Some(other) = all(view, Pod::KIND, Some(namespace)).iter().find(|other| is_rival(other)) {
         let nodes = [other, pod].map(|pod| Pod::of(pod).spec().node_name());
@@ -86,14 +87,16 @@ pub fn claim(
     let mut locks = claim_name(view, namespace, pod)?;
     // A renamed container keeps the name of its pod.
     if view.get(keys::object(Pod::KIND, namespace, pod.name()).as_bytes()).is_some() {
-        let (shown, prefix) = (names::shown(&pod.0).to_string(), format!("{}-", pod.name()));
+        let shown = names::shown(&pod.0).to_string();
+        let prefix = format!("{}-", pod.name());
         pod.set_annotation(NAME, &shown);
         if let Some(name) = pod.metadata_mut().get_mut("name") {
             *name = format!("{prefix:.247}{}", api::names::suffix(random, 5)).into();
         }
     }
     if !open.is_empty() {
-        let (node, pods) = (Pod::of(pod).spec().node_name(), all(view, Pod::KIND, None));
+        let node = Pod::of(pod).spec().node_name();
+        let pods = all(view, Pod::KIND, None);
         let may_meet = |other: &str| node.is_empty() || other.is_empty() || other == node;
         let neighbours = pods.iter().filter(|other| may_meet(Pod::of(other).spec().node_name()));
         let taken = neighbours.flat_map(|other| ports::of_host(other)).collect();

@@ -67,7 +67,9 @@ impl Objects {
                 allocated => allocated?,
             };
             model.validate(None, &new, Part::Main).await?;
-            self.caller.iter().for_each(|caller| caller.notes().created = Some(new.name().into()));
+            for caller in self.caller.iter() {
+                caller.notes().created = Some(new.name().into());
+            }
             let write = Write { view: &view, kind, part: Part::Main, old: None, new: &new };
             let extra = match self.check(&hooks, write, extra).await {
                 // A rejection must not rest on a stale view.

@@ -17,8 +17,8 @@ pub fn establish(old: Option<&Object>, new: &mut Object, view: &View) {
         return;
     }
     status::record_storage_version(new);
-    let (prefix, suffix) =
-        (keys::prefix(CustomResourceDefinition::KIND, None), format!(".{}", new.text("/spec/group")));
+    let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
+    let suffix = format!(".{}", new.text("/spec/group"));
     let entries =
         view.prefix(prefix.as_bytes(), None).filter(|entry| entry.key().ends_with(suffix.as_bytes()));
     let others: Vec<Object> = entries.filter_map(|entry| summary::of_definition(entry.value())).collect();
@@ -28,7 +28,8 @@ pub fn establish(old: Option<&Object>, new: &mut Object, view: &View) {
 }
 
 pub fn warnings(definition: &Object, view: &View) -> Vec<String> {
-    let (group, plural) = (definition.text("/spec/group"), definition.text("/spec/names/plural"));
+    let group = definition.text("/spec/group");
+    let plural = definition.text("/spec/names/plural");
     let built_in = api::kinds::Registry::builtin().by_plural(group, plural).filter(|_| group == CERT_MANAGER);
     let is_new = view.get(definitions::key(group, plural).as_bytes()).is_none();
     let in_use = built_in

@@ -117,10 +117,8 @@ impl Objects {
         check: impl Fn(&Object, &View) -> Result<(), ApiError>,
     ) -> Result<Value, ApiError> {
         check_deletable(target)?;
-        let (model, write) = (
-            self.model(target.kind).await?,
-            WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() },
-        );
+        let model = self.model(target.kind).await?;
+        let write = WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() };
         let hooks = self.admission(&model, Operation::Delete, target.namespace, write);
         for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
             let view =

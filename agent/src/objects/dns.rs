@@ -19,8 +19,8 @@ pub fn check(old: Option<&Object>, namespace: &Object, view: &View) -> Result<()
         let why = "DNS settings require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }
-    let (own, (settings, _)) =
-        (stored_network(view).dns_addresses().map(IpAddr::V4), dns::Settings::of(namespace));
+    let own = stored_network(view).dns_addresses().map(IpAddr::V4);
+    let (settings, _) = dns::Settings::of(namespace);
     let Some(server) = settings.forwarders.values().flatten().find(|server| own.contains(&server.ip()))
     else {
         return Ok(());

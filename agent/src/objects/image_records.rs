@@ -29,7 +29,8 @@ pub fn by_name(view: &View, reference: &str) -> Option<Object> {
     let keys = object_names(reference).map(|name| keys::object(Image::KIND, "", &name));
     let record = decode_object(keys.iter().find_map(|key| view.get(key.as_bytes()))?).ok()?;
     // The hash in a name is short enough for someone to craft a reference with the same name.
-    let (own, wanted) = (forms(Image::of(&record).spec().reference()), forms(reference));
+    let own = forms(Image::of(&record).spec().reference());
+    let wanted = forms(reference);
     own.iter().any(|form| wanted.contains(form)).then_some(record)
 }
 

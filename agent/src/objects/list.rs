@@ -167,7 +167,9 @@ impl PageReader {
         mut take: impl FnMut(&Selection, &Entry) -> Result<bool, ApiError>,
     ) -> Result<usize, ApiError> {
         let Some(from) = self.from.take() else { return Ok(0) };
-        let (mut count, mut bytes, mut next) = (0, 0, None);
+        let mut count = 0;
+        let mut bytes = 0;
+        let mut next = None;
         for (scanned, entry) in self.entries(&from)?.enumerate() {
             if count == self.left || bytes >= CHUNK_BYTES || scanned == SCAN_CHUNK {
                 next = Some(entry.key().to_vec());

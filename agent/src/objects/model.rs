@@ -113,9 +113,10 @@ impl Model {
 
     /// Like `default`, for an object that replaces `old`. A mere change of spelling is undone.
     pub fn default_update(&self, old: &Object, new: &mut Object) {
-        match self.is_legacy || self.custom.is_some() {
-            true => self.default(new),
-            false => canonical::apply_to_update(self.kind.type_name, &old.0, &mut new.0),
+        if self.is_legacy || self.custom.is_some() {
+            self.default(new)
+        } else {
+            canonical::apply_to_update(self.kind.type_name, &old.0, &mut new.0)
         }
     }
 
@@ -141,7 +142,9 @@ impl Model {
             checked => checked.map(|()| Vec::new())?,
         };
         if self.custom.is_some() || self.kind == CustomResourceDefinition::KIND {
-            let (model, old, new) = (self.clone(), old.cloned(), new.clone());
+            let model = self.clone();
+            let old = old.cloned();
+            let new = new.clone();
             let check = move || match model.version() {
                 Some(version) => Ok([
                     version.schema.validate(old.as_ref().map(|old| &old.0), &new.0),
@@ -185,9 +188,10 @@ impl Model {
             .get(key.as_bytes())
             .filter(|now| now.create_revision() == definition.entry.create_revision());
         let entry = entry.ok_or(ApiError::NoSuchPath)?;
-        let is_deleting = match self.is_outdated(view) {
-            true => definitions::summary::of_definition(entry.value()).is_none_or(|now| now.is_deleting()),
-            false => definition.summary.is_deleting(),
+        let is_deleting = if self.is_outdated(view) {
+            definitions::summary::of_definition(entry.value()).is_none_or(|now| now.is_deleting())
+        } else {
+            definition.summary.is_deleting()
         };
         if is_deleting {
             let why = "create not allowed while custom resource definition is terminating".into();
@@ -263,7 +267,8 @@ fn decode_with(
     if !body.is_object() {
         return Err(ApiError::BadRequest("the body must be a JSON object".into()));
     }
-    let (version, name) = (body["apiVersion"].as_str().unwrap_or(""), body["kind"].as_str().unwrap_or(""));
+    let version = body["apiVersion"].as_str().unwrap_or("");
+    let name = body["kind"].as_str().unwrap_or("");
     if (!version.is_empty() && version != kind.api_version()) || (!name.is_empty() && name != kind.kind) {
         return Err(ApiError::BadRequest(format!(
             "{name} in version \"{version}\" cannot be handled as a {}: this path accepts {} {}",

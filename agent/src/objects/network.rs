@@ -112,8 +112,8 @@ pub fn allocate_pool(
     view: &View,
     needed: &[Ipv4Addr],
 ) -> Result<TransactionBuilder, ApiError> {
-    let (mut taken, old_ranges) =
-        (taken(view, pool.name()), old.into_iter().flat_map(balancer::ranges).collect::<Vec<_>>());
+    let mut taken = taken(view, pool.name());
+    let old_ranges = old.into_iter().flat_map(balancer::ranges).collect::<Vec<_>>();
     taken.extend(
         needed
             .iter()
@@ -168,7 +168,8 @@ pub fn users(object: &Object, view: &View) -> Vec<String> {
 pub fn neighbours(view: &View, pod: &Object) -> Vec<Arc<Object>> {
     let uids =
         |pod: &Object| Vec::from_iter(Sandbox::of(pod).unwrap_or_default().neighbours().map(String::from));
-    let (mut wanted, mut found) = (uids(pod), Vec::new());
+    let mut wanted = uids(pod);
+    let mut found = Vec::new();
     let prefix = keys::prefix(typed::Pod::KIND, Some(pod.namespace()));
     let entries = view.prefix(prefix.as_bytes(), None).take_while(|_| !wanted.is_empty());
     let mut others: Vec<Arc<Object>> = entries.filter_map(shared_object).collect();
@@ -265,9 +266,10 @@ pub fn title(object: &Object) -> String {
     } else {
         format!("{}/", object.namespace())
     };
-    match api::containers::is(object, api::containers::CONTAINER) {
-        true => format!("container {within}{}", api::containers::names::shown(&object.0)),
-        false => format!("{} {within}{}", object.kind().to_lowercase(), object.name()),
+    if api::containers::is(object, api::containers::CONTAINER) {
+        format!("container {within}{}", api::containers::names::shown(&object.0))
+    } else {
+        format!("{} {within}{}", object.kind().to_lowercase(), object.name())
     }
 }
 

@@ -90,7 +90,8 @@ impl Objects {
 
     /// `current` with another replica count, for a change of [`Part::Scale`].
     pub fn scaled(&self, model: &Model, current: &Object, scaling: Scaling) -> Result<Object, ApiError> {
-        let (topology, path) = (model.topology(), model.replicas_path());
+        let topology = model.topology();
+        let path = model.replicas_path();
         let writer = self.writer(model, &topology, Part::Scale);
         match scaling {
             Scaling::Update(replicas) => Ok(writer.update_scale(current, &path, replicas.unwrap_or(0))),
@@ -111,7 +112,8 @@ impl Objects {
     ) -> Result<(Written, bool), ApiError> {
         self.require_tracking()?;
         let model = self.model(target.kind).await?;
-        let (topology, written) = (model.topology(), body.value.clone());
+        let topology = model.topology();
+        let written = body.value.clone();
         let (mut config, mut warnings) = model.decode(body, options.field_validation)?;
         check_identity(target.kind, target.namespace, Some(target.name), &config)?;
         topology.restore_nulls(&written, &mut config.0);
@@ -131,7 +133,8 @@ impl Objects {
             match self.change(target, options, make).await {
                 Err(error) if options.part == Part::Main && error == target.not_found() => {}
                 changed => {
-                    let (object, rules) = (changed?, Rules::of(target.kind));
+                    let object = changed?;
+                    let rules = Rules::of(target.kind);
                     if options.part == Part::Main {
                         warnings.extend((rules.warnings)(&object, target.namespace, &self.store.view()));
                         warnings.extend(idle::warnings(target.kind.type_name, &config.0));

@@ -48,7 +48,8 @@ pub fn admit_pod(
         })?),
     };
     let class = class.as_deref();
-    let (value, policy) = (priority::value(class), priority::policy(class));
+    let value = priority::value(class);
+    let policy = priority::policy(class);
     let mismatch = match (spec.priority(), spec.preemption_policy()) {
         (Some(given), _) if given != value => Some(format!("spec.priority must be {value}")),
         (_, PreemptionPolicy::Unset) => None,

@@ -40,7 +40,8 @@ fn charges(view: &View, write: Transition<'_>) -> Result<Vec<Charge>, ApiError> 
         return Ok(Vec::new());
     }
     let meter = quota::meter(view, clock::agreed());
-    let (mut census, mut charges) = (Census::new(view, &meter, new.namespace()), Vec::new());
+    let mut census = Census::new(view, &meter, new.namespace());
+    let mut charges = Vec::new();
     for entry in entries {
         let stored = decode_object(entry)?.without_resource_version();
         // The status may still include objects that were just deleted.

@@ -367,7 +367,8 @@ mod tests {
     #[test]
     fn a_changed_schedule_takes_effect_from_the_time_of_the_change() {
         let cron = |schedule: &str| Object(json!({"metadata": {}, "spec": {"schedule": schedule}}));
-        let (mut same, mut changed) = (cron("@daily"), cron("@hourly"));
+        let mut same = cron("@daily");
+        let mut changed = cron("@hourly");
         keep_schedule(&cron("@daily"), &mut same, Timestamp::UNIX_EPOCH);
         keep_schedule(&cron("@daily"), &mut changed, Timestamp::UNIX_EPOCH);
         assert_eq!((same.annotation(SINCE), changed.annotation(SINCE)), (None, Some("1970-01-01T00:00:00Z")));

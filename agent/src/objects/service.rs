@@ -193,7 +193,8 @@ fn invalid(object: &Object, cause: Cause) -> ApiError {
 fn choose_address(object: &Object, view: &View, random: &dyn Fn() -> u64) -> Result<String, ApiError> {
     let free = |address: &str| view.get(format!("{ADDRESSES}{address}").as_bytes()).is_none();
     let network = stored_network(view);
-    let (requested, range) = (object.text("/spec/clusterIP"), network.service_cidr);
+    let requested = object.text("/spec/clusterIP");
+    let range = network.service_cidr;
     if !requested.is_empty() {
         let in_range = requested.parse().is_ok_and(|address| network.is_assignable(address));
         return match (in_range, free(requested)) {

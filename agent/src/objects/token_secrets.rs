@@ -97,7 +97,8 @@ async fn lead(objects: &Objects) {
     });
     let mut done: BTreeMap<Key, Reconciled> = BTreeMap::new();
     loop {
-        let (view, mut has_failed) = (changes.view(), false);
+        let view = changes.view();
+        let mut has_failed = false;
         secrets.follow(&view, |key, _, _| drop(done.remove(key)));
         done.retain(|_, seen| revision(&view, &seen.account_key) == seen.account_revision);
         for (key, _) in secrets.entries().filter(|_| view.version() >= features::ACCESS_CONTROL) {

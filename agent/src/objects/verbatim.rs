@@ -51,10 +51,14 @@ impl<'a> Verbatim<'a> {
             self.metadata.split_at(self.metadata.partition_point(|member| *member < VERSION));
         out.extend_from_slice(METADATA);
         out.push(b'{');
-        before.iter().for_each(|member| append(member, out));
+        for member in before.iter() {
+            append(member, out);
+        }
         out.extend_from_slice(VERSION);
         append(format!("\"{revision}\"").as_bytes(), out);
-        after.iter().filter(|member| !member.starts_with(VERSION)).for_each(|member| append(member, out));
+        for member in after.iter().filter(|member| !member.starts_with(VERSION)) {
+            append(member, out);
+        }
         close(out);
         out.push(b',');
     }
@@ -74,7 +78,10 @@ fn close(out: &mut Vec<u8>) {
 /// `None` for unbalanced text, and for white space, which could split a watch's event into two lines.
 fn members(object: &[u8]) -> Option<Vec<&[u8]>> {
     let text = object.strip_prefix(b"{")?.strip_suffix(b"}")?;
-    let (mut found, mut start, mut at, mut depth) = (Vec::with_capacity(8), 0, 0, 0_usize);
+    let mut found = Vec::with_capacity(8);
+    let mut start = 0;
+    let mut at = 0;
+    let mut depth = 0_usize;
     while let Some(byte) = text.get(at) {
         at += 1;
         match byte {
@@ -142,7 +149,8 @@ mod tests {
 
     #[test]
     fn a_copy_equals_decoding_and_encoding() {
-        let (mut random, kind) = (StdRng::seed_from_u64(1), Kind::by_name("ConfigMap").unwrap());
+        let mut random = StdRng::seed_from_u64(1);
+        let kind = Kind::by_name("ConfigMap").unwrap();
         for revision in 0..2_000 {
             let mut object = Object(map(&mut random, 3));
             object.0["metadata"] = map(&mut random, revision as u32 % 4);

@@ -127,7 +127,8 @@ impl Admission<'_> {
         if self.payload == Payload::Whole {
             return self.run_mutating(view, &configurations, &name, old, Some(new)).await;
         }
-        let (old, mut scale) = (old.map(|old| self.scale_of(old)), self.scale_of(new));
+        let old = old.map(|old| self.scale_of(old));
+        let mut scale = self.scale_of(new);
         self.run_mutating(view, &configurations, &name, old.as_ref(), Some(&mut scale)).await?;
         new.set(&self.model.replicas_path(), scale.int("/spec/replicas").into());
         Ok(())
@@ -178,8 +179,8 @@ impl Admission<'_> {
     /// Asks both kinds of webhooks about a request to a subresource that stores nothing, such as `exec`.
     pub async fn check_options(mut self, view: &View, name: &str, options: Value) -> Result<(), ApiError> {
         self.payload = Payload::Options;
-        let (configurations, mut options) =
-            (self.configurations(view, MutatingWebhookConfiguration::KIND), Object(options));
+        let configurations = self.configurations(view, MutatingWebhookConfiguration::KIND);
+        let mut options = Object(options);
         self.run_mutating(view, &configurations, name, None, Some(&mut options)).await?;
         self.run_validating(view, name, None, Some(&options)).await
     }
@@ -286,7 +287,9 @@ impl Admission<'_> {
                     pending.push((webhook, new.as_deref().cloned()));
                 }
             }
-            new.as_deref_mut().into_iter().for_each(|new| self.complete(view, new));
+            for new in new.as_deref_mut() {
+                self.complete(view, new);
+            }
         }
         Ok(())
     }
@@ -350,10 +353,12 @@ impl Admission<'_> {
             }
             Err(failure) => return Err(failure.error(webhook, kind, name)),
         }
-        self.objects.caller.iter().for_each(|caller| warn(caller, review.warnings()));
-        review
-            .annotations()
-            .for_each(|(key, value)| self.annotate(format!("{}/{key}", webhook.name()), value));
+        for caller in self.objects.caller.iter() {
+            warn(caller, review.warnings());
+        }
+        for (key, value) in review.annotations() {
+            self.annotate(format!("{}/{key}", webhook.name()), value);
+        }
         review.verdict(webhook).map(|()| Some((version, review)))
     }
 

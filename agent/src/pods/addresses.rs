@@ -80,7 +80,8 @@ impl Addresses {
 
     fn save(&self, state: &mut State, uid: &str, leases: Vec<Lease>) -> Result<(), AddressError> {
         if state.allocated.get(uid).map_or(&[][..], Vec::as_slice) != leases {
-            let (path, lines) = (self.directory.join(uid), leases.iter().map(line).collect::<Vec<_>>());
+            let path = self.directory.join(uid);
+            let lines = leases.iter().map(line).collect::<Vec<_>>();
             let written = images::files::replace(&path, lines.join("\n").as_bytes(), 0o644);
             written.map_err(|cause| AddressError::Record { path, cause })?;
             state.allocated.insert(uid.into(), leases);
@@ -111,7 +112,8 @@ impl Addresses {
     pub fn assign(&self, uid: &str, requests: &[Request]) -> Result<(), AddressError> {
         let mut state = self.state();
         let old = state.allocated.get(uid).cloned().unwrap_or_default();
-        let (mut new, mut result) = (Vec::<(bool, Lease)>::new(), Ok(()));
+        let mut new = Vec::<(bool, Lease)>::new();
+        let mut result = Ok(());
         for request in requests {
             let known = old.iter().find(|lease| request.cidr.contains(lease.address));
             let Some(address) = request.fixed.or_else(|| state.choose(request, known)) else {
@@ -244,7 +246,8 @@ mod tests {
         };
         assert_eq!(assign("a", &[request(46), request(44)]), ["10.44.0.2 1", "10.46.0.2"]);
         assert_eq!(assign("a", &[request(45), request(44)]), ["10.44.0.2 1", "10.45.0.2 2"]);
-        let (fixed, mac) = (Some([10, 45, 0, 2].into()), Some(Mac([2, 0, 0, 0, 0, 0])));
+        let fixed = Some([10, 45, 0, 2].into());
+        let mac = Some(Mac([2, 0, 0, 0, 0, 0]));
         assert_eq!(assign("b", &[Request { fixed, mac, ..request(45) }]), ["10.45.0.2 0 2199023255552"]);
         assert_eq!(assign("a", &[request(45), request(44)]), ["10.44.0.2 1", "10.45.0.3 2"]);
         assert_eq!(assign("a", &[]), [""; 0]);

@@ -40,7 +40,8 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
     // Once a container has been started, the files are the pod's to manage.
     let is_first = !here.iter().any(|own| own.spec.uid.as_str() == pod.uid() && !own.containers.is_empty());
     let scope = Scope::from(Pod::of(pod).spec().security_context().fs_group_change_policy());
-    let (view, mut located) = (objects.store.view(), pod.clone());
+    let view = objects.store.view();
+    let mut located = pod.clone();
     for (index, volume) in Pod::of(pod).spec().volumes().enumerate() {
         let Some(claim) = claim_name(pod, volume.json()) else { continue };
         // A container can create device nodes in its volumes.
@@ -56,7 +57,8 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         }
         let mut orphans = here.iter().filter(|other| is_orphan(&view, other));
         if let Some(other) = orphans.find(|other| may_use(runtime, other, pod.namespace(), &claim)) {
-            let (namespace, name) = (&other.spec.namespace, &other.spec.name);
+            let namespace = &other.spec.namespace;
+            let name = &other.spec.name;
             return Err(format!(
                 "waiting for the deleted pod {namespace}/{name} to stop: it may still write to the volume"
             ));
@@ -150,12 +152,20 @@ fn is_orphan(view: &View, pod: &PodState) -> bool {
 fn mount_read_only(pod: &mut Object, volume: &str) {
     let protect = |mut mounts: Edit<'_, List<'_, VolumeMount<'_>>>| {
         let own = mounts.items().filter(|mount| mount.view().name() == volume);
-        own.for_each(|mut mount| mount.read_only().set(true));
+        for mut mount in own {
+            mount.read_only().set(true);
+        }
     };
     let mut pod = Pod::edit(pod);
-    pod.spec().containers().items().for_each(|mut container| protect(container.volume_mounts()));
-    pod.spec().init_containers().items().for_each(|mut container| protect(container.volume_mounts()));
-    pod.spec().ephemeral_containers().items().for_each(|mut container| protect(container.volume_mounts()));
+    for mut container in pod.spec().containers().items() {
+        protect(container.volume_mounts());
+    }
+    for mut container in pod.spec().init_containers().items() {
+        protect(container.volume_mounts());
+    }
+    for mut container in pod.spec().ephemeral_containers().items() {
+        protect(container.volume_mounts());
+    }
 }
 
 /// A volume's location, as a pod's `hostPath`. Its directory is created on first use.

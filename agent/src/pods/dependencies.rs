@@ -66,7 +66,8 @@ pub fn pull_secrets(pod: &Object, view: &View) -> Vec<String> {
 
 /// The key of the pod's ServiceAccount, if that supplies its pull secrets.
 fn account_key(pod: &Object) -> Option<String> {
-    let (spec, name) = (Pod::of(pod).spec(), api::service_accounts::name_of(pod));
+    let spec = Pod::of(pod).spec();
+    let name = api::service_accounts::name_of(pod);
     spec.image_pull_secrets().is_empty().then(|| keys::object(ServiceAccount::KIND, pod.namespace(), name))
 }
 
@@ -93,7 +94,8 @@ mod tests {
     }
 
     fn names(pod: &Object, kind: &api::Kind, obstacles: Obstacles) -> String {
-        let (prefix, found) = (keys::prefix(kind, Some("n")), dependencies(pod, obstacles));
+        let prefix = keys::prefix(kind, Some("n"));
+        let found = dependencies(pod, obstacles);
         found.keys.iter().filter_map(|key| key.strip_prefix(&prefix)).collect::<Vec<_>>().join(" ")
     }
 
@@ -142,7 +144,8 @@ mod tests {
 
     #[test]
     fn the_controller_matters_only_while_the_pod_is_held_and_nothing_after_its_end() {
-        let (mut pod, held) = (pod(json!({})), Obstacles { is_held: true, has_failed: false });
+        let mut pod = pod(json!({}));
+        let held = Obstacles { is_held: true, has_failed: false };
         let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "controller": true});
         pod.set(&["metadata", "ownerReferences"], json!([owner]));
         assert_eq!(names(&pod, StatefulSet::KIND, held), "db");

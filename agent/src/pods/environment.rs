@@ -75,7 +75,8 @@ fn service_variables(service: &Object) -> Vec<(String, String)> {
         (format!("{name}_SERVICE_PORT"), first.port().to_string()),
     ];
     for (index, port) in spec.ports().enumerate() {
-        let (number, protocol) = (port.port().to_string(), port.protocol().or(Protocol::TCP).as_str());
+        let number = port.port().to_string();
+        let protocol = port.protocol().or(Protocol::TCP).as_str();
         if let Some(own) = non_empty(port.name()) {
             all.push((format!("{name}_SERVICE_PORT_{}", upper(own)), number.clone()));
         }
@@ -113,7 +114,8 @@ fn value_from(
     context: &PodContext<'_>,
 ) -> Result<Option<String>, SpecError> {
     if let Some((reference, key)) = references::of_variable(source) {
-        let (kind, name) = (reference.kind.as_str(), reference.name);
+        let kind = reference.kind.as_str();
+        let name = reference.name;
         return match entries(reference, context)?.remove(key).map(String::from_utf8) {
             Some(Ok(value)) => Ok(Some(value)),
             Some(Err(_)) => Err(SpecError::Invalid(format!(
@@ -149,7 +151,8 @@ pub fn own_value(
     if !resource_ref.exists() {
         return Ok(None);
     }
-    let (spec, named) = (Pod::of(pod).spec(), non_empty(resource_ref.container_name()));
+    let spec = Pod::of(pod).spec();
+    let named = non_empty(resource_ref.container_name());
     let found = spec.containers().chain(spec.init_containers()).find(|one| Some(one.name()) == named);
     let resource = resource_ref.resource();
     let amount = found.or(container).and_then(|container| resource_amount(container, resource, context));

@@ -64,19 +64,23 @@ pub fn storage_request(pod: &Object) -> u64 {
 
 /// The sum over containers and sidecars, or the amount of the largest init container if that is more.
 fn pod_total(pod: &Object, amount: fn(ResourceRequirements<'_>) -> u64) -> u64 {
-    let (spec, amount) = (Pod::of(pod).spec(), |container: Container<'_>| amount(container.resources()));
+    let spec = Pod::of(pod).spec();
+    let amount = |container: Container<'_>| amount(container.resources());
     let lasting = spec.containers().chain(spec.init_containers().filter(|init| is_sidecar(*init)));
     spec.init_containers().map(amount).fold(lasting.map(amount).fold(0, u64::saturating_add), u64::max)
 }
 
 /// The eviction message, if a container or the whole pod is above its limit.
 pub fn excess(pod: &Object, usage: &StorageUsage) -> Option<String> {
-    let (spec, mut total) = (Pod::of(pod).spec(), usage.volumes);
+    let spec = Pod::of(pod).spec();
+    let mut total = usage.volumes;
     for container in spec.containers().chain(spec.init_containers()) {
         let Some(own) = usage.containers.iter().find(|own| container.name() == own.name.as_str()) else {
             continue;
         };
-        let (name, used, limit) = (&own.name, own.layer + own.logs, storage(container.resources().limits()));
+        let name = &own.name;
+        let used = own.layer + own.logs;
+        let limit = storage(container.resources().limits());
         if limit > 0 && used > limit {
             return Some(format!(
                 "Container {name} uses {used} bytes, more than its ephemeral-storage limit of {limit}."

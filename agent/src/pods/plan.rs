@@ -261,28 +261,35 @@ pub fn shortens_grace(pod: Option<&Object>, grace_seconds: i64) -> bool {
 
 /// The remaining grace period, but at least [`LAST_GRACE_SECONDS`].
 fn grace_left(pod: &Object, facts: &Facts) -> i64 {
-    let (grace, end) = (deletion_grace(pod), pod.meta().deletion_timestamp().timestamp());
+    let grace = deletion_grace(pod);
+    let end = pod.meta().deletion_timestamp().timestamp();
     let left = end.map_or(grace, |end| end.as_second() - facts.now.div_euclid(1_000));
     left.clamp(grace.min(LAST_GRACE_SECONDS), grace)
 }
 
 fn leave(pod: Option<&Object>, facts: &Facts, grace_seconds: i64, forget: bool) -> Step {
-    match () {
-        () if let Some(stop) = stop(pod, facts, grace_seconds) => stop,
-        () if facts.known => Step::Remove,
-        () if forget => Step::Forget,
-        () => Step::Wait { until: None },
+    if let Some(stop) = stop(pod, facts, grace_seconds) {
+        stop
+    } else if facts.known {
+        Step::Remove
+    } else if forget {
+        Step::Forget
+    } else {
+        Step::Wait { until: None }
     }
 }
 
 /// Keeps a container that a user has stopped, or has not started yet, from running.
 fn stopped(pod: &Object, facts: &Facts, grace_seconds: i64) -> Step {
     let has_not_run = containers::is(pod, containers::CONTAINER) && facts.containers.is_empty();
-    match () {
-        () if let Some(stop) = stop(Some(pod), facts, grace_seconds) => stop,
-        () if has_not_run && facts.attached => Step::Detach,
-        () if has_not_run && lifecycle::is_unstarted(pod) && !facts.prepared => Step::Create,
-        () => Step::Wait { until: None },
+    if let Some(stop) = stop(Some(pod), facts, grace_seconds) {
+        stop
+    } else if has_not_run && facts.attached {
+        Step::Detach
+    } else if has_not_run && lifecycle::is_unstarted(pod) && !facts.prepared {
+        Step::Create
+    } else {
+        Step::Wait { until: None }
     }
 }
 
@@ -294,13 +301,17 @@ fn halt(pod: &Object, facts: &Facts) -> Step {
 /// Stops what still runs in a pod that has ended, as after an eviction, and then releases its resources.
 fn ended(pod: &Object, facts: &Facts) -> Step {
     let is_container = containers::is(pod, containers::CONTAINER);
-    match () {
-        () if let Some(stop) = stop(Some(pod), facts, termination_grace(pod)) => stop,
+    if let Some(stop) = stop(Some(pod), facts, termination_grace(pod)) {
+        stop
+    } else if is_container && facts.attached {
         // A Docker-style container keeps its files, because it may be started again.
-        () if is_container && facts.attached => Step::Detach,
-        () if is_container => Step::Wait { until: None },
-        () if facts.known && !facts.released => Step::Release,
-        () => Step::Wait { until: None },
+        Step::Detach
+    } else if is_container {
+        Step::Wait { until: None }
+    } else if facts.known && !facts.released {
+        Step::Release
+    } else {
+        Step::Wait { until: None }
     }
 }
 

@@ -368,11 +368,13 @@ impl PodTask {
     fn probe(&mut self, pod: Option<&Object>, state: Option<&PodState>) {
         let Some(pod) = pod.filter(|pod| !has_ended(pod)) else {
             // The probes of a pod that has ended must not wake this task.
-            (self.probes, self.probed) = (Probes::default(), None);
+            self.probes = Probes::default();
+            self.probed = None;
             return;
         };
         if self.probed.as_deref() != Some(pod.uid()) {
-            (self.probes, self.probed) = (Probes::of(pod), Some(pod.uid().to_string()));
+            self.probes = Probes::of(pod);
+            self.probed = Some(pod.uid().to_string());
         }
         let mut inputs = vec![Input::Running(running(pod, state))];
         inputs.extend(self.stops.probe_inputs());
@@ -416,7 +418,8 @@ impl PodTask {
     fn begin_probe(&self, pod: &Object, which: ProbeId) {
         let container = fields::container(pod, &which.container);
         let target = self.target(pod, container, which.kind.of(container).into());
-        let (runtime, ended) = (self.host.runtime.clone(), self.probe_ended.clone());
+        let runtime = self.host.runtime.clone();
+        let ended = self.probe_ended.clone();
         clock::spawn(async move {
             let outcome = probing::once(&runtime, &target).await;
             // The pod's task may have ended meanwhile.

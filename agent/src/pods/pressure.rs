@@ -80,8 +80,8 @@ async fn candidates(
         let usage = runtime.storage_usage(&state.spec.uid, limits::disk_volumes(&pod)).await;
         let used = usage.volumes + usage.containers.iter().map(|container| container.layer).sum::<u64>();
         let earlier = before.and_then(|before| before.get(&state.spec.uid));
-        let (priority, keeps_files) =
-            (Pod::of(&pod).spec().priority().unwrap_or(0), containers::is(&pod, containers::CONTAINER));
+        let priority = Pod::of(&pod).spec().priority().unwrap_or(0);
+        let keeps_files = containers::is(&pod, containers::CONTAINER);
         found.push(Candidate {
             priority,
             used,

@@ -233,15 +233,18 @@ impl Probes {
                     effects.push(Effect::Warning { which: which.clone(), message });
                 }
 
-                (track.succeeded, track.failed) = (track.succeeded.saturating_add(1), 0);
+                track.succeeded = track.succeeded.saturating_add(1);
+                track.failed = 0;
                 if track.succeeded >= timing.successes {
                     tracked.succeeded(now, which.kind);
                 }
                 effects
             }
             Err(message) => {
-                (track.failed, track.succeeded) = (track.failed.saturating_add(1), 0);
-                let (failed, enough) = (track.failed, track.failed >= timing.failures);
+                track.failed = track.failed.saturating_add(1);
+                track.succeeded = 0;
+                let failed = track.failed;
+                let enough = track.failed >= timing.failures;
                 let mut effects = Vec::new();
                 if failed == 1 || track.reason != message {
                     track.reason.clone_from(&message);
@@ -263,7 +266,8 @@ impl Probes {
             for (kind, track) in &mut tracked.tracks {
                 if track.due.is_some_and(|due| due <= now) {
                     track.due = None;
-                    let (container, attempt) = (name.clone(), tracked.attempt);
+                    let container = name.clone();
+                    let attempt = tracked.attempt;
                     effects.push(Effect::Probe(ProbeId { container, attempt, kind: *kind }));
                 }
             }

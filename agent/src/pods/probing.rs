@@ -96,7 +96,8 @@ pub async fn command(
 ) -> Result<(i32, impl Future<Output = [String; 2]> + use<>), String> {
     let session = runtime.exec(uid, name, ExecSpec { args, ..ExecSpec::default() }).await;
     let mut session = session.map_err(|error| error.to_string())?;
-    let (out, err) = (Reader::of(session.stdout), Reader::of(session.stderr));
+    let out = Reader::of(session.stdout);
+    let err = Reader::of(session.stderr);
     let code = session.end.wait().await.map_err(|error| error.to_string())?;
     Ok((code, async {
         // Later output of a background process is not awaited.
@@ -127,7 +128,8 @@ impl Drop for Reader {
 
 /// Reads everything, so that the command never blocks, and keeps the beginning.
 async fn beginning(mut pipe: impl AsyncRead + Unpin) -> Vec<u8> {
-    let (mut kept, mut buffer) = (Vec::new(), vec![0; OUTPUT_MAX]);
+    let mut kept = Vec::new();
+    let mut buffer = vec![0; OUTPUT_MAX];
     while let Ok(count) = pipe.read(&mut buffer).await {
         if count == 0 {
             break;

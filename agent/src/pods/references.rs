@@ -53,7 +53,8 @@ pub fn of_env_from(source: EnvFromSource<'_>) -> Option<Reference<'_>> {
 
 /// The object and the key that a variable reads.
 pub fn of_variable(source: EnvVarSource<'_>) -> Option<(Reference<'_>, &str)> {
-    let (map, secret) = (source.config_map_key_ref(), source.secret_key_ref());
+    let map = source.config_map_key_ref();
+    let secret = source.secret_key_ref();
     if map.exists() {
         return Some((DataKind::ConfigMap.named(map.name(), map.optional()), map.key()));
     }
@@ -67,7 +68,8 @@ pub fn sources(volume: Volume<'_>) -> impl Iterator<Item = VolumeProjection<'_>>
 
 /// The object behind one of a volume's [`sources`], and the selected keys.
 pub fn of_files(source: VolumeProjection<'_>) -> Option<(Reference<'_>, List<'_, KeyToPath<'_>>)> {
-    let (map, secret) = (source.config_map(), source.secret());
+    let map = source.config_map();
+    let secret = source.secret();
     if map.exists() {
         return Some((DataKind::ConfigMap.named(map.name(), map.optional()), map.items()));
     }

@@ -71,7 +71,8 @@ mod tests {
 
     #[test]
     fn a_replaced_pod_gets_its_grace_period_and_holds_back_pods_with_its_name_or_claim() {
-        let (replaced, uid) = (Replaced::default(), PodUid::new("old").unwrap());
+        let replaced = Replaced::default();
+        let uid = PodUid::new("old").unwrap();
         replaced.add(&uid, pod("old", "db-0", "data"), Timestamp::UNIX_EPOCH);
         assert_eq!(replaced.get(&uid).unwrap().text("/metadata/deletionTimestamp"), "1970-01-01T00:01:00Z");
         assert!(replaced.blocks(&pod("new", "db-0", "other")) && replaced.blocks(&pod("new", "web", "data")));

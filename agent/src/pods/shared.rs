@@ -63,6 +63,8 @@ impl Shared {
     }
 
     pub fn wake_all(&self) {
-        self.wakes().values().for_each(|notify| notify.notify_one());
+        for notify in self.wakes().values() {
+            notify.notify_one();
+        }
     }
 }

@@ -73,13 +73,16 @@ pub fn container(
     let expand = |words: List<'_, &str>| {
         (!words.is_empty()).then(|| words.map(|word| expanded(word, &spec.env)).collect::<Vec<String>>())
     };
-    (spec.command, spec.args) = (expand(container.command()), expand(container.args()));
+    spec.command = expand(container.command());
+    spec.args = expand(container.args());
     spec.working_dir = non_empty(container.working_dir()).map(String::from);
     spec.mounts = mounts(pod, container, &spec.env, context)?;
     spec.volume_group = volume_group(pod);
     let target = non_empty(EphemeralContainer::new(container.json()).target_container_name());
     spec.beside = target.and_then(|target| ContainerName::new(target).ok());
-    (spec.stdin, spec.stdin_once, spec.tty) = (container.stdin(), container.stdin_once(), container.tty());
+    spec.stdin = container.stdin();
+    spec.stdin_once = container.stdin_once();
+    spec.tty = container.tty();
     spec.message_path = container.termination_message_path().map(String::from);
     spec.message_from_log =
         container.termination_message_policy() == TerminationMessagePolicy::FallbackToLogsOnError;

@@ -64,7 +64,8 @@ pub struct Observed<'a> {
 
 /// The new status of `pod`; equal to the old one when nothing that it shows has changed.
 pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
-    let (spec, old) = (Pod::of(pod).spec(), Pod::of(pod).status());
+    let spec = Pod::of(pod).spec();
+    let old = Pod::of(pod).status();
     let policy = spec.restart_policy();
     let init = spec.init_containers().map(|spec| {
         let mut status = container(pod, spec, init_policy(policy, spec), Reason::PodInitializing, seen);
@@ -182,7 +183,8 @@ fn container(
     idle: Reason,
     seen: &Observed<'_>,
 ) -> Value {
-    let (name, old) = (spec.name(), reported(pod, spec.name()));
+    let name = spec.name();
+    let old = reported(pod, spec.name());
     let found = seen.containers.iter().find(|state| state.name.as_str() == name && !has_not_run(pod, state));
     let waiting = |reason: Reason| match (failure_reason(pod), seen.waiting.get(name)) {
         (Some(reason), _) => json!({"waiting": {"reason": reason}}),
@@ -317,7 +319,8 @@ fn conditions(
     ready: bool,
     seen: &Observed<'_>,
 ) -> Vec<Value> {
-    let (old, initialized) = (Pod::of(pod).status(), incomplete.is_empty());
+    let old = Pod::of(pod).status();
+    let initialized = incomplete.is_empty();
     let why = match phase {
         PodPhase::Succeeded => "PodCompleted",
         PodPhase::Failed => "PodFailed",
@@ -391,7 +394,9 @@ mod tests {
                 status,
             })
             .collect();
-        let (waiting, earlier, probes) = (BTreeMap::new(), BTreeMap::new(), Probes::default());
+        let waiting = BTreeMap::new();
+        let earlier = BTreeMap::new();
+        let probes = Probes::default();
         of(
             pod,
             &Observed {
@@ -469,7 +474,8 @@ mod tests {
     fn an_exit_is_reported_even_if_the_start_was_not() {
         let mut pod = pod("Always");
         let containers = |status| {
-            let (name, image) = (ContainerName::new("a").unwrap(), Digest::of(b"x"));
+            let name = ContainerName::new("a").unwrap();
+            let image = Digest::of(b"x");
             [ContainerState { name, attempt: 0, image, image_name: None, status }]
         };
         // Terminated externally before any status was reported.
@@ -520,7 +526,8 @@ mod tests {
     fn the_running_image_is_reported_until_the_new_one_starts() {
         let mut pod = pod("Never");
         let state = |image_name: Option<&str>, status| {
-            let (name, image) = (ContainerName::new("a").unwrap(), Digest::of(b"x"));
+            let name = ContainerName::new("a").unwrap();
+            let image = Digest::of(b"x");
             ContainerState { name, attempt: 0, image, image_name: image_name.map(String::from), status }
         };
         let by_older_agent = seen_with(&pod, Some(running()));

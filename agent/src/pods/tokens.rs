@@ -147,7 +147,8 @@ impl TokenReader {
     }
 
     pub fn get(&self, projection: ServiceAccountTokenProjection<'_>) -> Result<String, String> {
-        let (state, wanted) = (self.state.borrow(), Wanted::of(projection));
+        let state = self.state.borrow();
+        let wanted = Wanted::of(projection);
         let token = state.held.iter().find(|held| held.wanted == wanted).map(|held| held.token.clone());
         token.ok_or_else(|| state.failure.clone().unwrap_or_else(|| "it has not been issued".into()))
     }
@@ -172,8 +173,10 @@ async fn keep_fresh(
     sender: watch::Sender<State>,
     wake: Arc<Notify>,
 ) {
-    let (mut changes, began) = (keyring.cluster.store.subscribe(), clock::millis());
-    let (mut delay, mut reported) = (MIN_DELAY, None);
+    let mut changes = keyring.cluster.store.subscribe();
+    let began = clock::millis();
+    let mut delay = MIN_DELAY;
+    let mut reported = None;
     loop {
         let current = pods.borrow_and_update().clone();
         let Some(pod) = current.filter(|pod| !has_ended(pod)) else {
@@ -189,7 +192,8 @@ async fn keep_fresh(
         }
         let key = keys::object(ServiceAccount::KIND, pod.namespace(), service_accounts::name_of(&pod));
         changes.set_keys([key.clone()]);
-        let (view, mut state) = (changes.view(), sender.borrow().clone());
+        let view = changes.view();
+        let mut state = sender.borrow().clone();
         let account = view.get(key.as_bytes()).and_then(shared_object);
         let has_all = refresh(&keyring, &view, &pod, account.as_deref(), &mut state).await;
         let is_overdue = clock::millis() - began >= START_WAIT_MS;
@@ -228,7 +232,8 @@ async fn refresh(
     account: Option<&Object>,
     state: &mut State,
 ) -> bool {
-    let (account_uid, all) = (account.map_or("", Object::uid), wanted(pod, account));
+    let account_uid = account.map_or("", Object::uid);
+    let all = wanted(pod, account);
     state.failure = None;
     // A token that the pod already has is kept fresh in any case.
     let needed: BTreeSet<Wanted> =

@@ -71,7 +71,8 @@ fn find<'a>(pod: &'a Object, name: &str) -> Option<Volume<'a>> {
 
 fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<MountSource, SpecError> {
     let name = VolumeName::new(volume.name()).map_err(|error| SpecError::Invalid(error.to_string()))?;
-    let (empty, host) = (volume.empty_dir(), volume.host_path());
+    let empty = volume.empty_dir();
+    let host = volume.host_path();
     if empty.exists() {
         let memory = match empty.medium() {
             StorageMedium::Memory => true,
@@ -116,14 +117,16 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
 /// The pod volume that stands for a PersistentVolume, if that is an NFS export. It has the extra field `mountOptions`.
 pub fn of_nfs_volume(name: &str, volume: &Object) -> Option<Value> {
     let spec = PersistentVolume::of(volume).spec();
-    let (source, options) = (spec.nfs(), spec.mount_options());
+    let source = spec.nfs();
+    let options = spec.mount_options();
     source.exists().then(|| json!({"name": name, "nfs": source.json(), "mountOptions": options.json()}))
 }
 
 /// This validates again, because older releases stored pods with any `nfs` source.
 fn export(volume: &Value) -> Result<NfsExport, String> {
     let volume = PersistentVolumeSpec::new(volume);
-    let (server, path) = (volume.nfs().server(), volume.nfs().path());
+    let server = volume.nfs().server();
+    let path = volume.nfs().path();
     nfs::check_path(path).map_err(|why| format!("the NFS path {path:?} {why}"))?;
     Ok(NfsExport {
         server: nfs::server(server).map_err(|why| format!("the NFS server {server:?} {why}"))?.into(),
@@ -147,7 +150,8 @@ fn holds_secrets(volume: Volume<'_>) -> bool {
 /// The files of a volume that is generated from other objects or from the pod; `None` for other volumes.
 pub fn files(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<Option<Files>, SpecError> {
     if volume.projected().exists() {
-        let (mode, mut all) = (mode(volume.projected().default_mode(), DEFAULT_MODE), Files::new());
+        let mode = mode(volume.projected().default_mode(), DEFAULT_MODE);
+        let mut all = Files::new();
         for source in volume.projected().sources() {
             let files = project(source, mode, pod, context)?;
             all.extend(files.ok_or_else(|| unsupported("a projected", source.json()))?);
@@ -246,7 +250,8 @@ fn select(
         if let Some(bytes) = data.get(item.key()).cloned() {
             files.insert(item.path().into(), VolumeFile { bytes, mode: mode(item.mode(), default_mode) });
         } else if !reference.is_optional {
-            let (kind, name) = (reference.kind.as_str(), reference.name.into());
+            let kind = reference.kind.as_str();
+            let name = reference.name.into();
             return Err(SpecError::NoKey { kind, name, key: item.key().into() });
         }
     }

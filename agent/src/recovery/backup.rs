@@ -201,7 +201,8 @@ impl BackupDirectory {
 /// Checks that a backup of this size leaves as much space free, because the store's log is on the same disk
 /// and has priority.
 fn check_space(directory: &Path, bytes: u64) -> Result<(), String> {
-    let (needed, free) = (2 * bytes, free_bytes(directory).map_err(|error| error.to_string())?);
+    let needed = 2 * bytes;
+    let free = free_bytes(directory).map_err(|error| error.to_string())?;
     if free >= needed {
         return Ok(());
     }
@@ -264,7 +265,9 @@ mod tests {
         ] {
             assert!(backups.create_if_due(schedule, id, async { Some(view.clone()) }, now).await);
             assert_eq!(backups.list(), kept, "at {now}");
-            others.iter().for_each(|name| std::fs::write(directory.join(name), "x").unwrap());
+            for name in others.iter() {
+                std::fs::write(directory.join(name), "x").unwrap();
+            }
         }
         assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 4, "two backups and two unrelated files");
         let bytes = std::fs::read(backups.path(1_450)).unwrap();

@@ -117,7 +117,8 @@ fn new_key(data: &Path) -> Result<String, RebuildError> {
 /// Replaces the identity with the prepared one, if there is one, and moves the old store aside. Safe to
 /// repeat after a power failure at any point.
 pub fn finish(data: &Path) -> Result<(), RebuildError> {
-    let (next, member) = (data.join(NEXT), data.join("member"));
+    let next = data.join(NEXT);
+    let member = data.join("member");
     if !next.join(identity::RECORD).exists() {
         let _ = fs::remove_dir_all(&next);
         return Ok(());

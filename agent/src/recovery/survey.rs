@@ -243,7 +243,8 @@ async fn claim_on_survivors(
         verdict.survivors.iter().filter(|one| one.name != own && one.epoch == cluster.identity.epoch);
     let requests: Vec<_> = others
         .map(|other| {
-            let (name, mesh) = (other.name.clone(), cluster.mesh.clone());
+            let name = other.name.clone();
+            let mesh = cluster.mesh.clone();
             let id = cluster.roster.by_name(&name).map(|member| member.node_id());
             let request = Request::Await { epoch, instead_of: instead_of.to_vec() };
             let answer = clock::spawn(async move {

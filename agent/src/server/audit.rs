@@ -124,7 +124,9 @@ impl Entry {
         });
         let mut annotations = None;
         if let Some(notes) = self.caller.as_ref().map(|caller| caller.notes()) {
-            notes.created.iter().for_each(|name| object["name"] = json!(name));
+            for name in notes.created.iter() {
+                object["name"] = json!(name);
+            }
             annotations = (!notes.annotations.is_empty()).then(|| json!(notes.annotations));
         }
         let agent =
@@ -140,7 +142,9 @@ impl Entry {
             ("responseStatus", self.code.map(|code| json!({"metadata": {}, "code": code}))),
             ("annotations", annotations),
         ] {
-            value.into_iter().for_each(|value| event[field] = value);
+            for value in value {
+                event[field] = value;
+            }
         }
         event
     }

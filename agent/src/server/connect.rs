@@ -28,9 +28,10 @@ pub async fn check(
     if let Some(caller) = objects.caller.as_ref().filter(|_| objects.store.leader().is_some()) {
         caller.authorizer.catch_up().await;
     }
-    let (model, namespace) =
-        (objects.model(resource.kind).await?, resource.namespace.as_deref().unwrap_or(""));
-    let (view, name) = (objects.store.view(), resource.name.as_deref().unwrap_or(""));
+    let model = objects.model(resource.kind).await?;
+    let namespace = resource.namespace.as_deref().unwrap_or("");
+    let view = objects.store.view();
+    let name = resource.name.as_deref().unwrap_or("");
     objects
         .admission(&model, operation, namespace, WriteOptions { dry_run, ..WriteOptions::default() })
         .check_options(&view, name, body)
@@ -38,7 +39,8 @@ pub async fn check(
 }
 
 fn options(resource: &Resource, uri: &Uri) -> Option<Value> {
-    let (subresource, query) = (resource.subresource.as_deref()?, Query::parse(uri.query()));
+    let subresource = resource.subresource.as_deref()?;
+    let query = Query::parse(uri.query());
     let (name, mut options) = match subresource {
         "exec" => ("Exec", json!({"command": query.all("command").collect::<Vec<_>>()})),
         "attach" => ("Attach", json!({})),
@@ -58,9 +60,11 @@ fn options(resource: &Resource, uri: &Uri) -> Option<Value> {
         {
             options[stream] = true.into();
         }
-        query.get("container").into_iter().for_each(|container| options["container"] = container.into());
+        for container in query.get("container") {
+            options["container"] = container.into();
+        }
     }
-    (options["apiVersion"], options["kind"]) =
-        ("v1".into(), format!("{}{name}Options", resource.kind.kind).into());
+    options["apiVersion"] = "v1".into();
+    options["kind"] = format!("{}{name}Options", resource.kind.kind).into();
     Some(options)
 }

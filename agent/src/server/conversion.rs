@@ -33,7 +33,8 @@ pub async fn answer(
     let asked = resource.kind;
     let write = Write::of(objects, &resource, &request);
     let resource = Resource { kind: newer, ..resource };
-    let (name, method) = (resource.name.as_deref(), request.method().clone());
+    let name = resource.name.as_deref();
+    let method = request.method().clone();
     let (code, written) = match (name, method) {
         (None, Method::POST) => (201, create(write?, asked, &resource, request).await?),
         (Some(name), Method::PATCH) if write.as_ref().is_ok_and(|write| write.options.is_apply) => {

@@ -205,7 +205,8 @@ pub(crate) async fn answer(
         (None, _) => Err(Failure(403, "only root may use this socket".into())),
         (_, Err(error)) => Err(error.into()),
         (Some(user), Ok(server)) => {
-            let (mut entry, path) = (Entry::begin(&server.audit, &request), request.uri().path().to_string());
+            let mut entry = Entry::begin(&server.audit, &request);
+            let path = request.uri().path().to_string();
             if !matches!(*request.method(), Method::GET | Method::HEAD) || path.ends_with("/archive") {
                 entry.describe(&Attributes::url(&request.method().as_str().to_lowercase(), &path));
             }
@@ -248,7 +249,8 @@ fn segments(path: &str) -> Outcome<Vec<String>> {
 }
 
 async fn route(call: &Call, path: &str, request: Request<Incoming>) -> Outcome {
-    let (parts, method) = (segments(path)?, request.method().clone());
+    let parts = segments(path)?;
+    let method = request.method().clone();
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     match (method.as_str(), parts.as_slice()) {
         ("GET" | "HEAD", ["_ping"]) => Ok(system::ping()),

@@ -206,7 +206,9 @@ pub(super) async fn body_without(silence: Duration, request: Request<Incoming>) 
         match tokio::time::timeout(silence, body.frame()).await {
             Ok(None) => return Ok(bytes.into()),
             Ok(Some(Ok(frame))) => {
-                frame.data_ref().into_iter().for_each(|data| bytes.extend_from_slice(data))
+                for data in frame.data_ref() {
+                    bytes.extend_from_slice(data);
+                }
             }
             Ok(Some(Err(error))) => {
                 return Err(ApiError::BadRequest(format!("cannot read the request body: {error}")));

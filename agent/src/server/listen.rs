@@ -207,7 +207,8 @@ pub fn https(
             let (stream, entry) = clients.track(stream, peer.ip());
             let mut session = Session { requests: stream.requests(), unread, ..Session::default() };
             let max_unauthenticated = max_unauthenticated.clone();
-            let (acceptor, certificates) = (acceptor.clone(), certificates.clone());
+            let acceptor = acceptor.clone();
+            let certificates = certificates.clone();
             let options = options.clone();
             spawn(async move {
                 let handshake = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await;
@@ -334,7 +335,8 @@ async fn serve_proved<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (is_stranger, slot) = (proved.is_none(), session.slot.take());
+    let is_stranger = proved.is_none();
+    let slot = session.slot.take();
     let authenticated = session.connection.authenticated.clone();
     let expired = async move {
         if !is_stranger || tokio::time::timeout(max_unauthenticated, authenticated.notified()).await.is_ok() {
@@ -356,11 +358,14 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let Session { connection, requests, idle, unread, .. } = session;
-    let (is_known, mut is_closing, mut seen) = (user().is_some(), false, 0);
+    let is_known = user().is_some();
+    let mut is_closing = false;
+    let mut seen = 0;
     let counted = requests.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(connection.clone());
-        let (in_flight, answer) = (counted.begin(), handler(user(), request));
+        let in_flight = counted.begin();
+        let answer = handler(user(), request);
         async move { Ok::<_, Infallible>(in_flight.until_end_of(answer.await)) }
     });
     let mut builder = Builder::new(Streams { unread });

@@ -152,7 +152,8 @@ mod tests {
         let reading = PageReader::begin(crate::testing::view(&entries), selection, limit, token).unwrap();
         let before = form.head(reading.model());
         let mut writing = Writing { form, reading, before };
-        let (mut text, mut longest) = (Vec::new(), 0);
+        let mut text = Vec::new();
+        let mut longest = 0;
         loop {
             let (next_chunk, has_more) = writing.next_chunk().await.unwrap();
             longest = longest.max(next_chunk.len());

@@ -118,9 +118,10 @@ fn find(view: &View, name: &str) -> Option<Object> {
 }
 
 fn with_role(user: User, stored: Option<Object>) -> User {
-    match stored.is_some_and(|stored| typed::User::of(&stored).spec().administrator()) {
-        true => user.with_group(REGISTRY_ADMINISTRATORS),
-        false => user,
+    if stored.is_some_and(|stored| typed::User::of(&stored).spec().administrator()) {
+        user.with_group(REGISTRY_ADMINISTRATORS)
+    } else {
+        user
     }
 }
 

@@ -240,7 +240,8 @@ async fn forwarded(cluster: &Arc<Cluster>, from: NodeId, mut send: SendStream, m
     let owned = cluster.clone();
     let reading = spawn(async move {
         while let Ok(Forwarded { id, command }) = wire::read_frame(&mut receive).await {
-            let (cluster, settled) = (owned.clone(), settled.clone());
+            let cluster = owned.clone();
+            let settled = settled.clone();
             spawn(async move {
                 let outcome = match propose(&cluster, from, &command).await {
                     Response::Outcome(outcome) => outcome,
@@ -251,9 +252,12 @@ async fn forwarded(cluster: &Arc<Cluster>, from: NodeId, mut send: SendStream, m
             });
         }
     });
-    let (mut burst, mut bytes) = (Vec::new(), Vec::new());
+    let mut burst = Vec::new();
+    let mut bytes = Vec::new();
     while outcomes.recv_many(&mut burst, 256).await > 0 {
-        burst.drain(..).for_each(|settled| wire::put_frame(&settled, &mut bytes));
+        for settled in burst.drain(..) {
+            wire::put_frame(&settled, &mut bytes);
+        }
         if send.write_all(&bytes).await.is_err() {
             break;
         }
@@ -350,7 +354,8 @@ mod tests {
 
     #[test]
     fn a_member_may_change_only_its_own_address_and_sealing_key() {
-        let (a, b) = (member("a", 1), member("b", 2));
+        let a = member("a", 1);
+        let b = member("b", 2);
         let address = ([10, 0, 0, 9], 7443).into();
         let said = Member { seal_key: "cd".into(), versions: Some((1, 2)), address, ..a.clone() };
         assert!(may_forward(Some(&a), &put(&said, "a")));

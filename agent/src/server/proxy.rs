@@ -73,9 +73,10 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
         ApiError::Unavailable(format!("error trying to reach {host}:{port} of {name}: {error}"))
     };
     let stream = connecting.map_err(|late| unavailable(&late))?.map_err(|error| unavailable(&error))?;
-    let stream: Box<dyn Stream> = match wanted.tls {
-        true => Box::new(tls::over(stream, host).await.map_err(|error| unavailable(&error))?),
-        false => Box::new(stream),
+    let stream: Box<dyn Stream> = if wanted.tls {
+        Box::new(tls::over(stream, host).await.map_err(|error| unavailable(&error))?)
+    } else {
+        Box::new(stream)
     };
     let prefix = below(&mut request, host)?;
     let upgrades = request.headers().contains_key(UPGRADE);
@@ -90,7 +91,8 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
         let theirs = hyper::upgrade::on(&mut answer);
         spawn(async move {
             if let (Ok(ours), Ok(theirs)) = (ours.await, theirs.await) {
-                let (mut ours, mut theirs) = (TokioIo::new(ours), TokioIo::new(theirs));
+                let mut ours = TokioIo::new(ours);
+                let mut theirs = TokioIo::new(theirs);
                 let _ = tokio::io::copy_bidirectional(&mut ours, &mut theirs).await;
             }
         });
@@ -132,7 +134,8 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
 
 /// Where to redirect a read of `.../proxy`, so that the page's relative links stay below the proxy.
 fn with_slash(request: &Request<Incoming>) -> Option<HeaderValue> {
-    let (path, is_read) = (request.uri().path(), matches!(*request.method(), Method::GET | Method::HEAD));
+    let path = request.uri().path();
+    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     if !is_read || split(path).0 != path || request.headers().contains_key(UPGRADE) {
         return None;
     }
@@ -174,9 +177,10 @@ pub(super) fn split(path: &str) -> (&str, &str) {
 /// The address that serves, and its port: a number, the name of one, or the first.
 fn place<'a>(object: &'a Object, port: &str) -> Result<(&'a str, u16), ApiError> {
     let is_service = object.0["spec"]["ports"].is_array();
-    let ports: Vec<&Value> = match is_service {
-        true => object.list("/spec/ports").iter().collect(),
-        false => Pod::of(object).spec().ports().map(|port| port.json()).collect(),
+    let ports: Vec<&Value> = if is_service {
+        object.list("/spec/ports").iter().collect()
+    } else {
+        Pod::of(object).spec().ports().map(|port| port.json()).collect()
     };
     let field = if is_service { "port" } else { "containerPort" };
     let named = ports.iter().find(|known| port.is_empty() || known["name"] == port);

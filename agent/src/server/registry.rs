@@ -102,7 +102,8 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
         Some(user) => Ok(Some(passwords::in_registry(&view, user))),
         None => registry.passwords.user(&view, request.headers()).await,
     };
-    let (path, is_head) = (request.uri().path().to_string(), request.method() == Method::HEAD);
+    let path = request.uri().path().to_string();
+    let is_head = request.method() == Method::HEAD;
     let is_read = request.method().is_safe();
     let done = match user {
         Ok(user) => {

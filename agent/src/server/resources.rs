@@ -128,7 +128,8 @@ pub(super) async fn selection(
     let labels = LabelSelector::parse(query.get("labelSelector").unwrap_or(""))
         .map_err(|error| ApiError::BadRequest(error.to_string()))?;
     let fields = field_selector(resource, query.get("fieldSelector").unwrap_or(""))?;
-    let (model, opener) = (objects.model(resource.kind).await?, objects.opener(resource.kind).await?);
+    let model = objects.model(resource.kind).await?;
+    let opener = objects.opener(resource.kind).await?;
     Ok(Selection { model, namespace: resource.namespace.clone(), labels, fields, opener })
 }
 
@@ -148,12 +149,12 @@ async fn collection(objects: &Objects, resource: &Resource, accept: Accept, quer
         (Some(revision), None) => PageReader::begin_at(view, selection, limit, revision, None)?,
         (_, token) => PageReader::begin(view, selection, limit, token)?,
     };
-    let form = match () {
-        () if accept.table => {
-            Form::Table { now: clock::agreed(), include: include(query.get("includeObject")) }
-        }
-        () if accept.metadata_only => Form::Metadata,
-        () => Form::Whole,
+    let form = if accept.table {
+        Form::Table { now: clock::agreed(), include: include(query.get("includeObject")) }
+    } else if accept.metadata_only {
+        Form::Metadata
+    } else {
+        Form::Whole
     };
     lists::answer(form, reading).await
 }
@@ -184,7 +185,8 @@ async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept,
 }
 
 async fn create(objects: &Objects, resource: &Resource, request: Request<Incoming>) -> Reply {
-    let (kind, write) = (resource.kind, Write::of(objects, resource, &request));
+    let kind = resource.kind;
+    let write = Write::of(objects, resource, &request);
     let media = http::content_type(&request);
     let body = Document::from_body(&media, &http::body(request).await?)?;
     let Write { objects, options, .. } = write?;
@@ -206,7 +208,8 @@ fn written_answer(code: u16, written: Written) -> Answer {
 }
 
 async fn update(objects: &Objects, resource: &Resource, name: &str, request: Request<Incoming>) -> Reply {
-    let (media, write) = (http::content_type(&request), Write::of(objects, resource, &request));
+    let media = http::content_type(&request);
+    let write = Write::of(objects, resource, &request);
     let body = Document::from_body(&media, &http::body(request).await?)?;
     let write = write?;
     if write.options.part == Part::Scale {
@@ -265,7 +268,8 @@ async fn scale(
         if replicas.is_some_and(|count| count < 0) && !resource.kind.is_custom() {
             let cause =
                 api::Cause::invalid("spec.replicas", &json!(replicas), "must be greater than or equal to 0");
-            let (kind, group) = ("Scale".into(), "autoscaling".into());
+            let kind = "Scale".into();
+            let group = "autoscaling".into();
             return Err(ApiError::Invalid { kind, group, name: name.into(), causes: vec![cause] });
         }
         let scaling = if options.is_apply {

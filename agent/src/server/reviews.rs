@@ -79,9 +79,10 @@ fn status(
         return Err(invalid("spec.resourceAttributes.namespace", "must be the namespace of the review"));
     }
     if kind.id() == SELF_ACCESS_REVIEW {
-        return Ok(match user.is_admin() && !exists(&wanted) {
-            true => json!({"allowed": false, "reason": "this cluster does not serve the resource or verb"}),
-            false => access(policy, user, &wanted),
+        return Ok(if user.is_admin() && !exists(&wanted) {
+            json!({"allowed": false, "reason": "this cluster does not serve the resource or verb"})
+        } else {
+            access(policy, user, &wanted)
         });
     }
     let groups = review.list("/spec/groups").iter().filter_map(Value::as_str).map(String::from).collect();
@@ -93,7 +94,8 @@ fn status(
 }
 
 fn attributes(spec: &Value) -> Option<Attributes<'_>> {
-    let (resource, url) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let resource = &spec["resourceAttributes"];
+    let url = &spec["nonResourceAttributes"];
     let word = |name: &str| resource[name].as_str().or(url[name].as_str()).unwrap_or("");
     match (resource.is_null(), url.is_null()) {
         (true, false) => Some(Attributes::url(word("verb"), word("path"))),
@@ -135,9 +137,10 @@ fn access(policy: &Policy, user: &User, wanted: &Attributes<'_>) -> Value {
 
 fn rules(policy: &Policy, user: &User, namespace: &str) -> Value {
     let of_role = |namespace| policy.rules_of(user, namespace).concat();
-    let (in_namespace, cluster_wide) = match user.is_admin() {
-        true => (default_roles::everything(), default_roles::everything()),
-        false => (of_role(namespace), of_role("")),
+    let (in_namespace, cluster_wide) = if user.is_admin() {
+        (default_roles::everything(), default_roles::everything())
+    } else {
+        (of_role(namespace), of_role(""))
     };
     let resources: Vec<&Rule> = in_namespace.iter().filter(|rule| !rule.resources.is_empty()).collect();
     let urls: Vec<&Rule> = cluster_wide.iter().filter(|rule| !rule.urls.is_empty()).collect();

@@ -47,7 +47,8 @@ pub async fn answer(
     rest: &str,
     request: Request<Incoming>,
 ) -> Reply {
-    let (cluster, user) = (&server.cluster, &caller.user);
+    let cluster = &server.cluster;
+    let user = &caller.user;
     let query = Query::parse(request.uri().query());
     let parts: Vec<&str> = rest.split('/').collect();
     let context = |namespace| Context { objects: &server.objects, caller, namespace, scope: Scope::Cluster };

@@ -293,7 +293,8 @@ fn look(view: &View, ask: &Ask) -> Answer {
         Ask::Range { start, end, limit, .. } => {
             let most = ENTRIES.min(*limit as usize);
             let mut found = view.range(&start.0, &end.0).peekable();
-            let (mut entries, mut bytes) = (Vec::new(), 0);
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             // At least one entry, or a paging client would never finish.
             while entries.len() < most
                 && let Some(entry) =

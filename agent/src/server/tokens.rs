@@ -37,7 +37,8 @@ pub async fn authenticate(
     presented: Option<User>,
     headers: &mut HeaderMap,
 ) -> Result<User, ApiError> {
-    let (header, subprotocol) = (headers.remove(AUTHORIZATION), take_subprotocol(headers));
+    let header = headers.remove(AUTHORIZATION);
+    let subprotocol = take_subprotocol(headers);
     if let Some(user) = presented {
         return Ok(user);
     }
@@ -97,7 +98,8 @@ pub async fn request(objects: &Objects, resource: &Resource, request: Request<In
         options.dry_run,
     )
     .await?;
-    let (view, now) = (objects.view(Freshness::Linearizable).await?, clock::agreed());
+    let view = objects.view(Freshness::Linearizable).await?;
+    let now = clock::agreed();
     // Nothing is stored, so a dry run is no different.
     let token = issue::issue(&objects.keys, &view, &spec).await?;
     let claims = Claims::unverified(&token);

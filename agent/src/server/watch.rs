@@ -275,7 +275,8 @@ impl Watch {
         from: Option<&[u8]>,
     ) -> Result<(Vec<Change>, Option<Vec<u8>>), Compacted> {
         let prefix = self.selection.prefix();
-        let (mut added, mut bytes) = (Vec::new(), 0);
+        let mut added = Vec::new();
+        let mut bytes = 0;
         for (scanned, entry) in view.prefix_at(prefix.as_bytes(), from, at)?.enumerate() {
             if bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT {
                 return Ok((added, Some(entry.key().to_vec())));
@@ -289,7 +290,9 @@ impl Watch {
     /// A chunk of the changes after a revision, and its last revision. A revision's changes are never split.
     fn pull(&self, view: &View, after: Revision) -> Result<(Vec<Change>, Revision), Compacted> {
         let prefix = self.selection.prefix();
-        let (mut changes, mut bytes, mut upto) = (Vec::new(), 0, after);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        let mut upto = after;
         for (scanned, change) in view.changes(after)?.enumerate() {
             if change.revision > upto && (bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT) {
                 return Ok((changes, upto));
@@ -339,9 +342,9 @@ impl Watch {
             if let Some((name, object)) = event([before?, after?]) {
                 chunk.extend_from_slice(b"{\"object\":");
                 object.write(change.revision.0, false, &mut chunk);
-                [",\"type\":\"", name, "\"}\n"]
-                    .iter()
-                    .for_each(|part| chunk.extend_from_slice(part.as_bytes()));
+                for part in [",\"type\":\"", name, "\"}\n"].iter() {
+                    chunk.extend_from_slice(part.as_bytes());
+                }
             }
         }
         Some(chunk)

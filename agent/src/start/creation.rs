@@ -206,13 +206,12 @@ pub(super) async fn restore_cluster(
     let server = start(config, new.identity, OpenMode::Existing).await?;
     let cluster = &server.cluster;
     let initialize = async {
-        match cluster.store.wait_for_leader(std::time::Duration::from_secs(10)).await {
-            true => {
-                let answer = creation_response(cluster, &new.recovery_key).await?;
-                identity::finish_creation(&config.data)?;
-                Ok(answer)
-            }
-            false => Err(RunError::NoLeader),
+        if cluster.store.wait_for_leader(std::time::Duration::from_secs(10)).await {
+            let answer = creation_response(cluster, &new.recovery_key).await?;
+            identity::finish_creation(&config.data)?;
+            Ok(answer)
+        } else {
+            Err(RunError::NoLeader)
         }
     };
     let mut answer = initialize.await.map_err(|error| RunError::AfterStart(Box::new(error)))?;

@@ -39,7 +39,9 @@ pub async fn check(network: ClusterNetwork, origin: Origin) -> Result<Vec<String
     if is_port_taken {
         return Err(HostNetworkError::PortTaken { port, origin });
     }
-    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in warnings.iter() {
+        tracing::warn!("{warning}");
+    }
     Ok(warnings)
 }
 
@@ -48,12 +50,15 @@ fn check_ranges(
     network: ClusterNetwork,
     origin: Origin,
 ) -> Result<Vec<String>, HostNetworkError> {
-    let (mut refused, mut warnings, mut flags) = (Vec::new(), Vec::new(), Some(String::new()));
+    let mut refused = Vec::new();
+    let mut warnings = Vec::new();
+    let mut flags = Some(String::new());
     let mut proposed = [network.pod_cidr, network.service_cidr];
     for (index, (name, flag)) in
         [("pod", "--pod-cidr"), ("Service", "--service-cidr")].into_iter().enumerate()
     {
-        let (range, earlier) = (proposed[index], refused.len());
+        let range = proposed[index];
+        let earlier = refused.len();
         for found in host.overlaps(range) {
             let text = format!("the {name} range {range} overlaps {found}");
             match found {

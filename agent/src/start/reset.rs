@@ -65,7 +65,9 @@ pub async fn preview(config: &Config) -> Result<Vec<String>, ResetError> {
 pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetError> {
     let _lock = lock_out_agent(config).await?;
     check_directories(config)?;
-    leaving::check(&config.data, true).await.iter().for_each(|warning| warn(warning));
+    for warning in leaving::check(&config.data, true).await.iter() {
+        warn(warning);
+    }
     remove_pods(config, warn).await?;
     Fabric::reset(FabricConfig::default()).await?;
     // Unknown entries are kept. So are backups and the data of PersistentVolumes, which the node finds again

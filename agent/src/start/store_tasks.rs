@@ -18,7 +18,9 @@ const TRIM_INTERVAL: std::time::Duration = std::time::Duration::from_secs(30);
 pub(super) async fn greet(store: Store, mesh: Mesh, known: Vec<Member>) {
     let me = mesh.me();
     let others = known.iter().map(Member::node_id).filter(|id| *id != me);
-    others.for_each(|id| mesh.greet(id, Class::Control));
+    for id in others {
+        mesh.greet(id, Class::Control);
+    }
     // The voters are known once the log on disk has been applied.
     let votes = |view: &raft_store::View| view.members().voters.contains(&me);
     let mut views = store.views();
@@ -28,7 +30,9 @@ pub(super) async fn greet(store: Store, mesh: Mesh, known: Vec<Member>) {
     };
     let voters = view.members().voters.clone();
     drop(view);
-    voters.into_iter().filter(|id| *id != me).for_each(|id| mesh.greet(id, Class::Raft));
+    for id in voters.into_iter().filter(|id| *id != me) {
+        mesh.greet(id, Class::Raft);
+    }
 }
 
 /// Lets the mesh release idle connections once all nodes support that. Those between voters stay, so that

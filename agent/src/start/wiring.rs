@@ -72,7 +72,8 @@ pub(super) async fn start(
     let roster = Roster::default();
     roster.replace(identity.known.clone());
     let (incoming_sender, incoming) = mpsc::channel(4096);
-    let (seal_key, credential) = (keyring::own_key(&config.data)?, Credential::new(&identity)?);
+    let seal_key = keyring::own_key(&config.data)?;
+    let credential = Credential::new(&identity)?;
     let mesh = Mesh::start(&identity, &credential, roster.clone(), incoming_sender)?;
     mesh.set_agreement(keyring::keeper::agreement(seal_key.clone()));
     let store = match open_store(config, &identity, open_mode, &mesh, boot) {
@@ -101,7 +102,8 @@ pub(super) async fn start(
     });
     let Cluster { config, store, roster, suspects, .. } = &*cluster;
 
-    let (pings, lifecycle) = (Arc::new(Pings::new(*cluster.network())), Lifecycle::default());
+    let pings = Arc::new(Pings::new(*cluster.network()));
+    let lifecycle = Lifecycle::default();
     let paths = network::paths::start(&cluster, &pings);
     crate::webhooks::avoid_nodes(roster.clone(), paths.avoided.clone());
     let sources = Sources {

@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn each_version_of_an_object_is_decoded_once() {
-        let (old, new) = (entry("o/core/pods/a/b", 1, "old"), entry("o/core/pods/a/b", 2, "new"));
+        let old = entry("o/core/pods/a/b", 1, "old");
+        let new = entry("o/core/pods/a/b", 2, "new");
         let cache = DecodeCache::default();
         assert_eq!(decodes(&cache, &[&old, &old, &new, &old, &new]), 2);
         assert_eq!(decodes(&cache, &[&entry("o/core/pods/a/b", 2, "same revision")]), 1);

@@ -45,7 +45,9 @@ mod tests {
         let entry = Entry::new(b"stream/k", &vec![0; length], Revision(1), Revision(1));
         let change = Change { revision: Revision(1), before: None, after: Some(entry) };
         let mut backlog = DriverBacklog::default();
-        (0..count).for_each(|_| backlog.add(&change, 1_000));
+        for _ in 0..count {
+            backlog.add(&change, 1_000);
+        }
         backlog
     }
 

@@ -80,7 +80,9 @@ async fn relay(mut send: SendStream, receive: RecvStream, mut queued: mpsc::Unbo
     let (settled, mut outcomes) = mpsc::unbounded_channel();
     let reading = spawn(read(receive, settled));
     let mut waiting: HashMap<u64, oneshot::Sender<Attempt>> = HashMap::new();
-    let (mut next, mut burst, mut bytes) = (0, Vec::new(), Vec::new());
+    let mut next = 0;
+    let mut burst = Vec::new();
+    let mut bytes = Vec::new();
     loop {
         tokio::select! {
             count = queued.recv_many(&mut burst, BURST) => {

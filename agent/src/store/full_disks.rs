@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn a_disk_full_notice_lasts_until_it_expires_or_is_withdrawn() {
-        let (disks, lifetime) = (FullDisks::default(), timing::DISK_FULL_LIFETIME.as_millis() as u64);
+        let disks = FullDisks::default();
+        let lifetime = timing::DISK_FULL_LIFETIME.as_millis() as u64;
         disks.record(10, NodeId(1), true);
         disks.record(10, NodeId(2), true);
         disks.record(20, NodeId(2), false);

@@ -99,7 +99,8 @@ mod tests {
 
     #[tokio::test]
     async fn reads_that_arrive_during_a_round_share_the_next_one() {
-        let (rounds, (sender, mut requests)) = (ReadBatches::new(), mpsc::unbounded_channel());
+        let rounds = ReadBatches::new();
+        let (sender, mut requests) = mpsc::unbounded_channel();
         let first = join(&rounds, &sender);
         let first_round = requests.recv().await.unwrap();
         let later: Vec<_> = (0..500).map(|_| join(&rounds, &sender)).collect();
@@ -125,7 +126,8 @@ mod tests {
     #[test]
     fn a_round_outlives_the_runtime_that_started_it() {
         let new = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let (workers, other) = (new(), new());
+        let workers = new();
+        let other = new();
         let (sender, mut requests) = mpsc::unbounded_channel();
         let rounds = workers.block_on(async { ReadBatches::new() });
         let read = {

@@ -281,7 +281,9 @@ impl Thread {
 
     fn tick(&mut self, now: u64, count: u64) {
         self.replica.set_timeout_factor(crate::timing::factor());
-        (0..count).for_each(|_| self.replica.handle(Millis(now), Input::Tick));
+        for _ in 0..count {
+            self.replica.handle(Millis(now), Input::Tick);
+        }
         // If too few voters can write, an outcome may never come. Callers past their deadline learn that
         // there is none yet.
         if count > 0 {
@@ -343,7 +345,8 @@ impl Thread {
             return;
         }
         let status = self.replica.status();
-        let (applied, commit) = (status.applied, status.commit);
+        let applied = status.applied;
+        let commit = status.commit;
         let progress =
             Progress { caught_up: status.caught_up, applied, commit, has_leader: status.leader.is_some() };
         let next = serving::next(current, now.saturating_sub(self.started), progress);

@@ -30,10 +30,12 @@ pub struct Progress {
 pub fn next(current: Serving, ran_ms: u64, replica: Progress) -> Serving {
     let confirmed = replica.applied > 0 && replica.applied >= replica.commit;
     let leaderless = !replica.has_leader && ran_ms >= timing::LEADERLESS_START.get().as_millis() as u64;
-    match () {
-        () if replica.caught_up => Serving::All,
-        () if confirmed && leaderless => current.max(Serving::Confirmed),
-        () => current,
+    if replica.caught_up {
+        Serving::All
+    } else if confirmed && leaderless {
+        current.max(Serving::Confirmed)
+    } else {
+        current
     }
 }
 

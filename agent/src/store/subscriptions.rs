@@ -27,7 +27,9 @@ struct Registry {
 
 impl Registry {
     fn wake<'a>(&self, ids: impl IntoIterator<Item = &'a Id>) {
-        ids.into_iter().filter_map(|id| self.wakers.get(id)).for_each(|waker| waker.send_replace(()));
+        for waker in ids.into_iter().filter_map(|id| self.wakers.get(id)) {
+            waker.send_replace(());
+        }
     }
 
     fn remove_key(&mut self, key: &str, id: Id) {
@@ -168,7 +170,9 @@ impl Subscription {
     pub fn set_keys(&mut self, keys: impl IntoIterator<Item = String>) {
         let old = std::mem::replace(&mut self.keys, keys.into_iter().collect());
         self.source.update(|registry| {
-            old.difference(&self.keys).for_each(|key| registry.remove_key(key, self.id));
+            for key in old.difference(&self.keys) {
+                registry.remove_key(key, self.id);
+            }
             for key in self.keys.difference(&old) {
                 registry.keys.entry(key.clone().into_bytes()).or_default().insert(self.id);
                 self.woken.mark_changed();

@@ -11,7 +11,8 @@ use super::*;
 async fn sessions_of_removed_members_are_closed() {
     let alone = testing::alone("store-sessions").await;
     let store = &alone.store;
-    let (own, gone) = (store.0.me, NodeId(!store.0.me.0));
+    let own = store.0.me;
+    let gone = NodeId(!store.0.me.0);
     let lanes = SessionPool::new(gone);
     let theirs =
         lanes.first_session(async |id| store.open_session(id, Deadline::from_now()).await).await.unwrap();
@@ -53,7 +54,8 @@ impl Wake for Woken {
 async fn a_woken_driver_sees_the_state_that_woke_it() {
     let alone = testing::alone("store-woken").await;
     let store = &alone.store;
-    let (objects, views) = (store.objects(), store.views());
+    let objects = store.objects();
+    let views = store.views();
     let woken = Arc::new(Woken { objects, views, found: Mutex::default() });
     let waker = Waker::from(woken.clone());
     let mut objects = store.objects();
@@ -96,7 +98,8 @@ async fn drivers_never_fall_behind_the_history_however_large_stream_values_are()
         if objects.has_changed().unwrap() {
             let view = objects.borrow_and_update().clone();
             assert!(view.changes(seen).is_ok(), "at {at}: the drivers would have to reread everything");
-            (seen, woken) = (view.revision(), woken + 1);
+            seen = view.revision();
+            woken = woken + 1;
         }
     }
     assert!(alone.store.view().floor() > Revision(0), "the history has been compacted");

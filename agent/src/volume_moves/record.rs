@@ -32,7 +32,8 @@ pub fn contended() -> ApiError {
 
 /// Replaces the record that `view` has. Returns `false` if that, or one of its volumes, has changed since.
 pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> Result<bool, ApiError> {
-    let (key, value) = (moves::key(&record.id), serde_json::to_vec(record).unwrap_or_default());
+    let key = moves::key(&record.id);
+    let value = serde_json::to_vec(record).unwrap_or_default();
     let mut plan = TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes()));
     plan = if record.is_closed { plan.put_for(&key, value, KEPT) } else { plan.put(&key, value) };
     // Once a move has ended, its volumes may belong to the next one.
@@ -50,13 +51,17 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
         reports.extend(claim.and_then(|claim| report(view, record, &claim)));
     }
     // The caller is interrupted as soon as the change is visible, which must not lose the events.
-    let (cluster, id, phase) = (cluster.clone(), record.id.clone(), record.phase);
+    let cluster = cluster.clone();
+    let id = record.id.clone();
+    let phase = record.phase;
     let written = clock::spawn(async move {
         cluster.store.transact(plan.build(), None).await?;
         if is_new_phase {
             info!(id, ?phase, "a volume move has entered a new phase");
         }
-        reports.into_iter().for_each(|report| report.send_later(&cluster));
+        for report in reports {
+            report.send_later(&cluster);
+        }
         Ok(())
     });
     match written.await.map_err(|error| ApiError::Internal(error.to_string()))? {
@@ -100,14 +105,13 @@ fn report(view: &View, record: &VolumeMove, claim: &Object) -> Option<Report> {
         (MovePhase::Moved, true) => normal("Restored", format!("Restored the volume on {to}")),
         (MovePhase::Failed, is_restore) => {
             let node = object(view, Node::KIND, "", from);
-            let hint = match node.is_some_and(|node| Node::of(&node).spec().unschedulable()) {
-                true => ", which is cordoned: stopped pods start again once it is uncordoned",
-                false => "",
+            let hint = if node.is_some_and(|node| Node::of(&node).spec().unschedulable()) {
+                ", which is cordoned: stopped pods start again once it is uncordoned"
+            } else {
+                ""
             };
-            let (name, text) = (
-                if is_restore { "RestoreFailed" } else { "MoveFailed" },
-                format!("{reason}. The volume is unchanged on {from}{hint}"),
-            );
+            let name = if is_restore { "RestoreFailed" } else { "MoveFailed" };
+            let text = format!("{reason}. The volume is unchanged on {from}{hint}");
             Some(Report::warning(PersistentVolumeClaim::KIND, claim, name, &text))
         }
     }

@@ -82,7 +82,8 @@ fn locate(
     id: &str,
     volume: &str,
 ) -> Result<(String, bool), String> {
-    let (cluster, refused) = (&mover.cluster, "the source has no such move in progress");
+    let cluster = &mover.cluster;
+    let refused = "the source has no such move in progress";
     let record = moves::get(view, id).filter(|record| {
         let is_target = cluster.roster.get(peer).is_some_and(|member| member.name == record.to);
         is_target && record.from == cluster.name() && !record.phase.has_ended()
@@ -98,9 +99,11 @@ pub async fn stop_users(mover: &Mover, record: &VolumeMove) -> Result<(), String
     // The copy may have taken hours, so the check at the start of the move is outdated.
     replacements::until_recreatable(mover, record).await?;
 
-    let (began, mut longest_grace_ms) = (clock::millis(), 0);
+    let began = clock::millis();
+    let mut longest_grace_ms = 0;
     loop {
-        let (view, waited) = (mover.cluster.store.view(), clock::millis() - began);
+        let view = mover.cluster.store.view();
+        let waited = clock::millis() - began;
         if let Some(reason) = moves::obstacle(&view, record) {
             return Err(reason);
         }
@@ -129,7 +132,8 @@ pub async fn delete_users(
     let pods = moves::to_stop(view, record);
     for pod in &pods {
         let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
-        let (uid, evicts) = (Some(pod.uid().into()), record.respects_budgets);
+        let uid = Some(pod.uid().into());
+        let evicts = record.respects_budgets;
         match mover
             .objects
             .delete(target, &DeleteOptions { uid, evicts, dry_run, ..Default::default() })

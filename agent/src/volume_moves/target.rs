@@ -130,7 +130,8 @@ impl Target {
         loop {
             let began = clock::millis();
             self.pass(mover, record, false).await?;
-            let (passes, took_ms) = (self.passes.fetch_add(1, Relaxed) + 1, clock::millis() - began);
+            let passes = self.passes.fetch_add(1, Relaxed) + 1;
+            let took_ms = clock::millis() - began;
             let view = mover.cluster.store.view();
             // Without pods, nothing changes and nobody waits.
             if has_converged(passes, previous_ms, took_ms) || moves::to_stop(&view, record).is_empty() {
@@ -153,7 +154,8 @@ impl Target {
                 counter.store(0, Relaxed);
             }
             let passed = self.try_pass(mover, record, is_final).await;
-            let (bytes, now) = (self.progress.bytes.load(Relaxed), clock::millis());
+            let bytes = self.progress.bytes.load(Relaxed);
+            let now = clock::millis();
             let Err(CopyError::Lost(why)) = passed else {
                 info!(
                     id = record.id,

@@ -251,9 +251,10 @@ fn joined(parent: &[u8], name: &[u8]) -> Vec<u8> {
 }
 
 fn check_depth(depth: usize) -> Result<(), CopyError> {
-    match depth < MAX_DEPTH {
-        true => Ok(()),
-        false => Err(CopyError::Failed(format!("directories are nested more than {MAX_DEPTH} levels deep"))),
+    if depth < MAX_DEPTH {
+        Ok(())
+    } else {
+        Err(CopyError::Failed(format!("directories are nested more than {MAX_DEPTH} levels deep")))
     }
 }
 
@@ -293,9 +294,10 @@ fn read_at<'a>(file: &File, buffer: &'a mut [u8], offset: u64) -> io::Result<&'a
 fn hashes(file: &File, offset: u64, end: u64, buffer: &mut [u8]) -> io::Result<Vec<u128>> {
     let hash = |start: u64| {
         let length = BLOCK.min(end - start);
-        Ok(match next_data(file, start)? < start + length {
-            true => XxHash3_128::oneshot(read_at(file, &mut buffer[..length as usize], start)?),
-            false => 0,
+        Ok(if next_data(file, start)? < start + length {
+            XxHash3_128::oneshot(read_at(file, &mut buffer[..length as usize], start)?)
+        } else {
+            0
         })
     };
     (offset..end).step_by(BLOCK as usize).map(hash).collect()

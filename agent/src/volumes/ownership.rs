@@ -114,8 +114,9 @@ mod tests {
     #[test]
     fn the_whole_tree_is_changed_as_the_policy_says_and_nothing_behind_a_symlink() {
         let base = std::env::temp_dir().join(format!("skein-ownership-{}", std::process::id()));
-        let (volume, file, outside) =
-            (base.join("volume"), base.join("volume/a/b/file"), base.join("outside"));
+        let volume = base.join("volume");
+        let file = base.join("volume/a/b/file");
+        let outside = base.join("outside");
         fs::create_dir_all(volume.join("a/b")).unwrap();
         let restrict = |path: &Path| {
             fs::write(path, "x").unwrap();

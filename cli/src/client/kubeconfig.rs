@@ -52,9 +52,10 @@ pub fn default_paths() -> Vec<PathBuf> {
     let named = std::env::var_os("KUBECONFIG").unwrap_or_default();
     let named: Vec<PathBuf> =
         std::env::split_paths(&named).filter(|path| !path.as_os_str().is_empty()).collect();
-    match named.is_empty() {
-        true => std::env::home_dir().map(|home| home.join(".kube/config")).into_iter().collect(),
-        false => named,
+    if named.is_empty() {
+        std::env::home_dir().map(|home| home.join(".kube/config")).into_iter().collect()
+    } else {
+        named
     }
 }
 
@@ -158,7 +159,8 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
 }
 
 fn roots(cluster: Entry<'_>) -> Result<RootCertStore, String> {
-    let (pem, mut roots) = (cluster.data_or_file("certificate-authority")?, RootCertStore::empty());
+    let pem = cluster.data_or_file("certificate-authority")?;
+    let mut roots = RootCertStore::empty();
     let certificates = CertificateDer::pem_slice_iter(pem.as_deref().unwrap_or_default()).flatten();
     roots.add_parsable_certificates(certificates.filter(pki::is_cluster_authority));
     if roots.is_empty() {
@@ -229,7 +231,9 @@ mod tests {
         let second = json!({"current-context": "x", "contexts": context("second"), "clusters": [cluster]});
         let ca = pki::Authority::create(authority).unwrap().certificate.clone();
         let files = [("a", first.to_string()), ("b", second.to_string()), ("ca.crt", ca)];
-        files.iter().for_each(|(name, text)| std::fs::write(directory.path().join(name), text).unwrap());
+        for (name, text) in files.iter() {
+            std::fs::write(directory.path().join(name), text).unwrap();
+        }
         load(&["a", "b"].map(|name| directory.path().join(name)), None)
     }
 
@@ -247,7 +251,8 @@ mod tests {
 
     #[test]
     fn foreign_incomplete_and_unsupported_contexts_are_rejected() {
-        let (server, token) = (json!({"server": "https://one.example"}), json!({"token": "t"}));
+        let server = json!({"server": "https://one.example"});
+        let token = json!({"token": "t"});
         for (authority, cluster, user, expected) in [
             ("other", &server, &json!({"exec": {}}), "not a skein cluster"),
             ("0123abcd", &server, &json!({"token": "t", "as": "ann"}), "does not support 'as'"),

@@ -123,9 +123,12 @@ impl Remote {
 
     /// The first node that is ready. Failing that, a member that is not: some requests need no quorum.
     async fn select(&self) -> Result<Link, ClientError> {
-        let (servers, first) = (&self.context.servers, self.current.load(Relaxed));
+        let servers = &self.context.servers;
+        let first = self.current.load(Relaxed);
         let mut untried = (0..servers.len()).map(|offset| (first + offset) % servers.len());
-        let (mut probes, mut fallback, mut failures) = (FuturesUnordered::new(), None, Vec::new());
+        let mut probes = FuturesUnordered::new();
+        let mut fallback = None;
+        let mut failures = Vec::new();
         let chosen = loop {
             probes.extend(untried.next().map(|server| async move {
                 let silent = |_| Err("no response".into());

@@ -111,18 +111,21 @@ impl Init {
 
 /// An older agent would ignore these flags. It answers the route like any that needs a cluster.
 async fn require_new_agent(client: &Client, flags: &str) -> Result<(), CommandError> {
-    match client.get(INIT_PATH).await.is_err_and(|error| error.code() == Some(503)) {
-        true => Err(CommandError::Environment(format!(
+    if client.get(INIT_PATH).await.is_err_and(|error| error.code() == Some(503)) {
+        Err(CommandError::Environment(format!(
             "the running agent is too old for {flags}: restart it with this binary ('systemctl restart skein')"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
 pub fn print_created(
     SetupResponse { cluster, name, address, token, recovery_key, warnings, .. }: &SetupResponse,
 ) {
-    warnings.iter().for_each(|warning| output::warn(warning));
+    for warning in warnings.iter() {
+        output::warn(warning);
+    }
     println!("Cluster {cluster} created; this machine is its first node, \"{name}\".");
     print_join(address, token);
     print_recovery_key(recovery_key);
@@ -172,7 +175,9 @@ impl Join {
         }
         let request = JoinRequest { address, token: token.trim().into(), name: self.name, advertise_address };
         let SetupResponse { cluster, name, warnings, .. } = client.post("/skein/v1/join", &request).await?;
-        warnings.iter().for_each(|warning| output::warn(warning));
+        for warning in warnings.iter() {
+            output::warn(warning);
+        }
         println!("Joined cluster {cluster} as \"{name}\".");
         super::cluster::doctor::after_joining(client).await;
         println!("\n{NEXT}");

@@ -54,7 +54,8 @@ pub struct Completion {
 
 impl Completion {
     pub fn run(self) -> Result<(), CommandError> {
-        let (shells, mut script) = (Shells::builtins(), Vec::new());
+        let shells = Shells::builtins();
+        let mut script = Vec::new();
         let unknown = || CommandError::Usage(format!("completion is not supported for {}", self.shell));
         let shell = shells.completer(&self.shell.to_string()).ok_or_else(unknown)?;
         shell.write_registration(VARIABLE, "skein", "skein", "skein", &mut script)?;

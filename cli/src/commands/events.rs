@@ -55,7 +55,8 @@ impl Events {
             return self.docker.follow(client, namespace).await;
         }
         let kind = resources::kind("events")?;
-        let (mut path, mut subject) = (kind.path(namespace), None);
+        let mut path = kind.path(namespace);
+        let mut subject = None;
         if let Some(of) = &self.of {
             let resolved = resources::resolve(client, std::slice::from_ref(of)).await?;
             for (kind, name) in resolved {
@@ -118,12 +119,13 @@ impl Docker {
                 return Ok(());
             }
         }
-        match self.until.is_some_and(|until| until.duration_since(agent::clock::wall()) <= CLOCK_SKEW) {
-            true => Ok(()),
-            false => Err(CommandError::Incomplete(
+        if self.until.is_some_and(|until| until.duration_since(agent::clock::wall()) <= CLOCK_SKEW) {
+            Ok(())
+        } else {
+            Err(CommandError::Incomplete(
                 "the event stream was interrupted: the agent stopped, or the output was read too slowly"
                     .into(),
-            )),
+            ))
         }
     }
 }

@@ -88,12 +88,16 @@ impl Exec {
     pub async fn run(mut self, client: &Client) -> Result<ExitCode, CommandError> {
         if self.detach && (self.options.stdin || self.options.tty) {
             output::warn("--stdin (-i) and --tty (-t) have no effect with --detach");
-            (self.options.stdin, self.options.tty) = (false, false);
+            self.options.stdin = false;
+            self.options.tty = false;
         }
         let words = self.command.iter().map(|word| format!("&command={}", escape(word)));
-        let variables = self.env.iter().filter_map(|line| match line.contains('=') {
-            true => Some(line.clone()),
-            false => Some(format!("{line}={}", std::env::var(line).ok()?)),
+        let variables = self.env.iter().filter_map(|line| {
+            if line.contains('=') {
+                Some(line.clone())
+            } else {
+                Some(format!("{line}={}", std::env::var(line).ok()?))
+            }
         });
         let more =
             variables.map(|line| ("env", Some(line))).chain([("workdir", self.workdir), ("user", self.user)]);
@@ -133,9 +137,10 @@ pub async fn attach_to(
 
 /// Input to a container's TTY requires a local terminal.
 pub fn check_terminal(is_needed: bool) -> Result<(), CommandError> {
-    match is_needed && !std::io::stdin().is_terminal() {
-        true => Err(CommandError::Usage("standard input is not a terminal: omit --tty (-t)".into())),
-        false => Ok(()),
+    if is_needed && !std::io::stdin().is_terminal() {
+        Err(CommandError::Usage("standard input is not a terminal: omit --tty (-t)".into()))
+    } else {
+        Ok(())
     }
 }
 
@@ -209,7 +214,8 @@ async fn show_output(
     mut reader: impl AsyncRead + Unpin,
     options: &StreamOptions,
 ) -> Result<ExitCode, CommandError> {
-    let (mut out, mut err) = (tokio::io::stdout(), tokio::io::stderr());
+    let mut out = tokio::io::stdout();
+    let mut err = tokio::io::stderr();
     while let Some(frame) = read_frame(&mut reader).await {
         match frame {
             ExecFrame::Stdout(_) if !options.stdout => {}

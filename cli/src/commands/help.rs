@@ -111,7 +111,8 @@ fn with_examples(mut command: Command, path: &str) -> Command {
 
 /// The layout of `skein --help`. clap itself lists all subcommands under one heading.
 fn template(root: &Command) -> String {
-    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let header = root.get_styles().get_header();
+    let literal = root.get_styles().get_literal();
     let width = root.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
     let mut text = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {

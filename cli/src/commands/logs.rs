@@ -192,7 +192,8 @@ impl Logs {
 
     /// Prints the logs of several containers sequentially or, when following, interleaved as lines arrive.
     async fn several(&self, client: &Client) -> Result<(), CommandError> {
-        let (namespace, kind) = (&self.scope.namespace, resources::kind("pods")?);
+        let namespace = &self.scope.namespace;
+        let kind = resources::kind("pods")?;
         let pods = match (&self.selector, &self.pod) {
             (Some(selector), _) => {
                 let path = format!("{}?labelSelector={}", kind.path(Some(namespace)), escape(selector));
@@ -210,7 +211,8 @@ impl Logs {
         };
         let tail = self.tail.or(self.selector.is_some().then_some(FEW));
         let (lines, shown) = mpsc::channel(16);
-        let (mut failure, mut outcome) = (None, Ok(()));
+        let mut failure = None;
+        let mut outcome = Ok(());
         for pod in &pods {
             let name = pod["metadata"]["name"].as_str().unwrap_or("");
             for container in pods::containers(pod, self.container.as_deref(), self.all_containers) {

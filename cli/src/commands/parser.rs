@@ -86,7 +86,8 @@ const K3S_FLAGS: [(&str, &str); 2] = [
 /// Keeps a suggested flag only for a typo. Most unknown flags are Docker's or kubectl's, and merely resemble one of ours.
 fn drop_misleading_tips(error: &mut clap::Error) {
     let text = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
-    let (typed, suggested) = (text(ContextKind::InvalidArg), text(ContextKind::SuggestedArg));
+    let typed = text(ContextKind::InvalidArg);
+    let suggested = text(ContextKind::SuggestedArg);
     let distance = strsim::osa_distance(&typed, &suggested);
     if distance > 2 && !suggested.starts_with(&typed) {
         error.remove(ContextKind::SuggestedArg);
@@ -97,7 +98,10 @@ fn drop_misleading_tips(error: &mut clap::Error) {
 /// Moves namespace flags from before the command to after it. Also returns the arguments up to the first flag.
 pub fn reorder(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, Vec<String>) {
     let mut rest = arguments.into_iter().peekable();
-    let (mut at, mut before, mut scope, mut words) = (command, Vec::new(), Vec::new(), Vec::new());
+    let mut at = command;
+    let mut before = Vec::new();
+    let mut scope = Vec::new();
+    let mut words = Vec::new();
     while at.has_subcommands()
         && let Some(argument) = rest.peek()
     {

@@ -77,7 +77,8 @@ pub fn trouble(pod: &Value) -> Option<String> {
     let lists = ["initContainerStatuses", "containerStatuses"];
     let all = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
     let mut told = all.filter_map(|status| {
-        let (name, waiting) = (status["name"].as_str()?, &status["state"]["waiting"]);
+        let name = status["name"].as_str()?;
+        let waiting = &status["state"]["waiting"];
         let reason = waiting["reason"].as_str().unwrap_or("");
         let message = waiting["message"].as_str().filter(|message| !message.is_empty()).unwrap_or(reason);
         let last = &status["lastState"]["terminated"];
@@ -127,7 +128,9 @@ pub async fn container(
     }
     let pod = client.get(&resources::path(resources::kind("pods")?, namespace, pod)).await?;
     let (name, note) = usual_container(&pod);
-    note.into_iter().for_each(|note| eprintln!("{note}"));
+    for note in note {
+        eprintln!("{note}");
+    }
     Ok(name)
 }
 
@@ -172,7 +175,8 @@ fn usual_container(pod: &Value) -> (String, Option<String>) {
         let all = pod["spec"][list].as_array().into_iter().flatten();
         all.filter_map(|container| container["name"].as_str()).collect::<Vec<&str>>()
     };
-    let (main, init) = (names("containers"), names("initContainers"));
+    let main = names("containers");
+    let init = names("initContainers");
     let named = pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"].as_str();
     if let Some(name) = named.filter(|name| main.contains(name) || init.contains(name)) {
         return (name.into(), None);

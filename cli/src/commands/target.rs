@@ -89,12 +89,12 @@ impl Target {
             // Both are also for machines that are not nodes yet.
             && !(is_node_only && is_root)
             && self.command != "doctor";
-        match () {
-            () if !is_requested && !is_default => Ok(Choice::Socket),
-            () if self.socket_source == Some(ValueSource::CommandLine) => {
-                Err("--socket cannot be used with --kubeconfig or --context: omit one".into())
-            }
-            () if is_node_only => Err(format!(
+        if !is_requested && !is_default {
+            Ok(Choice::Socket)
+        } else if self.socket_source == Some(ValueSource::CommandLine) {
+            Err("--socket cannot be used with --kubeconfig or --context: omit one".into())
+        } else if is_node_only {
+            Err(format!(
                 "'skein {}' does not work through a kubeconfig: run it as root on the node itself{}",
                 self.command,
                 if self.command.ends_with("build") {
@@ -102,11 +102,11 @@ impl Target {
                 } else {
                     ""
                 }
-            )),
-            () if !has_kubeconfig => {
-                Err("--context needs a kubeconfig: specify one with --kubeconfig or KUBECONFIG".into())
-            }
-            () => Ok(Choice::Kubeconfig),
+            ))
+        } else if !has_kubeconfig {
+            Err("--context needs a kubeconfig: specify one with --kubeconfig or KUBECONFIG".into())
+        } else {
+            Ok(Choice::Kubeconfig)
         }
     }
 }
@@ -118,7 +118,9 @@ mod tests {
 
     #[test]
     fn a_kubeconfig_is_used_if_it_is_requested_or_there_is_no_socket_to_use() {
-        let (user, root, root_on_node) = ((false, false), (true, false), (true, true));
+        let user = (false, false);
+        let root = (true, false);
+        let root_on_node = (true, true);
         for (line, (is_root, is_root_on_node), has_kubeconfig, expected) in [
             ("ps", user, true, "Kubeconfig"),
             ("ps", root, true, "Kubeconfig"),

@@ -173,7 +173,8 @@ fn of_node(node: &Value) -> Row {
 /// `None` if the node does not respond.
 async fn measure(client: &Client, paths: &[String]) -> Option<Usage> {
     let sample = async || {
-        let (mut cpu_ns, mut memory_bytes) = (0_u64, 0);
+        let mut cpu_ns = 0_u64;
+        let mut memory_bytes = 0;
         for path in paths {
             let usage: ResourceUsage = tokio::time::timeout(TIMEOUT, client.fetch(path)).await.ok()?.ok()?;
             cpu_ns += usage.cpu_ns;

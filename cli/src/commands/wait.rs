@@ -96,7 +96,8 @@ impl Expectation {
 impl Wait {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let Some(wanted) = &self.wanted else { return self.named.wait(client).await };
-        let (namespace, typed) = (&self.named.namespace, &self.named.containers);
+        let namespace = &self.named.namespace;
+        let typed = &self.named.containers;
         let targets = self.targets(client, wanted, namespace, typed).await?;
         let mut state = String::new();
         let all = async {

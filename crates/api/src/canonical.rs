@@ -66,7 +66,9 @@ fn keep_spelling(stored: &Value, canonical: &Value, new: &mut Value) {
         (Value::Array(stored), Value::Array(canonical), Value::Array(new)) => {
             // The canonical list may lack a duplicate.
             let old = stored.iter().zip(canonical).filter(|_| stored.len() == canonical.len());
-            old.zip(new).for_each(|((stored, canonical), new)| keep_spelling(stored, canonical, new));
+            for ((stored, canonical), new) in old.zip(new) {
+                keep_spelling(stored, canonical, new);
+            }
         }
         (Value::Object(stored), Value::Object(canonical), Value::Object(new)) => {
             new.retain(|key, value| stored.contains_key(key) || canonical.get(key) != Some(value));

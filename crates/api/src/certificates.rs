@@ -56,7 +56,8 @@ pub fn issuer_kind(name: &str) -> &'static Kind {
 }
 
 pub fn check(certificate: &Object) -> Vec<Cause> {
-    let (spec, mut causes) = (Certificate::of(certificate).spec(), Vec::new());
+    let spec = Certificate::of(certificate).spec();
+    let mut causes = Vec::new();
     let mut require = |is_valid: bool, field: &str, why: &str| {
         let value = certificate.0["spec"].pointer(&format!("/{}", field.replace('.', "/")));
         if let Some(value) = value.filter(|_| !is_valid) {

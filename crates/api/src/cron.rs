@@ -157,19 +157,22 @@ impl Calendar {
             let at = Timestamp::from_second(second).ok()?;
             let local = zone.to_datetime(at);
             let minute = i64::from(local.minute());
-            second = match () {
-                () if !self.has_day(local.date()) => midnight_after(local, zone)?.max(second + 60),
-                () if !has(self.hours, local.hour()) => second + (60 - minute) * 60,
-                () if !has(self.minutes, local.minute()) => second + 60,
-                () => return Some(at),
+            second = if !self.has_day(local.date()) {
+                midnight_after(local, zone)?.max(second + 60)
+            } else if !has(self.hours, local.hour()) {
+                second + (60 - minute) * 60
+            } else if !has(self.minutes, local.minute()) {
+                second + 60
+            } else {
+                return Some(at);
             };
         }
         None
     }
 
     fn has_day(&self, date: Date) -> bool {
-        let (day, weekday) =
-            (has(self.days, date.day()), has(self.weekdays, date.weekday().to_sunday_zero_offset()));
+        let day = has(self.days, date.day());
+        let weekday = has(self.weekdays, date.weekday().to_sunday_zero_offset());
         has(self.months, date.month()) && if self.either_day { day || weekday } else { day && weekday }
     }
 }
@@ -227,7 +230,8 @@ mod tests {
 
     /// The next times in a time zone, as local times.
     fn coming(schedule: &str, name: &str, after: &str, count: usize) -> Vec<String> {
-        let (schedule, zone) = (Schedule::parse(schedule).unwrap(), zone(name).unwrap());
+        let schedule = Schedule::parse(schedule).unwrap();
+        let zone = zone(name).unwrap();
         let first = schedule.next(time(after), &zone);
         let times = std::iter::successors(first, |due| schedule.next(*due, &zone)).take(count);
         times.map(|due| due.to_zoned(zone.clone()).strftime("%a %m-%d %H:%M %z").to_string()).collect()
@@ -277,7 +281,8 @@ mod tests {
 
     #[test]
     fn the_last_occurrence_is_found_in_the_distant_past() {
-        let (from, now) = (time("2020-01-01T00:00:30Z"), time("2027-01-01T00:00:30Z"));
+        let from = time("2020-01-01T00:00:30Z");
+        let now = time("2027-01-01T00:00:30Z");
         for (schedule, expected) in [
             ("* * * * *", Some("2027-01-01T00:00:00Z")),
             ("0 12 1 6 *", Some("2026-06-01T12:00:00Z")),

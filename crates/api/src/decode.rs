@@ -76,9 +76,9 @@ fn check(shape: &Shape, value: &mut Value, path: &str, found: &mut Decoded) {
 /// In a map of strings, an entry without a value (`key:`) is an empty string, as in Kubernetes.
 fn fill(item: &Shape, map: &mut Map<String, Value>) {
     if matches!(item, Shape::String | Shape::Bytes) {
-        map.values_mut()
-            .filter(|entry| entry.is_null())
-            .for_each(|entry| *entry = Value::String(String::new()));
+        for entry in map.values_mut().filter(|entry| entry.is_null()) {
+            *entry = Value::String(String::new());
+        }
     }
 }
 
@@ -96,10 +96,14 @@ fn fill_below(shape: &Shape, value: &mut Value) {
     match (shape, value) {
         (Shape::Map(item), Value::Object(map)) => {
             fill(item, map);
-            map.values_mut().for_each(|entry| fill_below(item, entry));
+            for entry in map.values_mut() {
+                fill_below(item, entry);
+            }
         }
         (Shape::List(item), Value::Array(items)) => {
-            items.iter_mut().for_each(|entry| fill_below(item, entry))
+            for entry in items.iter_mut() {
+                fill_below(item, entry);
+            }
         }
         (Shape::Type(name), value) => fill_empty_texts(name, value),
         _ => {}
@@ -279,8 +283,10 @@ mod tests {
     #[test]
     fn an_entry_without_a_value_is_an_empty_string() {
         let map = |data: Value| json!({"metadata": {"name": "a", "labels": data}, "data": data});
-        let (empty, full) = (map(json!({"a": null, "b": "c"})), map(json!({"a": "", "b": "c"})));
-        let (mut decoded, mut filled) = (empty.clone(), empty);
+        let empty = map(json!({"a": null, "b": "c"}));
+        let full = map(json!({"a": "", "b": "c"}));
+        let mut decoded = empty.clone();
+        let mut filled = empty;
         assert_eq!(decode("core.v1.ConfigMap", &mut decoded), Decoded::default());
         fill_empty_texts("core.v1.ConfigMap", &mut filled);
         assert_eq!((&decoded, &filled), (&full, &full));

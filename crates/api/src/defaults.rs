@@ -30,7 +30,8 @@ pub fn select_pods(job: &mut Object) {
     {
         return;
     }
-    let (uid, name) = (job.uid().to_string(), job.name().to_string());
+    let uid = job.uid().to_string();
+    let name = job.name().to_string();
     job.set(&["spec", "selector", "matchLabels", "batch.kubernetes.io/controller-uid"], json!(uid));
     for (key, value) in [
         ("batch.kubernetes.io/controller-uid", &uid),
@@ -79,7 +80,9 @@ fn descend(shape: &Shape, value: &mut Value, place: Place) {
     match (shape, value) {
         (Shape::Type(name), value) => fill(name, value, place),
         (Shape::List(item), Value::Array(items)) => {
-            items.iter_mut().for_each(|one| descend(item, one, place))
+            for one in items.iter_mut() {
+                descend(item, one, place);
+            }
         }
         (Shape::Map(item), Value::Object(map)) => map.values_mut().for_each(|one| descend(item, one, place)),
         _ => {}

@@ -35,7 +35,8 @@ pub struct Settings {
 impl Settings {
     /// The valid entries, and an error for each of the others.
     pub fn of(namespace: &Object) -> (Settings, Vec<Cause>) {
-        let (mut settings, mut causes) = (Settings::default(), Vec::new());
+        let mut settings = Settings::default();
+        let mut causes = Vec::new();
         for annotation in SETTINGS {
             let text = namespace.annotation(annotation).unwrap_or("");
             for entry in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|one| !one.is_empty()) {

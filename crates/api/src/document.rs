@@ -65,14 +65,12 @@ impl Document {
             ApiError::BadRequest(format!("the body is not valid {kind}: {error}"))
         };
         match media_type {
-            "" | "application/json" | "text/json" => Document::from_json(bytes).map_err(|error| match error
-                .to_string()
-                .starts_with("recursion limit")
-            {
-                true => {
+            "" | "application/json" | "text/json" => Document::from_json(bytes).map_err(|error| {
+                if error.to_string().starts_with("recursion limit") {
                     ApiError::BadRequest("the body is nested too deeply: use fewer than 128 levels".into())
+                } else {
+                    bad("JSON", &error)
                 }
-                false => bad("JSON", &error),
             }),
             "application/yaml" => {
                 let text = std::str::from_utf8(bytes).map_err(|error| bad("YAML", &error))?;
@@ -162,9 +160,10 @@ impl<'de> Visitor<'de> for Reader<'_> {
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
-        match value.is_finite() {
-            true => Ok(value.into()),
-            false => Err(E::custom(format!("{value} cannot be represented in JSON: use a finite number"))),
+        if value.is_finite() {
+            Ok(value.into())
+        } else {
+            Err(E::custom(format!("{value} cannot be represented in JSON: use a finite number")))
         }
     }
 

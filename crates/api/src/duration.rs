@@ -4,7 +4,9 @@ use jiff::Timestamp;
 
 /// Formats a duration in seconds for display (k8s.io/apimachinery `HumanDuration`).
 pub fn human(seconds: i64) -> String {
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
     let pair = |big: i64, unit: char, small: i64, below: char| {
         if small == 0 { format!("{big}{unit}") } else { format!("{big}{unit}{small}{below}") }
     };

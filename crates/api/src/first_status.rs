@@ -31,10 +31,12 @@ fn quality(pod: &Object) -> &'static str {
             !limit.is_null() && (request.is_null() || request == limit)
         })
     };
-    match () {
-        () if !containers.iter().any(asks) => "BestEffort",
-        () if containers.iter().all(is_full) => "Guaranteed",
-        () => "Burstable",
+    if !containers.iter().any(asks) {
+        "BestEffort"
+    } else if containers.iter().all(is_full) {
+        "Guaranteed"
+    } else {
+        "Burstable"
     }
 }
 

@@ -42,7 +42,9 @@ pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
 pub fn of_dropped_change(kind: &Kind, requested: &Value, written: &Value) -> Option<String> {
     let canonical = |pod: &Value| {
         let mut all = pod["spec"]["ephemeralContainers"].as_array().cloned().unwrap_or_default();
-        all.iter_mut().for_each(|one| crate::canonical::apply("core.v1.EphemeralContainer", one));
+        for one in all.iter_mut() {
+            crate::canonical::apply("core.v1.EphemeralContainer", one);
+        }
         all
     };
     (kind == Pod::KIND && !canonical(written).starts_with(&canonical(requested)))
@@ -139,7 +141,8 @@ mod tests {
             assert_eq!(found.iter().filter_map(|text| text.split(' ').next()).collect::<String>(), wanted);
         }
         let pod = |all: Value| json!({"spec": {"ephemeralContainers": all}});
-        let (debugged, plain) = (pod(json!([{"name": "a", "image": "a:1"}])), pod(json!([])));
+        let debugged = pod(json!([{"name": "a", "image": "a:1"}]));
+        let plain = pod(json!([]));
         assert!(of_dropped_change(Pod::KIND, &debugged, &plain).is_some());
         assert!(of_dropped_change(Pod::KIND, &plain, &debugged).is_none());
     }

@@ -15,7 +15,8 @@ impl Indexes {
         let mut free = 0;
         for part in text.split(',').filter(|_| !text.is_empty()) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
-            let (first, last): (i64, i64) = (first.parse().ok()?, last.parse().ok()?);
+            let first: i64 = first.parse().ok()?;
+            let last: i64 = last.parse().ok()?;
             if first < free || last < first || last >= end {
                 return None;
             }
@@ -31,14 +32,17 @@ impl Indexes {
             && *to >= first.saturating_sub(1)
         {
             let from = *from;
-            (first, last) = (first.min(from), last.max(*to));
+            first = first.min(from);
+            last = last.max(*to);
             self.0.remove(&from);
         }
         self.0.insert(first, last);
     }
 
     pub fn absorb(&mut self, other: &Indexes) {
-        other.0.iter().for_each(|(first, last)| self.insert(*first, *last));
+        for (first, last) in other.0.iter() {
+            self.insert(*first, *last);
+        }
     }
 
     /// Keeps only the indexes below `end`.

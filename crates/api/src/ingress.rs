@@ -165,7 +165,8 @@ mod tests {
             Object(json!({"metadata": {"name": name}, "spec": {"controller": controller}}))
         };
         let mut ingress = Object(json!({"metadata": {}, "spec": {"ingressClassName": "traefik"}}));
-        let (real, ours) = (class("edge", "traefik.io/ingress-controller"), class("traefik", CONTROLLER));
+        let real = class("edge", "traefik.io/ingress-controller");
+        let ours = class("traefik", CONTROLLER);
         assert!(!is_ours(&ingress, [].iter()) && is_ours(&ingress, [&real, &ours].into_iter()));
         assert!(unknown_class(&ingress, [].iter()).unwrap().contains(REPLACES_TRAEFIK));
         ingress.set_annotation(REPLACES_TRAEFIK, "true");

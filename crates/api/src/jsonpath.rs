@@ -17,7 +17,8 @@ pub fn query(text: &str) -> Option<String> {
         } else {
             rest = rest.strip_prefix('.').unwrap_or(rest);
         }
-        let (mut name, mut letters) = (String::new(), rest.char_indices().peekable());
+        let mut name = String::new();
+        let mut letters = rest.char_indices().peekable();
         while let Some((_, letter)) = letters.next_if(|(_, letter)| !matches!(letter, '.' | '[')) {
             match letter {
                 '\\' => name.extend(letters.next().map(|(_, escaped)| escaped)),
@@ -36,7 +37,9 @@ pub fn query(text: &str) -> Option<String> {
 
 /// The offset after the bracket that closes the text's opening one. Quoted brackets are ignored.
 pub fn closing(text: &str, open: char, close: char) -> Option<usize> {
-    let (mut depth, mut quote, mut escaped) = (0, None, false);
+    let mut depth = 0;
+    let mut quote = None;
+    let mut escaped = false;
     for (at, letter) in text.char_indices() {
         match (quote, letter) {
             _ if std::mem::take(&mut escaped) => {}

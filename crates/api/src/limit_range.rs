@@ -42,7 +42,8 @@ pub fn set_defaults(range: &Object, pod: &mut Object) {
         // Earlier releases stored items without their derived defaults.
         let mut item = item.json().clone();
         item.as_object_mut().into_iter().for_each(complete);
-        let (item, mut edit) = (LimitRangeItem::new(&item), Pod::edit(pod));
+        let item = LimitRangeItem::new(&item);
+        let mut edit = Pod::edit(pod);
         for container in edit.spec().containers().items() {
             notes.extend(fill(item, container, "container"));
         }
@@ -58,7 +59,8 @@ pub fn set_defaults(range: &Object, pod: &mut Object) {
 fn fill(item: LimitRangeItem<'_>, mut container: Edit<'_, Container<'_>>, noun: &str) -> Vec<String> {
     let mut notes = Vec::new();
     for (what, defaults) in [("request", item.default_request()), ("limit", item.default())] {
-        let (mut resources, mut added) = (container.resources(), Vec::new());
+        let mut resources = container.resources();
+        let mut added = Vec::new();
         for (name, amount) in defaults.iter().filter(|(name, _)| constrains(item, name)) {
             let mut amounts = if what == "request" { resources.requests() } else { resources.limits() };
             if amounts.key(name).view().exists() {
@@ -90,7 +92,8 @@ fn storage(claim: &Object) -> Option<Quantity> {
 
 /// Why a pod or claim is outside the range.
 pub fn violation(range: &Object, kind: &Kind, object: &Object) -> Option<String> {
-    let (spec, mut found) = (Pod::of(object).spec(), Vec::new());
+    let spec = Pod::of(object).spec();
+    let mut found = Vec::new();
     let containers = || spec.containers().chain(spec.init_containers());
     for item in LimitRange::of(range).spec().limits() {
         match (kind.id(), item.type_()) {
@@ -132,7 +135,8 @@ fn check(
     names.sort_unstable();
     names.dedup();
     for name in names {
-        let ((request, limit), text) = (amounts(name), |amount: Quantity| format(name, amount));
+        let (request, limit) = amounts(name);
+        let text = |amount: Quantity| format(name, amount);
         let not = |amount: Option<Quantity>| {
             amount.map_or(String::new(), |amount| format!(", not {}", text(amount)))
         };

@@ -96,7 +96,8 @@ impl Writer<'_> {
             let api_version = self.kind.api_version();
             let owner = self.owner(Operation::Update { api_version: api_version.clone() });
             let entry = entries.0.entry(owner).or_default();
-            (entry.api_version, entry.time) = (api_version, Some(self.now));
+            entry.api_version = api_version;
+            entry.time = Some(self.now);
             entry.fields.add(changes.changed);
         }
         entries.limit_updates();

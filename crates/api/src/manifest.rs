@@ -90,9 +90,10 @@ fn text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
             ManifestError::Encoding { line: lines + 1 }
         })?),
     };
-    Ok(match text.contains('\u{feff}') {
-        false => text,
-        true => text.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n").into(),
+    Ok(if text.contains('\u{feff}') {
+        text.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n").into()
+    } else {
+        text
     })
 }
 

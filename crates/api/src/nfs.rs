@@ -64,7 +64,8 @@ pub fn volume_spec(options: &DriverOptions) -> Result<Value, String> {
     if host.is_empty() {
         return Err(format!("the volume options name no NFS server: {example}"));
     }
-    let (host, path) = (server(host).map_err(|why| format!("the NFS server {host:?} {why}"))?, &path[1..]);
+    let host = server(host).map_err(|why| format!("the NFS server {host:?} {why}"))?;
+    let path = &path[1..];
     check_path(path).map_err(|why| format!("the NFS path {path:?} {why}"))?;
     let mut all = mount_options(rest)?;
     let version = all.iter().rev().find_map(|option| option.strip_prefix("vers="));
@@ -104,11 +105,12 @@ pub fn options_of(claim: &Value) -> Option<DriverOptions> {
 
 /// Fails if the volume already exists with different options: its data would not be where the user expects it.
 pub fn check_existing(name: &str, claim: &Value, options: &DriverOptions) -> Result<(), String> {
-    match options.is_empty() || options_of(claim).as_ref() == Some(options) {
-        true => Ok(()),
-        false => Err(format!(
+    if options.is_empty() || options_of(claim).as_ref() == Some(options) {
+        Ok(())
+    } else {
+        Err(format!(
             "volume {name} exists with other options: use another name, or remove it with 'skein volume rm {name}'"
-        )),
+        ))
     }
 }
 

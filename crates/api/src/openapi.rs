@@ -34,9 +34,9 @@ pub fn index(custom: impl IntoIterator<Item = (&'static Kind, u64)>) -> Value {
         DOCUMENTS.iter().map(hashed).collect()
     });
     let mut hashes = HASHES.clone();
-    custom
-        .into_iter()
-        .for_each(|(kind, revision)| hashes.entry(path_of(kind)).or_default().write_u64(revision));
+    for (kind, revision) in custom {
+        hashes.entry(path_of(kind)).or_default().write_u64(revision);
+    }
     let entry = |(path, hasher): (String, DefaultHasher)| {
         let url = format!("/openapi/v3/{path}?hash={:016X}", hasher.finish());
         (path, json!({"serverRelativeURL": url}))
@@ -70,7 +70,9 @@ pub fn v3_with(path: &str, custom: impl IntoIterator<Item = (&'static Kind, Obje
     }
     let schemas: Vec<String> =
         schemas.into_iter().map(|(name, schema)| format!("{}:{schema}", json!(name))).collect();
-    let (info, paths, schemas) = (&document["info"], &document["paths"], schemas.join(","));
+    let info = &document["info"];
+    let paths = &document["paths"];
+    let schemas = schemas.join(",");
     format!(r#"{{"openapi":"3.0.0","info":{info},"paths":{paths},"components":{{"schemas":{{{schemas}}}}}}}"#)
         .into_bytes()
 }
@@ -94,7 +96,8 @@ fn operations(row: &Kind) -> (String, Value) {
 }
 
 fn document(group: &str, version: &str) -> Value {
-    let (mut paths, mut schemas) = (Map::new(), Map::new());
+    let mut paths = Map::new();
+    let mut schemas = Map::new();
     for row in Discovery::with([]).kinds_of(group, version).filter(|row| !row.type_name.is_empty()) {
         paths.extend([operations(row)]);
         describe(row.type_name, &mut schemas);

@@ -105,7 +105,8 @@ impl Standard {
     /// Whether a pod's update must meet this standard. It must if it changes what runs or adds a violation. Other
     /// updates pass, so that a pod from before the label can still be managed.
     pub fn applies_to_update(self, old: &Object, new: &Object) -> bool {
-        let (before, after) = (PodTemplateSpec::of(old), PodTemplateSpec::of(new));
+        let before = PodTemplateSpec::of(old);
+        let after = PodTemplateSpec::of(new);
         let images = |pod| all_containers(pod).map(Container::image);
         let adds_violation = || {
             let known = checks::run(self, before);
@@ -171,7 +172,8 @@ impl Policy {
                 .map_or(Level::Privileged, |text| Level::parse(text).unwrap_or(if_invalid)),
             version: namespace.label(version).and_then(Version::parse).unwrap_or_default(),
         };
-        let (enforce, mut warn) = (read(ENFORCE, Level::Restricted), read(WARN, Level::Privileged));
+        let enforce = read(ENFORCE, Level::Restricted);
+        let mut warn = read(WARN, Level::Privileged);
         // By default, a workload gets a warning if its pods would be rejected.
         if namespace.label(WARN[0]).is_none() && enforce.level > Level::Privileged {
             warn.level = enforce.level;

@@ -37,7 +37,8 @@ pub fn decode(bytes: &[u8]) -> Result<Value, ProtobufError> {
     };
     let envelope = Part::whole(envelope, MAGIC.len());
     let named = envelope.field(1)?;
-    let (version, name) = (named.field(1)?.text()?, named.field(2)?.text()?);
+    let version = named.field(1)?.text()?;
+    let name = named.field(2)?.text()?;
     let Some(kind) = type_of(version, name) else {
         return Err(
             named.error(format!("{name:?} of version {version:?} is not supported in protobuf: send JSON"))
@@ -160,7 +161,8 @@ fn read_time(shape: &Shape, part: Part<'_>) -> Result<Value, ProtobufError> {
     if part.bytes()?.is_empty() {
         return Ok(Value::Null);
     }
-    let (seconds, nanoseconds) = (part.field(1)?.number()? as i64, part.field(2)?.number()? as i32);
+    let seconds = part.field(1)?.number()? as i64;
+    let nanoseconds = part.field(2)?.number()? as i32;
     let precise = *shape == Shape::MicroTime;
     let time = Timestamp::new(seconds, if precise { nanoseconds / 1_000 * 1_000 } else { 0 });
     let time = time.map_err(|error| part.error(error.to_string()))?;

@@ -77,7 +77,8 @@ impl Quantity {
         };
         let mut unit = 0;
         while number % base == 0 && unit + 1 < units.len() {
-            (number, unit) = (number / base, unit + 1);
+            number = number / base;
+            unit = unit + 1;
         }
         Some(format!("{number}{}", units[unit]))
     }
@@ -102,7 +103,8 @@ fn bounded(value: i128) -> i64 {
 }
 
 fn round_up(value: i128, by: i128) -> i128 {
-    let (quotient, rest) = (value / by, value % by);
+    let quotient = value / by;
+    let rest = value % by;
     if rest > 0 { quotient + 1 } else { quotient }
 }
 

@@ -174,7 +174,8 @@ fn is_best_effort(spec: PodSpec<'_>) -> bool {
 }
 
 fn crosses_namespaces(spec: PodSpec<'_>) -> bool {
-    let (near, apart) = (spec.affinity().pod_affinity(), spec.affinity().pod_anti_affinity());
+    let near = spec.affinity().pod_affinity();
+    let apart = spec.affinity().pod_anti_affinity();
     let required = near
         .required_during_scheduling_ignored_during_execution()
         .chain(apart.required_during_scheduling_ignored_during_execution());
@@ -209,9 +210,11 @@ pub fn format(name: &str, amount: Quantity) -> String {
         return amount.to_string();
     }
     let scaled = |base: i128, suffixes: [&str; 7]| {
-        let (mut value, mut step) = (amount.0 / 1000, 0);
+        let mut value = amount.0 / 1000;
+        let mut step = 0;
         while value % base == 0 && step + 1 < suffixes.len() {
-            (value, step) = (value / base, step + 1);
+            value = value / base;
+            step = step + 1;
         }
         format!("{value}{}", suffixes[step])
     };

@@ -56,18 +56,19 @@ impl Reference {
             Some(found) => found,
             None => ("docker.io", name),
         };
-        let path = match registry == "docker.io" && !path.contains('/') {
-            true => format!("library/{path}"),
-            false => path.to_string(),
+        let path = if registry == "docker.io" && !path.contains('/') {
+            format!("library/{path}")
+        } else {
+            path.to_string()
         };
-        match () {
-            () if name.is_empty() => return Err(ReferenceError::Empty),
-            () if is_hex(name) => return Err(ReferenceError::Id),
-            () if path.len().max(registry.len()) > NAME_MAX => {
-                return Err(ReferenceError::Long(path.len().max(registry.len())));
-            }
-            () if !is_registry_name(registry) => return Err(ReferenceError::Registry(quoted(registry))),
-            () => {}
+        if name.is_empty() {
+            return Err(ReferenceError::Empty);
+        } else if is_hex(name) {
+            return Err(ReferenceError::Id);
+        } else if path.len().max(registry.len()) > NAME_MAX {
+            return Err(ReferenceError::Long(path.len().max(registry.len())));
+        } else if !is_registry_name(registry) {
+            return Err(ReferenceError::Registry(quoted(registry)));
         }
         if let Some(part) = path.split('/').find(|part| !is_path_part(part)) {
             return Err(ReferenceError::Path(quoted(part)));
@@ -78,7 +79,8 @@ impl Reference {
         if let Some(digest) = digest.filter(|digest| !digest.strip_prefix("sha256:").is_some_and(is_hex)) {
             return Err(ReferenceError::Digest(quoted(digest)));
         }
-        let (tag, digest) = (tag.map(String::from), digest.map(String::from));
+        let tag = tag.map(String::from);
+        let digest = digest.map(String::from);
         Ok(Reference { registry: registry.into(), path, tag, digest })
     }
 }

@@ -27,7 +27,8 @@ pub fn limit(spec: PodSpec<'_>, name: &str) -> Quantity {
 
 fn total(spec: PodSpec<'_>, amount: impl Fn(Container<'_>) -> Option<Quantity>) -> Quantity {
     let of = |container: Container<'_>| amount(container).unwrap_or_default().0;
-    let (mut sidecars, mut peak) = (0_i128, 0);
+    let mut sidecars = 0_i128;
+    let mut peak = 0;
     for container in spec.init_containers() {
         let with_sidecars = sidecars.saturating_add(of(container));
         match container.restart_policy() {

@@ -301,7 +301,8 @@ mod tests {
             "meta.v1.DeleteOptions",
             "policy.v1.Eviction",
         ]);
-        let (whole, mut seen) = (names.clone(), BTreeSet::new());
+        let whole = names.clone();
+        let mut seen = BTreeSet::new();
         while let Some(name) = names.pop() {
             if !seen.insert(name) {
                 continue;

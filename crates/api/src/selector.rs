@@ -149,7 +149,9 @@ fn strings(value: &Value) -> Vec<String> {
 }
 
 fn split_outside_brackets(text: &str) -> Vec<&str> {
-    let (mut parts, mut depth, mut start) = (Vec::new(), 0usize, 0);
+    let mut parts = Vec::new();
+    let mut depth = 0usize;
+    let mut start = 0;
     for (at, c) in text.char_indices() {
         match c {
             '(' => depth += 1,

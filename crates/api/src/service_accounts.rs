@@ -142,7 +142,9 @@ pub fn preserve(old: &Object, new: &mut Object) {
     for list in CONTAINER_LISTS {
         let olds = before.json()[list].as_array().into_iter().flatten();
         let news = new.0["spec"].get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
-        olds.zip(news).for_each(|(old, new)| restore(old, new, "volumeMounts", &name));
+        for (old, new) in olds.zip(news) {
+            restore(old, new, "volumeMounts", &name);
+        }
     }
 }
 

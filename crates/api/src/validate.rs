@@ -67,7 +67,8 @@ pub fn create(kind: &Kind, object: &Object) -> Result<(), ApiError> {
 
 /// Validates an update.
 pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
-    let (mut causes, mut found) = (metadata(kind, new), content(kind, new));
+    let mut causes = metadata(kind, new);
+    let mut found = content(kind, new);
     // A value that was accepted before a rule existed stays valid, even if it moves within its list.
     if !found.is_empty() {
         let mut before: Vec<_> = content(kind, old).iter().map(without_indexes).collect();

@@ -164,7 +164,8 @@ mod tests {
 
     #[test]
     fn only_an_equivalent_policy_matches_other_versions() {
-        let (kind, mut hook) = (HorizontalPodAutoscaler::KIND, webhook("*", "v1", "*"));
+        let kind = HorizontalPodAutoscaler::KIND;
+        let mut hook = webhook("*", "v1", "*");
         let action =
             Action { operation: Operation::Create, kind, subresource: "", equivalents: &[&OLDER[0]] };
         assert_eq!(action.version_for(Webhook::new(&hook)), Some(&OLDER[0]));

@@ -57,16 +57,20 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
     if step.admission.is_stalled {
         return None;
     }
-    let (namespace, before) = (owner.object.namespace(), (new.kind == Pod::KIND).then(|| new.object.clone()));
+    let namespace = owner.object.namespace();
+    let before = (new.kind == Pod::KIND).then(|| new.object.clone());
     let ranges = || cx.cache.in_namespace(LimitRange::KIND, namespace).map(|(_, range)| &range.object);
     if new.kind == Pod::KIND {
-        ranges().for_each(|range| limit_range::set_defaults(range, &mut new.object));
+        for range in ranges() {
+            limit_range::set_defaults(range, &mut new.object);
+        }
     }
     let mut ticket = None;
     if is_matched(cx, &webhooks::KINDS, namespace, new.kind, &new.object) {
         if !cx.is_simulation {
             let (id, admitted) = cx.tickets.redeem(cx, owner, &new, step)?;
-            (ticket, new) = (Some(id), admitted);
+            ticket = Some(id);
+            new = admitted;
         } else if let Some(why) = availability::refusal(cx, new.kind, &new.object, &BTreeSet::new()) {
             step.admission.refuse(namespace, why);
             return None;
@@ -123,7 +127,8 @@ fn matches(
 
 /// Recomputes a pod's initial status. A pod that already has a node keeps its conditions, and so stays scheduled.
 fn reset_status(pod: &mut Object) {
-    let (conditions, status) = (Pod::of(pod).status().conditions().json().clone(), first_status::of_pod(pod));
+    let conditions = Pod::of(pod).status().conditions().json().clone();
+    let status = first_status::of_pod(pod);
     Pod::edit(pod).status().set_json(status);
     if !Pod::of(pod).spec().node_name().is_empty() && !conditions.is_null() {
         Pod::edit(pod).status().conditions().set_json(conditions);
@@ -143,7 +148,8 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
         return true;
     }
     let earlier = step.writes.iter().filter_map(|(key, write)| {
-        let (old, new) = (cx.cached(key), write.object.as_ref());
+        let old = cx.cached(key);
+        let new = write.object.as_ref();
         let kind =
             new.map(|(kind, _)| *kind).or(old.map(|old| old.kind)).filter(|kind| CHARGED.contains(kind))?;
         Some(Transition { kind, old: old.map(|old| &old.object), new: new.map(|(_, object)| object) })
@@ -151,7 +157,8 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
     let writes: Vec<Transition<'_>> =
         earlier.chain([Transition { kind, old: None, new: Some(object) }]).collect();
     let meter = Meter { now: cx.now.wall, default_class: class::default(cx.cache).map(String::from) };
-    let (mut census, mut charged) = (Census::new(cx.view, &meter, namespace), Vec::new());
+    let mut census = Census::new(cx.view, &meter, namespace);
+    let mut charged = Vec::new();
     for (key, cached) in quotas {
         // The recorded usage includes planned writes, which a count of the store would miss.
         let recount =

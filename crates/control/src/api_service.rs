@@ -77,7 +77,8 @@ fn is_own(cx: &Context<'_>, service: &Object) -> bool {
 
 /// Reconciles the stable API address's Service with the setting. In its spec, users can change only the source ranges.
 pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
-    let (mut step, (namespace, name)) = (Step::default(), api_address::SERVICE);
+    let mut step = Step::default();
+    let (namespace, name) = api_address::SERVICE;
     let address = setting(cx.view).address.filter(|_| cx.is_namespace_active(namespace));
     let cluster_ip = cx.network.stable_api_address();
     let spec = json!({

@@ -63,15 +63,19 @@ impl Autoscaler {
         pods: &[Measured<'_>],
         now: Now,
     ) -> Decision {
-        let (mut updated, time) = (autoscaler.clone(), duration::rfc3339(now.wall));
+        let mut updated = autoscaler.clone();
+        let time = duration::rfc3339(now.wall);
         let mut set = |name, is_true, reason, message: &str| {
             let status = if is_true { ConditionStatus::True } else { ConditionStatus::False };
             conditions::set(&mut updated, &Condition { name, status, reason, message }, &time);
         };
         let spec = HorizontalPodAutoscaler::of(autoscaler).spec();
-        let (min, max) = (spec.min_replicas().unwrap_or(1).max(1), spec.max_replicas());
+        let min = spec.min_replicas().unwrap_or(1).max(1);
+        let max = spec.max_replicas();
         let current = workload.map_or(0, |workload| Workload::of(workload).spec().replicas());
-        let (mut desired, mut reason, mut metrics) = (current, String::new(), Vec::new());
+        let mut desired = current;
+        let mut reason = String::new();
+        let mut metrics = Vec::new();
         if workload.is_none() {
             let why = "the target must exist and have a scale subresource with a selector, like a Deployment";
             set("AbleToScale", false, "FailedGetScale", why);
@@ -91,8 +95,8 @@ impl Autoscaler {
                 "autoscaling is off while the target has zero replicas",
             );
         } else if !(min..=max).contains(&current) {
-            (desired, reason) =
-                (current.clamp(min, max), format!("the number of replicas must be from {min} to {max}"));
+            desired = current.clamp(min, max);
+            reason = format!("the number of replicas must be from {min} to {max}");
         } else {
             set("AbleToScale", true, "ReadyForNewScale", "the target can be scaled");
             let tolerance = |rules: HPAScalingRules<'_>| {
@@ -168,7 +172,8 @@ impl Autoscaler {
     fn rate_limited(&mut self, autoscaler: &Object, current: i64, wanted: i64, now: Now) -> i64 {
         self.scalings.retain(|(at, _)| now.millis - at < MEMORY_MS);
         let autoscaler = HorizontalPodAutoscaler::of(autoscaler);
-        let (behavior, sign) = (autoscaler.spec().behavior(), (wanted - current).signum());
+        let behavior = autoscaler.spec().behavior();
+        let sign = (wanted - current).signum();
         let rules = if sign > 0 { behavior.scale_up() } else { behavior.scale_down() };
         let mut policies: Vec<_> =
             rules.policies().map(|one| (one.type_(), one.value(), one.period_seconds())).collect();

@@ -53,13 +53,16 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
     let held: BTreeMap<_, _> =
         allocations.iter().filter_map(|((_, cached), _)| balancer::given(&cached.object)).collect();
     let mut loads = BTreeMap::new();
-    held.values().for_each(|holder| *loads.entry(*holder).or_default() += 1);
+    for holder in held.values() {
+        *loads.entry(*holder).or_default() += 1;
+    }
     let mut holders = BTreeMap::new();
     let steps = allocations.into_iter().map(|((key, cached), allocation)| {
         let mut step = Step::default();
         let assigned = allocation.map(|allocation| {
             let allocation = allocation?;
-            let (services, current) = (&sharers[&allocation.address], held.get(&allocation.address).copied());
+            let services = &sharers[&allocation.address];
+            let current = held.get(&allocation.address).copied();
             let holder = holders
                 .entry(allocation.address)
                 .or_insert_with(|| holder(cx, services, current, &mut loads, &mut step));
@@ -95,9 +98,10 @@ fn with_status(
                 .load_balancer()
                 .set_json(json!({"ingress": [{"ip": address, "ipMode": "VIP"}]}));
             let held = format!("{address} is held by node {holder}");
-            match is_kept {
-                true => (True, KEPT, format!("{held}; {}", request::not_applied(&service))),
-                false => (True, "AddressHeld", held),
+            if is_kept {
+                (True, KEPT, format!("{held}; {}", request::not_applied(&service)))
+            } else {
+                (True, "AddressHeld", held)
             }
         }
         Some(Err(message)) => (False, "AddressPending", message),
@@ -119,7 +123,8 @@ fn holder<'a>(
     let any = |test: fn(&Object) -> bool| services.iter().any(|(_, cached)| test(&cached.object));
     let is_local =
         any(|service| Service::of(service).spec().external_traffic_policy() == TrafficPolicy::Local);
-    let (is_ingress, is_api) = (any(api::ingress::is_service), any(api_address::is_service));
+    let is_ingress = any(api::ingress::is_service);
+    let is_api = any(api_address::is_service);
     let slices = || services.iter().flat_map(|(key, _)| cx.cache.slices_of(key)).map(|(_, slice)| slice);
     let endpoints = || slices().flat_map(|slice| EndpointSlice::of(&slice.object).endpoints());
     let ready = endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
@@ -164,7 +169,8 @@ fn holder<'a>(
     };
     let eligible = nodes().filter(|node| may_hold(node) && node.label(EXCLUDE_LABEL).is_none());
     let best = eligible.min_by_key(|node| {
-        let (name, is_cordoned) = (node.name(), Node::of(node).spec().unschedulable());
+        let name = node.name();
+        let is_cordoned = Node::of(node).spec().unschedulable();
         let has_no_endpoint = !serving.contains(name);
         (
             is_local && has_no_endpoint,

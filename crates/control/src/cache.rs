@@ -283,7 +283,9 @@ impl Cache {
 
     /// Records that the store has confirmed a planned write.
     pub fn confirm(&mut self, key: &ObjectKey, revision: Revision) {
-        self.objects.get_mut(key).into_iter().for_each(|cached| cached.revision = revision);
+        for cached in self.objects.get_mut(key) {
+            cached.revision = revision;
+        }
     }
 
     pub fn has_unscheduled(&self) -> bool {
@@ -378,7 +380,9 @@ impl Cache {
         for owner in owner_uids(&cached.object) {
             remove_from_index(&mut self.by_owner, &owner, key);
         }
-        selector_keys(cached).for_each(|label| remove_from_index(&mut self.services_by_label, &label, key));
+        for label in selector_keys(cached) {
+            remove_from_index(&mut self.services_by_label, &label, key);
+        }
         if let Some(service) = service_of_slice(cached) {
             remove_from_index(&mut self.slices_by_service, &service, key);
         }

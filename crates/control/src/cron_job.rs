@@ -48,9 +48,10 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let running = running.iter().map(|(_, job)| &job.object).chain(&run);
     let active: Vec<Value> = running.map(reference).collect();
     let mut edit = CronJob::edit(&mut object);
-    match active.is_empty() {
-        true => _ = CronJobStatus::edit_json(edit.status().json_mut()).active().remove(),
-        false => edit.status().active().set_json(active),
+    if active.is_empty() {
+        _ = CronJobStatus::edit_json(edit.status().json_mut()).active().remove();
+    } else {
+        edit.status().active().set_json(active);
     }
     step.put_changed(key, cron, object);
     step

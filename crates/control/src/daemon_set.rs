@@ -92,7 +92,8 @@ fn revision(pod: &Cached) -> &str {
 /// The template with the default tolerations of DaemonSet pods.
 fn with_default_tolerations(set: &Cached) -> Value {
     let original = DaemonSet::of(&set.object).spec().template();
-    let (mut template, spec) = (original.json().clone(), original.spec());
+    let mut template = original.json().clone();
+    let spec = original.spec();
     let network = spec.host_network().then_some(("network-unavailable", "NoSchedule"));
     for (taint, effect) in DEFAULT_TOLERATIONS.into_iter().chain(network) {
         let key = format!("node.kubernetes.io/{taint}");
@@ -155,9 +156,12 @@ impl<'a> Reconciler<'a> {
 
     /// Deletes terminated pods, duplicates, and pods on nodes that are no longer eligible.
     fn delete_unwanted(&self, step: &mut Step) {
-        self.without_node.iter().for_each(|pod| self.remove(pod, step));
+        for pod in self.without_node.iter() {
+            self.remove(pod, step);
+        }
         for target in &self.targets {
-            let (mut has_new, mut has_old) = (false, false);
+            let mut has_new = false;
+            let mut has_old = false;
             for pod in target.pods.iter().filter(|(_, _, pod)| !pod.deleting) {
                 let seen = if self.is_new(pod) { &mut has_new } else { &mut has_old };
                 if pod.2.is_terminated() {
@@ -194,7 +198,9 @@ impl<'a> Reconciler<'a> {
     /// Creates pods on nodes that have none, not even a terminating one, which could still hold the same ports and files.
     fn create_missing(&self, step: &mut Step) {
         let empty = self.targets.iter().filter(|target| target.is_eligible && target.pods.is_empty());
-        empty.for_each(|target| self.create(target, step));
+        for target in empty {
+            self.create(target, step);
+        }
     }
 
     fn create(&self, target: &NodePods<'_>, step: &mut Step) {
@@ -233,7 +239,8 @@ impl<'a> Reconciler<'a> {
             share.and_then(|share| usize::try_from(share).ok()).unwrap_or(0)
         };
         let limits = strategy.rolling_update();
-        let (surge, unavailable) = (share(limits.max_surge()), share(limits.max_unavailable()));
+        let surge = share(limits.max_surge());
+        let unavailable = share(limits.max_unavailable());
         let bounds = Bounds { surge, unavailable: unavailable.max(usize::from(surge == 0)) };
         let active = |target: &NodePods<'a>, is_new: bool| {
             let mut pods = target.pods.iter().filter(|pod| pod.2.is_active());

@@ -118,9 +118,10 @@ impl<'a> Rollout<'a> {
     fn read_set(&self, key: &ObjectKey, set: &Cached, object: Object) -> Set {
         let is_new = has_template_of(&object, &self.object);
         // An old set keeps its own value, so that raising the Deployment's does not make serving pods unavailable.
-        let seconds = match is_new {
-            true => self.spec().min_ready_seconds().unwrap_or(0).max(self.min_ready_floor),
-            false => ReplicaSet::of(&object).spec().min_ready_seconds(),
+        let seconds = if is_new {
+            self.spec().min_ready_seconds().unwrap_or(0).max(self.min_ready_floor)
+        } else {
+            ReplicaSet::of(&object).spec().min_ready_seconds()
         };
         let pod_counts = count_pods(self.cx, set.object.uid(), seconds);
         Set { key: key.clone(), before: Some(set.object.clone()), object, pod_counts, is_pruned: false }
@@ -171,7 +172,8 @@ impl<'a> Rollout<'a> {
     }
 
     fn create_current(&mut self, step: &mut Step) {
-        let ((name, hash), spec) = (self.unused_hash(), self.spec());
+        let (name, hash) = self.unused_hash();
+        let spec = self.spec();
         let mut set = Object(json!({
             "metadata": {"name": name, "ownerReferences": [template::controller_reference(self.cached)]},
             "spec": {"replicas": 0, "selector": spec.selector().json(), "template": spec.template().json()},

@@ -78,12 +78,14 @@ fn expected(
     spec: PodDisruptionBudgetSpec<'_>,
     pods: &[&Cached],
 ) -> Result<Expected, String> {
-    let (min, max) = (spec.min_available(), spec.max_unavailable());
+    let min = spec.min_available();
+    let max = spec.max_unavailable();
     let count =
         if min.as_str().is_some() || max.exists() { expected_scale(cx, pods)? } else { pods.len() as i64 };
-    let healthy = match max.exists() {
-        true => (count - share(max.json(), count, true).unwrap_or(0)).max(0),
-        false => share(min.json(), count, true).unwrap_or(0),
+    let healthy = if max.exists() {
+        (count - share(max.json(), count, true).unwrap_or(0)).max(0)
+    } else {
+        share(min.json(), count, true).unwrap_or(0)
     };
     Ok(Expected { pods: count, healthy })
 }

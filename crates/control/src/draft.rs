@@ -146,7 +146,8 @@ impl Draft {
             let planned =
                 group.writes.entry(key.clone()).or_insert(PlannedWrite { base, value: None, size: 0 });
             self.size += write.size.saturating_sub(planned.size);
-            (planned.value, planned.size) = (write.value.clone(), write.size);
+            planned.value = write.value.clone();
+            planned.size = write.size;
             self.group_by_key.insert(key.clone(), id);
         }
         for key in step.reads.iter().filter(|key| !group.writes.contains_key(*key)) {
@@ -254,7 +255,8 @@ impl InFlight {
 
     fn register(&mut self, group: Group) -> Batch {
         self.last_id += 1;
-        let (transaction, size) = (group.transaction(), group.size());
+        let transaction = group.transaction();
+        let size = group.size();
         self.keys.extend(group.writes.keys().cloned());
         let writes = group.writes.into_iter().map(|(key, planned)| (key, planned.value)).collect();
         self.pending.insert(self.last_id, PendingBatch { writes, size, result: None });

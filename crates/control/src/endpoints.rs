@@ -136,7 +136,8 @@ fn assign_slices(
     mut by_ports: BTreeMap<String, EndpointGroup>,
     slices: Vec<Slice<'_>>,
 ) -> Vec<DesiredSlice<'_>> {
-    let (mut desired_slices, mut spare) = (Vec::new(), Vec::new());
+    let mut desired_slices = Vec::new();
+    let mut spare = Vec::new();
     for slice in slices {
         let stored = EndpointSlice::of(&slice.1.object);
         let Some(group) = by_ports.get_mut(&stored.ports().json().to_string()) else {
@@ -246,7 +247,9 @@ pub fn with_endpoints(slice: &Cached, ports: Vec<Value>, endpoints: Vec<Value>) 
 }
 
 fn create(cx: &Context<'_>, service: &Cached, ports: Vec<Value>, endpoints: Vec<Value>, step: &mut Step) {
-    let (kind, name, namespace) = (EndpointSlice::KIND, service.object.name(), service.object.namespace());
+    let kind = EndpointSlice::KIND;
+    let name = service.object.name();
+    let namespace = service.object.namespace();
     if !cx.is_namespace_active(namespace) {
         return;
     }

@@ -55,8 +55,11 @@ impl Forecaster {
                 control.update_cache(entry.key(), Some(entry));
             }
         }
-        (control.eviction_paused, control.is_simulation) = (eviction_paused, true);
-        let (cache, mut ready, mut terminating) = (&control.cache, BTreeMap::new(), Vec::new());
+        control.eviction_paused = eviction_paused;
+        control.is_simulation = true;
+        let cache = &control.cache;
+        let mut ready = BTreeMap::new();
+        let mut terminating = Vec::new();
         for (key, pod) in cache.of_kind(Pod::KIND) {
             if is_serving(cache, pod) {
                 *ready.entry(workload(cache, &pod.object)).or_default() += 1;
@@ -76,9 +79,10 @@ impl Forecaster {
                 ..Default::default()
             };
         }
-        let outcome = match given.quorum.holds {
-            true => simulation::run(&mut self.control, &self.view, self.now, &given.node, &self.terminating),
-            false => self.without_quorum(&given.node),
+        let outcome = if given.quorum.holds {
+            simulation::run(&mut self.control, &self.view, self.now, &given.node, &self.terminating)
+        } else {
+            self.without_quorum(&given.node)
         };
         let cache = &self.control.cache;
         let describe = |(pod, reason): &(Object, String)| {
@@ -101,9 +105,11 @@ impl Forecaster {
 
     /// No controller runs, and no node can renew its leases.
     fn without_quorum(&self, dead: &str) -> Outcome {
-        let (cache, mut outcome) = (&self.control.cache, Outcome::default());
+        let cache = &self.control.cache;
+        let mut outcome = Outcome::default();
         for (_, node) in cache.of_kind(Node::KIND) {
-            let (name, record) = (node.object.name(), Record::of(&node.object));
+            let name = node.object.name();
+            let record = Record::of(&node.object);
             let pods = cache.pods_on(name).filter(|(_, pod, _)| name != dead && is_serving(cache, pod));
             let fenced = pods.filter(|(_, pod, _)| record.lease(&pod.object).is_some());
             outcome.displaced.extend(fenced.map(|(_, pod, _)| (pod.object.clone(), FROZEN.into())));

@@ -126,7 +126,8 @@ fn foreground_owner<'a>(cx: &Context<'a>, object: &Object) -> Option<(&'a Object
 
 /// Whether the object is part of an ownership cycle, and all its blocking dependents are in foreground deletion too.
 fn is_deadlocked(cx: &Context<'_>, start: &Cached) -> bool {
-    let (mut seen, mut stack) = (BTreeSet::new(), vec![start.object.uid()]);
+    let mut seen = BTreeSet::new();
+    let mut stack = vec![start.object.uid()];
     while let Some(uid) = stack.pop() {
         for (_, dependent) in cx.cache.dependents(uid).filter(|(_, cached)| blocks(&cached.object, uid)) {
             if !is_deleting_dependents(&dependent.object) {

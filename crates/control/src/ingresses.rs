@@ -64,7 +64,8 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
         if was_served == is_served && (is_current || !is_served) {
             return None;
         }
-        let (mut step, mut object) = (Step::default(), cached.object.clone());
+        let mut step = Step::default();
+        let mut object = cached.object.clone();
         if is_served {
             object.set_annotation(SERVED, "true");
             Ingress::edit(&mut object).status().load_balancer().set_json(status.clone());

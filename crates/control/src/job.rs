@@ -46,7 +46,8 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         return step;
     }
     let mut pods = Pods::collect(cx, job, &mut step);
-    let (mut object, mut rejection) = (job.object.clone(), None);
+    let mut object = job.object.clone();
+    let mut rejection = None;
     if outcome::finished_at(&job.object).is_some() {
         delete_active(cx, &mut pods, usize::MAX, CountAs::Uncounted, &mut step);
         delete_after_ttl(cx, key, job, &mut step);

@@ -382,7 +382,8 @@ impl Control {
     }
 
     fn on_change(&mut self, key: &ObjectKey, before: Option<&Cached>) {
-        let (after, queue) = (self.cache.get(key), &mut self.work_queue.queue);
+        let after = self.cache.get(key);
+        let queue = &mut self.work_queue.queue;
         queue::on_change(&self.cache, key, before, after, queue);
         if let Some(cached) = after.or(before) {
             definitions::on_change(&self.cache, cached, queue);
@@ -429,8 +430,9 @@ impl Control {
             // While the deletion of a definition was in flight, it was created again, and its new objects were skipped.
             if let Some(kind) = self.cache.custom_kind(key.as_str()).filter(|_| !was_known) {
                 let prefix = keys::prefix(kind, None);
-                view.prefix(prefix.as_bytes(), None)
-                    .for_each(|entry| self.update_cache(entry.key(), Some(entry)));
+                for entry in view.prefix(prefix.as_bytes(), None) {
+                    self.update_cache(entry.key(), Some(entry));
+                }
             }
         }
     }
@@ -447,7 +449,9 @@ impl Control {
         // The wall clock has jumped: fire all timers, so that their deadlines are recomputed.
         if clock_offset.abs_diff(self.clock_offset) > MAX_CLOCK_DRIFT_MS {
             self.clock_offset = clock_offset;
-            std::mem::take(&mut self.timers).into_iter().for_each(|(_, work)| self.fire_timer(work));
+            for (_, work) in std::mem::take(&mut self.timers) {
+                self.fire_timer(work);
+            }
         }
         while let Some((_, work)) = self.timers.first().filter(|(at, _)| *at <= now.millis).cloned() {
             self.timers.pop_first();

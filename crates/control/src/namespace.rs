@@ -63,16 +63,18 @@ fn report_remaining(
     set("NamespaceDeletionContentFailure", (False, "ContentDeleted", "No deletion has failed"));
     set(
         "NamespaceContentRemaining",
-        match kinds.is_empty() {
-            true => (False, "ContentRemoved", "No resources remain"),
-            false => (True, "SomeResourcesRemain", remaining.as_str()),
+        if kinds.is_empty() {
+            (False, "ContentRemoved", "No resources remain")
+        } else {
+            (True, "SomeResourcesRemain", remaining.as_str())
         },
     );
     set(
         "NamespaceFinalizersRemaining",
-        match finalizers.is_empty() {
-            true => (False, "ContentHasNoFinalizers", "No resource has a finalizer"),
-            false => (True, "SomeFinalizersRemain", finalizer_message.as_str()),
+        if finalizers.is_empty() {
+            (False, "ContentHasNoFinalizers", "No resource has a finalizer")
+        } else {
+            (True, "SomeFinalizersRemain", finalizer_message.as_str())
         },
     );
     let mut step = Step::default();
@@ -83,7 +85,9 @@ fn report_remaining(
 /// Such as `configmaps (2), pods (1)`.
 fn format_counts<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    names.for_each(|name| *counts.entry(name).or_default() += 1);
+    for name in names {
+        *counts.entry(name).or_default() += 1;
+    }
     counts.iter().map(|(name, count)| format!("{name} ({count})")).collect::<Vec<_>>().join(", ")
 }
 

@@ -26,7 +26,8 @@ pub struct NodeSummary {
 
 impl NodeSummary {
     pub fn read(node: &Object) -> NodeSummary {
-        let (spec, allocatable) = (Node::of(node).spec(), Node::of(node).status().allocatable());
+        let spec = Node::of(node).spec();
+        let allocatable = Node::of(node).status().allocatable();
         NodeSummary {
             cpu_millis: allocatable.quantity("cpu").map_or(0, Quantity::millis),
             memory_bytes: allocatable.quantity("memory").map_or(0, Quantity::units),

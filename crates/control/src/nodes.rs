@@ -86,9 +86,12 @@ pub fn should_abandon(cx: &Context<'_>, cached: &Cached) -> bool {
 
 /// Whether a pod can be deleted without its node confirming that it has stopped.
 pub fn is_removable(cx: &Context<'_>, cached: &Cached) -> bool {
-    cached.pod.as_ref().is_some_and(|pod| match pod.is_terminated() {
-        true => !pod.node.is_empty() && is_lost(cx.cache, &pod.node),
-        false => can_abandon(cx, cached, pod, true),
+    cached.pod.as_ref().is_some_and(|pod| {
+        if pod.is_terminated() {
+            !pod.node.is_empty() && is_lost(cx.cache, &pod.node)
+        } else {
+            can_abandon(cx, cached, pod, true)
+        }
     })
 }
 
@@ -154,7 +157,8 @@ fn evict(
 
 /// When many agents stop at once, as after a bad upgrade, their pods should not overload the remaining nodes.
 fn too_many_agents_down(cache: &Cache) -> bool {
-    let (mut total, mut agent_down) = (0, 0);
+    let mut total = 0;
+    let mut agent_down = 0;
     for (_, cached) in cache.of_kind(Node::KIND) {
         total += 1;
         agent_down += usize::from(matches!(Health::of(&cached.object), Health::AgentDown | Health::Stale));
@@ -174,7 +178,8 @@ fn tolerated_seconds(pod: &Object) -> Option<i64> {
 
 /// Applies a healthy node's taints, or the failover decision for each pod on an unreachable node.
 pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<Step> {
-    let (node, health) = (cx.cached(&key(name)), health(cx.cache, name));
+    let node = cx.cached(&key(name));
+    let health = health(cx.cache, name);
     if health == Health::Healthy {
         let evictions = node.map_or_else(Vec::new, |cached| taints::evict(cx, &key(name), cached));
         // One pass must not write a pod twice. An evicted pod's change queues the node again.

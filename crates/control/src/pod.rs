@@ -223,7 +223,8 @@ fn host_ports(spec: PodSpec<'_>) -> Vec<HostPort> {
 
 /// The sum over containers and sidecars, or the peak of an init container and the sidecars started before it, if that is higher.
 fn requests(spec: PodSpec<'_>) -> Requests {
-    let (mut sidecars, mut peak) = (Requests::default(), Requests::default());
+    let mut sidecars = Requests::default();
+    let mut peak = Requests::default();
     for container in spec.init_containers() {
         let with_sidecars = sidecars.plus(&container_requests(container));
         if container.restart_policy() == RestartPolicy::Always {

@@ -343,7 +343,8 @@ pub fn selects(cached: &Cached, object: &Object) -> bool {
 
 fn on_pod_change(cache: &Cache, before: Option<&Cached>, after: Option<&Cached>, queue: &mut Queue) {
     let info = |version: Option<&Cached>| version.and_then(|cached| cached.pod.clone());
-    let (old, new) = (info(before), info(after));
+    let old = info(before);
+    let new = info(after);
     let scheduling_class = |pod: &Option<PodInfo>| pod.as_ref().and_then(|pod| pod.scheduling_class.clone());
     let needs_scheduling = new.as_ref().is_some_and(|pod| pod.scheduling_class.is_some())
         && scheduling_class(&new) != scheduling_class(&old);
@@ -417,7 +418,9 @@ pub fn on_node(cache: &Cache, node: &str, queue: &mut Queue) {
 /// Queues everything that depends on the pods of unreachable nodes.
 pub fn on_unreachable_nodes(cache: &Cache, queue: &mut Queue) {
     let unreachable = cache.loads().keys().filter(|node| nodes::is_unreachable(cache, node));
-    unreachable.for_each(|node| on_node(cache, node, queue));
+    for node in unreachable {
+        on_node(cache, node, queue);
+    }
 }
 
 fn queue_terminating_namespace(cache: &Cache, object: &Object, queue: &mut Queue) {

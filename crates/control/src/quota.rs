@@ -59,7 +59,8 @@ pub fn charge(
     if let Some(missing) = pods.find_map(|pod| quota::unspecified(quota, pod)) {
         return Err(format!("failed quota: {}: must specify {missing}", quota.name()));
     }
-    let (mut charged, mut exceeded) = (None, Vec::new());
+    let mut charged = None;
+    let mut exceeded = Vec::new();
     for (name, most) in hard(quota) {
         let usage = |kind, object: Option<&Object>| {
             object
@@ -112,7 +113,8 @@ impl<'a> Census<'a> {
 
     pub fn usage(&mut self, quota: &Object, name: &str) -> Quantity {
         let Some((group, plural)) = quota::resource_of(name) else { return Quantity(0) };
-        let (view, prefix) = (self.view, keys::prefix_of_resource(group, plural, self.namespace));
+        let view = self.view;
+        let prefix = keys::prefix_of_resource(group, plural, self.namespace);
         let Some(kind) = METERED.into_iter().find(|kind| (kind.group, kind.plural) == (group, plural)) else {
             let count = view.prefix(prefix.as_bytes(), None).count();
             return Quantity(if quota::is_unscoped(quota) { count as i128 * 1000 } else { 0 });
@@ -177,7 +179,9 @@ pub(crate) fn reconcile(cx: &Context<'_>, namespace: &str) -> Vec<Step> {
     };
     let quotas = cx.cache.in_namespace(ResourceQuota::KIND, namespace);
     let steps = quotas.filter(|(key, cached)| is_stored(key, &cached.object)).map(|(key, cached)| {
-        let (quota, mut updated, mut step) = (&cached.object, cached.object.clone(), Step::default());
+        let quota = &cached.object;
+        let mut updated = cached.object.clone();
+        let mut step = Step::default();
         let mut edit = ResourceQuota::edit(&mut updated);
         let mut status = edit.status();
         status.hard().set_or_omit(ResourceQuota::of(quota).spec().hard());

@@ -121,7 +121,8 @@ impl Rebalancer {
 
     /// Starts the next move, if there is one. Returns when to reconcile again.
     fn start(&mut self, cx: &Context<'_>, step: &mut Step) -> Option<u64> {
-        let (setting, is_requested) = (setting(cx.view), cx.view.get(REQUEST.as_bytes()).is_some());
+        let setting = setting(cx.view);
+        let is_requested = cx.view.get(REQUEST.as_bytes()).is_some();
         let delay_ms = setting.after_seconds.saturating_mul(1_000);
         if !is_requested && !setting.enabled {
             self.next_search = None;
@@ -257,7 +258,9 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
             let Some(choice) = cx.cached(set).and_then(|set| balance.choose(&cx, set, goal)) else { break };
             let (key, cached, pod) = choice.pod;
             balance.record(pod, &choice.target);
-            let (key, mut moved, revision) = (key.clone(), cached.object.clone(), cached.revision);
+            let key = key.clone();
+            let mut moved = cached.object.clone();
+            let revision = cached.revision;
             Pod::edit(&mut moved).spec().node_name().set(&choice.target);
             plan.moves.push(planned_move(&cx, &choice));
             control.cache.put(key, Pod::KIND, moved, revision);

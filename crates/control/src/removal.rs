@@ -73,11 +73,14 @@ fn grace_seconds(cx: &Context<'_>, cached: &Cached) -> i64 {
     let object = &cached.object;
     let Some(pod) = &cached.pod else { return 0 };
     let grace = Pod::of(object).spec().termination_grace_period_seconds().unwrap_or(30).max(0);
-    match () {
-        () if pod.node.is_empty() => 0,
-        () if pod.is_terminated() && grace > 0 => 1,
+    if pod.node.is_empty() {
+        0
+    } else if pod.is_terminated() && grace > 0 {
+        1
+    } else if grace == 0 && !pod.is_terminated() && fencing::is_exclusive(cx, object) {
         // Without a grace period the object would disappear before its node has stopped the pod.
-        () if grace == 0 && !pod.is_terminated() && fencing::is_exclusive(cx, object) => 1,
-        () => grace,
+        1
+    } else {
+        grace
     }
 }

@@ -101,7 +101,8 @@ pub fn set_replica_failure(
         None if step.admission.is_waiting => return,
         None => return conditions::remove(updated, REPLICA_FAILURE),
     };
-    let (status, reason) = (True, "FailedCreate");
+    let status = True;
+    let reason = "FailedCreate";
     let condition = Condition { name: REPLICA_FAILURE, status, reason, message };
     if conditions::set(updated, &condition, &cx.time()) {
         step.warn((set.kind, &set.object), reason, message.into());

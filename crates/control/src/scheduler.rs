@@ -108,9 +108,9 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
             if pass.is_full() {
                 break;
             }
-            pass.split_by_labels(once(first).chain(rest).collect())
-                .iter()
-                .for_each(|pods| pass.place_group(pods));
+            for pods in pass.split_by_labels(once(first).chain(rest).collect()).iter() {
+                pass.place_group(pods);
+            }
         }
     }
     let has_more = pass.unschedulable.len() >= MAX_UNSCHEDULABLE || !pass.preemptions.steps.is_empty();
@@ -123,7 +123,8 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
 impl<'a> Group<'a> {
     /// Fails with the reason why the pod's claims rule out every node.
     fn read(pass: &Pass<'a>, first: PodRef<'a>) -> Result<Group<'a>, String> {
-        let (pod, info) = (&first.1.object, first.2);
+        let pod = &first.1.object;
+        let info = first.2;
         let claims = Claims::read(pass, &first)?;
         let active = |(node, count): (&str, Count)| (node.to_string(), count.active);
         let mut spread: BTreeMap<String, i64> = pass.cx.cache.counts(&info.group).map(active).collect();
@@ -149,7 +150,8 @@ impl<'a> Group<'a> {
             is_accepted.then(|| (index, node.soft_taints(pod), node.preferred(pod)))
         });
         let feasible = feasible.collect();
-        let (pod_rules, network) = (PodRules::read(pass, pod, info), addresses::network_of(pass.cx, pod));
+        let pod_rules = PodRules::read(pass, pod, info);
+        let network = addresses::network_of(pass.cx, pod);
         Ok(Group {
             first,
             priority: priority::of(pass.cx, first.1),
@@ -315,7 +317,8 @@ impl<'a> Pass<'a> {
         pod_rules: &PodRules,
         spread: &BTreeMap<String, i64>,
     ) -> Option<ScoreInputs> {
-        let (node, load) = (&self.nodes[index], &self.loads[index]);
+        let node = &self.nodes[index];
+        let load = &self.loads[index];
         if !node.insufficient_resources(load, pod).is_empty()
             || pod_rules.rejection_reason(node).is_some()
             || self.lacks_address(index, network)
@@ -326,8 +329,8 @@ impl<'a> Pass<'a> {
         let doubled = 2 * spread.get(node.name).copied().unwrap_or(0) + 1;
         let spread_count =
             if pod_rules.has_soft_spread() { pod_rules.spread_count(node) } else { Some(doubled) };
-        let (resources, tie_breaker) =
-            (score::resources(node, load, pod), score::tie_breaker(&pod.group, node.name));
+        let resources = score::resources(node, load, pod);
+        let tie_breaker = score::tie_breaker(&pod.group, node.name);
         Some(ScoreInputs {
             taints,
             preferred,
@@ -339,7 +342,8 @@ impl<'a> Pass<'a> {
     }
 
     fn assign(&mut self, key: &ObjectKey, cached: &Cached, index: usize, claims: &Claims<'_>) -> Step {
-        let (node, mut placed) = (&self.nodes[index], cached.object.clone());
+        let node = &self.nodes[index];
+        let mut placed = cached.object.clone();
         Pod::edit(&mut placed).spec().node_name().set(node.name);
         Pod::edit(&mut placed).status().nominated_node_name().remove();
         let condition = Condition { name: "PodScheduled", status: True, reason: "", message: "" };
@@ -395,7 +399,9 @@ impl<'a> Pass<'a> {
             if reasons.is_empty() && self.lacks_address(index, network.as_ref()) {
                 reasons.push(addresses::NO_FREE_ADDRESS.into());
             }
-            reasons.into_iter().for_each(|reason| *counts.entry(reason).or_default() += 1);
+            for reason in reasons {
+                *counts.entry(reason).or_default() += 1;
+            }
         }
         let mut parts: Vec<String> =
             counts.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();

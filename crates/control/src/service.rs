@@ -18,7 +18,8 @@ pub fn is_balanced(service: &Object) -> bool {
 }
 
 pub fn needs_address(service: &Object) -> bool {
-    let (spec, status) = (Service::of(service).spec(), Service::of(service).status());
+    let spec = Service::of(service).spec();
+    let status = Service::of(service).status();
     let is_externally_assigned =
         service.annotation(HOLDER).is_none() && !status.load_balancer().ingress().is_empty();
     spec.type_() == ServiceType::LoadBalancer

@@ -328,7 +328,8 @@ impl<'a> Reconciler<'a> {
 
     /// The new `status.currentRevision`, which changes only when an update is complete.
     fn next_stable_revision(&self, pods: &[(State, &str)]) -> &str {
-        let (before, update) = (self.stable_revision(), self.history.current());
+        let before = self.stable_revision();
+        let update = self.history.current();
         let is_rolling = self.spec().update_strategy().type_() != StrategyType::OnDelete;
         let has_all_replicas = pods.len() as i64 >= self.replicas();
         let is_new = |(state, revision): &(State, &str)| is_ready(*state) && *revision == update;
@@ -343,7 +344,8 @@ impl<'a> Reconciler<'a> {
     fn write_status(&self, object: &mut Object, step: &mut Step) {
         let pods: Vec<(State, &str)> =
             self.pods.values().map(|pod| (self.state(pod, step), revision(pod.1))).collect();
-        let (current, update) = (self.next_stable_revision(&pods), self.history.current());
+        let current = self.next_stable_revision(&pods);
+        let update = self.history.current();
         let count = |is_counted: &dyn Fn(State) -> bool| pods.iter().filter(|pod| is_counted(pod.0)).count();
         let with_revision =
             |label: &str| pods.iter().filter(|pod| pod.0 != State::Terminating && pod.1 == label).count();

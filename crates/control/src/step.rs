@@ -42,8 +42,10 @@ impl Random {
 
     /// A random UUID (RFC 9562, version 4).
     pub fn uid(&self) -> String {
-        let (a, b) = (self.next(), self.next());
-        let (head, tail) = ((a & !0xf000) | 0x4000, (b & !(3 << 62)) | (2 << 62));
+        let a = self.next();
+        let b = self.next();
+        let head = (a & !0xf000) | 0x4000;
+        let tail = (b & !(3 << 62)) | (2 << 62);
         format!(
             "{:08x}-{:04x}-{:04x}-{:04x}-{:012x}",
             head >> 32,

@@ -34,7 +34,8 @@ pub fn toleration(pod: &Object, taint: Taint<'_>) -> Tolerance {
 pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
     let taints: Vec<_> =
         Node::of(&node.object).spec().taints().filter(|taint| is_no_execute(*taint)).collect();
-    let (mut steps, mut needs_time_added) = (Vec::new(), false);
+    let mut steps = Vec::new();
+    let mut needs_time_added = false;
     if taints.is_empty() {
         return steps;
     }

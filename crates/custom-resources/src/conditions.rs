@@ -28,7 +28,8 @@ pub fn check(expressions: &[(String, String)]) -> Vec<Cause> {
 
 /// Whether all expressions are true for the `request` of an AdmissionReview. One that is false outweighs errors.
 pub fn hold(expressions: &[String], request: &Value) -> Result<bool, String> {
-    let (variables, mut outcome) = ([&request["object"], &request["oldObject"], request], Ok(true));
+    let variables = [&request["object"], &request["oldObject"], request];
+    let mut outcome = Ok(true);
     let failures = on_large_stack(|| {
         let meter = Meter::new(MAX_COST);
         for source in expressions {

@@ -56,7 +56,8 @@ pub fn check(old: Option<&Object>, new: &Object) -> Vec<Cause> {
 }
 
 fn check_group(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cause>) {
-    let (group, names) = (spec.group(), spec.names());
+    let group = spec.group();
+    let names = spec.names();
     let same_resource = Registry::builtin().by_plural(group, names.plural());
     let same_kind = api::kinds::builtin().find(|kind| (kind.group, kind.kind) == (group, names.kind()));
     // cert-manager's definitions take over the stored objects, so they must describe the same kinds.
@@ -111,8 +112,10 @@ fn check_conversion(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cau
     // Kubernetes reports these fields under their names in v1beta1.
     const CLIENT: &str = "spec.conversion.webhookClientConfig";
     const VERSIONS: &str = "spec.conversion.conversionReviewVersions";
-    let (strategy, webhook) = (spec.conversion().strategy(), spec.conversion().webhook());
-    let (client, mut versions) = (webhook.client_config(), webhook.conversion_review_versions());
+    let strategy = spec.conversion().strategy();
+    let webhook = spec.conversion().webhook();
+    let client = webhook.client_config();
+    let mut versions = webhook.conversion_review_versions();
     if strategy != "Webhook" {
         if strategy != "None" {
             causes.push(Cause::not_supported("spec.conversion.strategy", strategy, &["None", "Webhook"]));

@@ -63,7 +63,8 @@ impl Schema {
     /// is accepted even if it is invalid.
     pub fn validate(&self, old: Option<&Value>, new: &Value) -> Vec<Cause> {
         let run = || {
-            let (root, mut causes) = (Path::Root(""), Causes::default());
+            let root = Path::Root("");
+            let mut causes = Causes::default();
             validate::Validator::default().validate(&self.root, old, new, &root, &mut causes);
             validate::embedded_resources(&self.root, new, &root, &mut causes);
             unique::check(&self.root, old, new, &mut causes);

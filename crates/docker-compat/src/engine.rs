@@ -34,10 +34,9 @@ pub(crate) fn unix_seconds(time: &Value) -> i64 {
 /// Adapts the result of [`crate::inspect::container`], whose form `skein inspect` keeps.
 pub fn details(mut details: Value) -> Value {
     // In Docker's older clients, `Node` is an object.
-    details
-        .as_object_mut()
-        .into_iter()
-        .for_each(|fields| fields.retain(|name, _| name != "Node" && name != "Namespace"));
+    for fields in details.as_object_mut() {
+        fields.retain(|name, _| name != "Node" && name != "Namespace");
+    }
     let networks =
         entries(&details["NetworkSettings"]["Networks"]).map(|(name, one)| (network_name(name), one.clone()));
     details["NetworkSettings"]["Networks"] = networks.collect();
@@ -48,7 +47,9 @@ pub fn details(mut details: Value) -> Value {
             .as_object_mut()
             .map(|ports| ports.entry(port).or_insert(Value::Null));
     }
-    (details["Driver"], details["LogPath"], details["ExecIDs"]) = (json!("overlay2"), json!(""), Value::Null);
+    details["Driver"] = json!("overlay2");
+    details["LogPath"] = json!("");
+    details["ExecIDs"] = Value::Null;
     details
 }
 
@@ -75,7 +76,8 @@ pub fn summary(details: &Value, status: &str) -> Value {
 
 /// Whether a container's [`details`] match one of the [`FILTERS`].
 pub fn matches(details: &Value, field: &str, wanted: &str) -> bool {
-    let (state, image) = (&details["State"], short_name(text(&details["Config"]["Image"])));
+    let state = &details["State"];
+    let image = short_name(text(&details["Config"]["Image"]));
     match field {
         "ancestor" => {
             let [image, name] = [image, short_name(wanted)].map(|name| name.trim_end_matches(":latest"));

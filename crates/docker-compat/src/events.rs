@@ -63,7 +63,8 @@ fn event(pod: &Object, (action, detail): Action, time: Timestamp) -> Event {
     attributes.insert("image".into(), pod.text("/spec/containers/0/image").into());
     attributes.insert("name".into(), names::shown(&pod.0).into());
     attributes.extend(detail.map(|(key, value)| (key.into(), value)));
-    let (namespace, node) = (pod.namespace().into(), Pod::of(pod).spec().node_name().into());
+    let namespace = pod.namespace().into();
+    let node = Pod::of(pod).spec().node_name().into();
     Event { action, id: containers::id(&pod.0), attributes, namespace, node, time }
 }
 
@@ -86,7 +87,8 @@ fn progress(pod: &Object) -> i64 {
 }
 
 fn changed(before: &Object, after: &Object) -> Vec<Action> {
-    let (mut actions, request) = (Vec::new(), Request::of(after));
+    let mut actions = Vec::new();
+    let request = Request::of(after);
     if names::shown(&before.0) != names::shown(&after.0) {
         actions.push(detailed("rename", "oldName", format!("/{}", names::shown(&before.0))));
     }
@@ -94,7 +96,8 @@ fn changed(before: &Object, after: &Object) -> Vec<Action> {
         actions.push(detailed("kill", "signal", request.signal));
     }
     runs(before, after, &request.verb, &mut actions);
-    let (was_paused, is_paused) = (lifecycle::is_paused(before), lifecycle::is_paused(after));
+    let was_paused = lifecycle::is_paused(before);
+    let is_paused = lifecycle::is_paused(after);
     if was_paused != is_paused && is_running(after) && progress(before) == progress(after) {
         actions.push(plain(if is_paused { "pause" } else { "unpause" }));
     }
@@ -110,7 +113,9 @@ fn changed(before: &Object, after: &Object) -> Vec<Action> {
 
 /// Adds the starts and exits, including those of a run that was too short to be reported.
 fn runs(before: &Object, after: &Object, verb: &str, actions: &mut Vec<Action>) {
-    let (first, last, requested) = (progress(before), progress(after), i64::from(containers::run(after)));
+    let first = progress(before);
+    let last = progress(after);
+    let requested = i64::from(containers::run(after));
     // A rescheduled container begins with the number of its predecessor's run.
     let first = if first == 0 { 2 * requested } else { first };
     for step in first.max(last - MOST_STEPS) + 1..=last {
@@ -249,7 +254,8 @@ mod tests {
 
     #[test]
     fn only_containers_are_created_and_destroyed() {
-        let (mut old, mut new) = (created(), created());
+        let mut old = created();
+        let mut new = created();
         report(&mut old, 0, running(), json!({}));
         new.0["metadata"]["uid"] = json!("other");
         let events = between(Some(&old), Some(&new), Timestamp::UNIX_EPOCH);

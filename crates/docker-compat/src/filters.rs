@@ -32,8 +32,8 @@ impl Filters {
 
     /// Parses the Engine API's parameter: for each field, a list of values or an object with them as keys.
     pub fn of_request(document: &Value, known: &[&str]) -> Result<Filters, String> {
-        let (wrong, mut texts) =
-            (|| "invalid filters: use a form such as {\"label\": [\"a=b\"]}".to_string(), Vec::new());
+        let wrong = || "invalid filters: use a form such as {\"label\": [\"a=b\"]}".to_string();
+        let mut texts = Vec::new();
         for (field, values) in
             document.as_object().or(document.is_null().then_some(&Map::new())).ok_or_else(wrong)?
         {
@@ -127,8 +127,8 @@ mod tests {
 
     #[test]
     fn pruning_spares_what_a_filter_excludes() {
-        let (labels, now) =
-            (Map::from_iter([("keep".into(), "".into())]), "2026-01-02T00:00:00Z".parse().unwrap());
+        let labels = Map::from_iter([("keep".into(), "".into())]);
+        let now = "2026-01-02T00:00:00Z".parse().unwrap();
         let object = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}});
         let allows = |document| {
             Filters::of_request(&document, &OF_PRUNE).map(|all| all.allow_pruning(&labels, &object, now)).ok()

@@ -76,9 +76,11 @@ pub fn claims(object: &Value) -> impl Iterator<Item = &str> {
 
 /// The pod's first container.
 pub fn container(pod: &Object, context: &Context<'_>) -> Value {
-    let (spec, status) = (&pod.0["spec"]["containers"][0], &pod.0["status"]["containerStatuses"][0]);
+    let spec = &pod.0["spec"]["containers"][0];
+    let status = &pod.0["status"]["containerStatuses"][0];
     let (word, _) = state::state(pod, status, context.now);
-    let (running, is_up) = (&status["state"]["running"], matches!(word, "running" | "paused"));
+    let running = &status["state"]["running"];
+    let is_up = matches!(word, "running" | "paused");
     let ended = &status[if word == "restarting" { "lastState" } else { "state" }]["terminated"];
     let mut state = json!({
         "Status": word, "Running": is_up, "Restarting": word == "restarting", "Paused": word == "paused", "Dead": false,
@@ -94,7 +96,8 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
         }
         state["Health"] = json!(health);
     }
-    let (command, process) = (command(spec, context.image).concat(), Process::of(pod).unwrap_or_default());
+    let command = command(spec, context.image).concat();
+    let process = Process::of(pod).unwrap_or_default();
     let is_device = |mount: &Value| process.devices.iter().any(|device| mount["name"] == device.volume);
     let mounts = items(&spec["volumeMounts"]).filter(|mount| !is_device(mount));
     let mounts: Vec<Value> = mounts.map(|mount| mounted(pod, mount, context)).collect();

@@ -55,7 +55,8 @@ mod tests {
             "tls.domains[0].main=a",
             &format!("{}=b", "k".repeat(80)),
         ];
-        let (labels, mut object) = (parse(&texts.map(String::from)), Object(json!({})));
+        let labels = parse(&texts.map(String::from));
+        let mut object = Object(json!({}));
         store(&mut object, labels.clone());
         assert_eq!(json!(of(&object.0)), json!(labels));
         assert_eq!(json!(object.labels()), json!({"app": "shop", "empty": ""}));

@@ -5,7 +5,8 @@ use serde_json::Value;
 
 /// Whether the pod has this name as a container. Its pod's name counts too, unless a rename has given that name up.
 pub fn is_named(pod: &Value, word: &str) -> bool {
-    let (shown, own) = (names::shown(pod), &pod["metadata"]["name"]);
+    let shown = names::shown(pod);
+    let own = &pod["metadata"]["name"];
     shown == word || (own == word && names::of_object(shown).is_ok_and(|name| word.starts_with(&name)))
 }
 

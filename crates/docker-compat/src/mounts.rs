@@ -174,7 +174,10 @@ pub fn mount(text: &str, directory: &str) -> Result<Mount, String> {
 }
 
 fn of_fields(text: &str, directory: &str) -> Result<Mount, String> {
-    let (mut kind, mut source, mut target, mut options) = ("volume".to_string(), None, None, Vec::new());
+    let mut kind = "volume".to_string();
+    let mut source = None;
+    let mut target = None;
+    let mut options = Vec::new();
     let fields = fields(text)?;
     for field in fields.iter().map(|field| field.trim()).filter(|field| !field.is_empty()) {
         let (key, value) =
@@ -218,7 +221,8 @@ fn of_parts(
 
 /// An item of a request's `Mounts`. Its fields are checked as the options of `--mount` that they stand for.
 pub(crate) fn of_request(mount: &models::Mount) -> Result<Mount, String> {
-    let (fields, mut options) = (json!(mount), Vec::new());
+    let fields = json!(mount);
+    let mut options = Vec::new();
     for (pointer, key) in FIELDS {
         let text = |value: &Value| value.as_str().map_or(value.to_string(), String::from);
         let values = match fields.pointer(pointer) {
@@ -234,10 +238,12 @@ pub(crate) fn of_request(mount: &models::Mount) -> Result<Mount, String> {
     }
     let options: Vec<_> =
         options.iter().map(|(key, value)| (key.to_string(), Some(value.as_str()))).collect();
-    let (kind, source) = (fields["Type"].as_str().unwrap_or("volume"), mount.source.as_deref());
-    let parsed = match kind == "bind" && !source.unwrap_or("/").starts_with('/') {
-        true => Err("the source must be an absolute path".into()),
-        false => of_parts(kind, source, mount.target.as_deref(), &options, "/"),
+    let kind = fields["Type"].as_str().unwrap_or("volume");
+    let source = mount.source.as_deref();
+    let parsed = if kind == "bind" && !source.unwrap_or("/").starts_with('/') {
+        Err("the source must be an absolute path".into())
+    } else {
+        of_parts(kind, source, mount.target.as_deref(), &options, "/")
     };
     parsed.map_err(|why| format!("mount at {:?}: {why}", mount.target.as_deref().unwrap_or("")))
 }
@@ -288,7 +294,8 @@ impl Mount {
         if let Source::Named(name) = &self.source {
             item["Source"] = json!(name);
         }
-        (item["Target"], item["ReadOnly"]) = (json!(self.target), json!(self.read_only));
+        item["Target"] = json!(self.target);
+        item["ReadOnly"] = json!(self.read_only);
         item
     }
 }
@@ -304,7 +311,9 @@ pub(crate) fn propagation_name(mode: &str) -> &'static str {
 
 /// Splits at commas, except between double quotes.
 fn fields(text: &str) -> Result<Vec<String>, String> {
-    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut is_quoted = false;
     for letter in text.chars() {
         match letter {
             '"' => is_quoted = !is_quoted,

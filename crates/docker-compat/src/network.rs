@@ -160,7 +160,8 @@ fn change(
     usual: &str,
     edit: impl FnOnce(&mut Vec<Endpoint>, &str) -> Result<(), String>,
 ) -> Result<(), String> {
-    let (mut sandbox, name) = (Sandbox::of(pod)?, names::shown(&pod.0));
+    let mut sandbox = Sandbox::of(pod)?;
+    let name = names::shown(&pod.0);
     if Pod::of(pod).spec().host_network() {
         return Err(format!("container {name} uses the host's network: recreate it without --network host"));
     }
@@ -219,7 +220,9 @@ mod tests {
             json!([{"network": "team", "aliases": ["web"]}, {"network": "back", "aliases": ["db"]}])
         );
         assert!(connect(&mut pod, "team", back).unwrap_err().contains("already connected"));
-        ["team", "back"].into_iter().for_each(|name| disconnect(&mut pod, "team", name).unwrap());
+        for name in ["team", "back"] {
+            disconnect(&mut pod, "team", name).unwrap();
+        }
         assert!(disconnect(&mut pod, "team", "team").unwrap_err().contains("not connected"));
     }
 }

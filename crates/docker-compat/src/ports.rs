@@ -48,7 +48,8 @@ pub(crate) fn translate(
             list.into_iter().flatten().enumerate().map(|(nth, one)| ((protocol, nth, number), Some(one))),
         );
     }
-    let (mut ports, mut open) = (Vec::new(), Vec::new());
+    let mut ports = Vec::new();
+    let mut open = Vec::new();
     for ((protocol, _, number), binding) in all {
         let mut port = json!({"containerPort": number, "protocol": protocol});
         if let Some(PortBinding { host_ip, host_port }) = binding {

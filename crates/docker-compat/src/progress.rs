@@ -49,7 +49,8 @@ fn condition<'a>(pod: &'a Value, reason: &str) -> Option<&'a Value> {
 /// A state that resolves without intervention counts as waiting.
 pub fn status_of(pod: &Value) -> Status {
     let status = &pod["status"]["containerStatuses"][0];
-    let (state, waiting) = (&status["state"], &status["state"]["waiting"]);
+    let state = &status["state"];
+    let waiting = &status["state"]["waiting"];
     let is_held = pod["metadata"]["annotations"][STOPPED].is_string();
     let blocked = |message: &Value, or: &str| {
         Status::Blocked(message.as_str().filter(|message| !message.is_empty()).unwrap_or(or).into())

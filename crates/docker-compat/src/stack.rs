@@ -175,9 +175,9 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
 impl Draft<'_> {
     fn finish(mut self, is_awaited: bool, dependencies: Vec<Dependency>) -> Result<Service, String> {
         // Compose has applied these already.
-        ["profiles", "env_file", "label_file", "extends"]
-            .into_iter()
-            .for_each(|key| drop(self.keys.take(key)));
+        for key in ["profiles", "env_file", "label_file", "extends"] {
+            self.keys.take(key);
+        }
         let image =
             self.keys.text("image").unwrap_or_else(|| format!("{}-{}", self.context.name, plain(self.name)));
         let build = build::translate(&mut self, &image);

@@ -8,7 +8,8 @@ use std::sync::LazyLock;
 use fuzz::Target;
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
-    let (all, wanted) = (fuzz::all(), std::env::var("SKEIN_FUZZ_TARGET").unwrap_or_default());
+    let all = fuzz::all();
+    let wanted = std::env::var("SKEIN_FUZZ_TARGET").unwrap_or_default();
     all.iter().copied().find(|target| target.0 == wanted).unwrap_or_else(|| {
         let names: Vec<&str> = all.iter().map(|target| target.0).collect();
         eprintln!("unknown target '{wanted}': use one of {}", names.join(", "));

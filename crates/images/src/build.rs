@@ -98,7 +98,9 @@ pub fn build(
         draft = build.stage(*index)?;
         build.built.insert(*index, draft.clone());
     }
-    wish.labels.iter().for_each(|(name, value)| draft.insert("Labels", name, json!(value)));
+    for (name, value) in wish.labels.iter() {
+        draft.insert("Labels", name, json!(value));
+    }
     if let Some(path) = &wish.export {
         build
             .export(&draft, Path::new(path))

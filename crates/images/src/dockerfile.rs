@@ -66,7 +66,8 @@ pub fn parse(text: &str) -> Result<Vec<Instruction>, LineError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let escape = escape(text)?;
     let says = |(_, line): &(usize, &str)| !line.trim().is_empty() && !line.trim_start().starts_with('#');
-    let (mut lines, mut all) = ((1..).zip(text.lines()), Vec::new());
+    let mut lines = (1..).zip(text.lines());
+    let mut all = Vec::new();
     while let Some((line, mut piece)) = lines.find(says) {
         let mut whole = String::new();
         while let Some(continued) =
@@ -169,7 +170,8 @@ pub(crate) fn opener(word: &str) -> Option<&str> {
 impl Heredoc {
     fn read<'a>(opener: &str, below: &mut impl Iterator<Item = &'a str>) -> Result<Heredoc, String> {
         let written = opener.strip_prefix('-').unwrap_or(opener);
-        let (name, mut body) = (written.replace(['"', '\''], ""), String::new());
+        let name = written.replace(['"', '\''], "");
+        let mut body = String::new();
         for line in below {
             let line = if opener.starts_with('-') { line.trim_start_matches('\t') } else { line };
             if line == name {

@@ -119,7 +119,8 @@ type Visit<'a> =
 
 /// Reads an archive, with a limit on the size of each entry's names and attributes.
 fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
-    let (left, heads) = (Cell::new(None), RefCell::new(Vec::new()));
+    let left = Cell::new(None);
+    let heads = RefCell::new(Vec::new());
     let tar = Bounded { inner: padding::Padded::new(tar, &left), left: &left };
     let mut archive = tar::Archive::new(Heads { inner: tar, wanted: &left, heads: &heads });
     let mut entries = archive.entries().map_err(LayerError::Damaged)?;
@@ -130,9 +131,12 @@ fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
         heads.borrow_mut().clear();
         let Some(entry) = entries.next() else { break };
         let too_long = left.get() == Some(0);
-        let mut entry = entry.map_err(|error| match too_long {
-            true => LayerError::LongName { entry: count, after: after.clone() },
-            false => LayerError::Damaged(error),
+        let mut entry = entry.map_err(|error| {
+            if too_long {
+                LayerError::LongName { entry: count, after: after.clone() }
+            } else {
+                LayerError::Damaged(error)
+            }
         })?;
         left.set(None);
         let heads = heads.borrow();
@@ -140,8 +144,8 @@ fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
         let path = records.get("GNU.sparse.name").or(records.get("path"));
         let path = path.map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec);
         after = PathBuf::from(OsString::from_vec(path));
-        let (header, target) =
-            (entry.header().clone(), entry.link_name_bytes().map(|name| name.into_owned()));
+        let header = entry.header().clone();
+        let target = entry.link_name_bytes().map(|name| name.into_owned());
         visit(&after, &records, &header, target.as_deref(), &mut entry)?;
         io::copy(&mut entry.take(BYTES_MAX), &mut io::sink()).map_err(LayerError::Damaged)?;
     }

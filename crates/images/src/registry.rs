@@ -220,7 +220,8 @@ impl Registry {
     }
 
     fn of(reference: &Reference, places: Vec<Place>, keys: &[Key]) -> Result<Registry, RegistryError> {
-        let (name, path) = (reference.registry().to_string(), reference.path().to_string());
+        let name = reference.registry().to_string();
+        let path = reference.path().to_string();
         let mut servers = Vec::new();
         for place in places {
             let http = Http::new(&place.tls)?;
@@ -277,7 +278,8 @@ impl Registry {
             }
         }
         if all.is_empty() {
-            let (registry, path) = (self.name.clone(), self.path.clone());
+            let registry = self.name.clone();
+            let path = self.path.clone();
             return Err(RegistryError::WrongPlatform {
                 registry,
                 path,
@@ -321,7 +323,8 @@ impl Registry {
         to: &mpsc::Sender<Bytes>,
         so_far: &AtomicU64,
     ) -> Result<(), RegistryError> {
-        let (mut got, mut breaks) = (0, 0);
+        let mut got = 0;
+        let mut breaks = 0;
         while got < size && !to.is_closed() {
             let before = got;
             let broke = self.blob_from((digest, size), &mut got, to, so_far).await.err();

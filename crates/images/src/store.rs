@@ -189,7 +189,8 @@ impl ImageStore {
 
     /// An unreadable manifest protects only itself. The error is reported when the image is used.
     fn needed(&self, live: &BTreeSet<Digest>) -> (BTreeSet<Digest>, BTreeSet<String>) {
-        let (mut blobs, mut layers) = (live.clone(), BTreeSet::new());
+        let mut blobs = live.clone();
+        let mut layers = BTreeSet::new();
         for digest in live {
             let Ok(manifest) = self.manifest(digest) else { continue };
             blobs.extend(manifest.blobs().map(|blob| blob.digest));

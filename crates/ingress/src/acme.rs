@@ -62,7 +62,8 @@ impl Session {
 
     async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Failure> {
         let (head, body) = request.into_parts();
-        let (url, is_post) = (head.uri.clone(), head.method == Method::POST);
+        let url = head.uri.clone();
+        let is_post = head.method == Method::POST;
         if url.scheme_str() != Some("https") {
             return Err(format!("the ACME server refers to {url}, which does not use HTTPS").into());
         }

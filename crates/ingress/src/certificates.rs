@@ -12,7 +12,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The fallback certificate for hosts without one. A browser warning is more informative than a failed handshake.
 pub static STAND_IN: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
-    let (key, mut fields) = (rcgen::KeyPair::generate().ok()?, rcgen::CertificateParams::default());
+    let key = rcgen::KeyPair::generate().ok()?;
+    let mut fields = rcgen::CertificateParams::default();
     fields.distinguished_name.push(rcgen::DnType::CommonName, "skein has no certificate for this name");
     pair(fields.self_signed(&key).ok()?.pem().as_bytes(), key.serialize_pem().as_bytes()).ok()
 });

@@ -218,7 +218,8 @@ impl AsyncRead for Connection {
 /// A short read means that the socket is drained. Reporting that to tokio saves a system call that would
 /// return nothing.
 fn read(tcp: &TcpStream, to: &mut ReadBuf<'_>) -> io::Result<usize> {
-    let (room, mut short) = (to.remaining(), None);
+    let room = to.remaining();
+    let mut short = None;
     let result = tcp.try_io(Interest::READABLE, || {
         let length = tcp.try_read_buf(to)?;
         short = (0 < length && length < room).then_some(length);
@@ -262,7 +263,8 @@ mod tests {
     #[tokio::test]
     async fn a_full_listener_closes_a_connection_of_its_heaviest_client_only() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (clients, slots) = (Clients::default(), Arc::new(Semaphore::new(4)));
+        let clients = Clients::default();
+        let slots = Arc::new(Semaphore::new(4));
         let [light, heavy, new] = [1, 2, 3].map(|last| IpAddr::from([127, 0, 0, last]));
         let mut peers = Vec::new();
         for address in [light, heavy, heavy, heavy] {

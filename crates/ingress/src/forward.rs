@@ -41,7 +41,8 @@ impl Pool {
         let may_retry = progress.is_none() && request.method().is_idempotent();
         let (later, first) =
             self.endpoints.split_at(self.turn.fetch_add(1, Relaxed) % self.endpoints.len().max(1));
-        let (mut failure, mut tries) = (StatusCode::SERVICE_UNAVAILABLE, 0..MAX_ENDPOINTS_TRIED);
+        let mut failure = StatusCode::SERVICE_UNAVAILABLE;
+        let mut tries = 0..MAX_ENDPOINTS_TRIED;
         for endpoint in first.iter().chain(later) {
             let is_lost = || {
                 endpoint.is_lost.load(Relaxed)
@@ -103,7 +104,8 @@ async fn await_with_progress<F: Future>(
     limit: Duration,
     progress_marker: impl Fn() -> Option<u64>,
 ) -> Option<F::Output> {
-    let (mut last, mut waited) = (0, Duration::ZERO);
+    let mut last = 0;
+    let mut waited = Duration::ZERO;
     while waited < limit {
         if let Ok(done) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
             return Some(done);
@@ -116,7 +118,8 @@ async fn await_with_progress<F: Future>(
 
 fn copy(request: &Request<Upload>) -> Request<Upload> {
     let mut copy = Request::default();
-    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
+    *copy.method_mut() = request.method().clone();
+    *copy.uri_mut() = request.uri().clone();
     *copy.headers_mut() = request.headers().clone();
     copy
 }

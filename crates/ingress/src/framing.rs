@@ -191,8 +191,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Strict<S> {
             ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
         }
         if framing.place != Place::Between && !signs.is_upgraded.load(Relaxed) {
-            let (end, mut room) =
-                (lingers.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER))), [0; 8192]);
+            let end = lingers.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
+            let mut room = [0; 8192];
             while end.as_mut().poll(cx).is_pending() {
                 let mut rest = ReadBuf::new(&mut room);
                 ready!(Pin::new(&mut *stream).poll_read(cx, &mut rest))?;

@@ -41,7 +41,9 @@ pub fn end_to_end(headers: &mut HeaderMap, goes: impl Fn(&str) -> bool) {
     };
     let gone: Vec<HeaderName> =
         headers.keys().filter(|name| is_local(name.as_str()) || goes(name.as_str())).cloned().collect();
-    gone.iter().for_each(|name| drop(headers.remove(name)));
+    for name in gone.iter() {
+        headers.remove(name);
+    }
 }
 
 /// Whether a client's header must be removed. CGI treats `_` as `-`, and turns `Proxy` into `HTTP_PROXY`.

@@ -58,7 +58,8 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
         };
         let Some(_place) = CLIENTS.slot(&proxy.places, peer.ip()).await else { continue };
         let (mut stream, mut entry) = CLIENTS.track(stream, peer.ip());
-        let (proxy, tls) = (proxy.clone(), tls.clone());
+        let proxy = proxy.clone();
+        let tls = tls.clone();
         clock::spawn(async move {
             let mut header = None;
             if proxy.expects_proxy_protocol(peer.ip()) {
@@ -134,7 +135,9 @@ async fn speak(
     let requests = AtomicU64::new(0);
     let service = service_fn(|request| {
         requests.fetch_add(1, Relaxed);
-        let (proxy, client, counted) = (proxy.clone(), client.clone(), in_flight.begin());
+        let proxy = proxy.clone();
+        let client = client.clone();
+        let counted = in_flight.begin();
         async move { Ok::<_, Infallible>(counted.until_end_of(proxy.answer(request, &client).await)) }
     });
     if !is_http2 {
@@ -152,8 +155,10 @@ async fn speak(
         .timer(TokioTimer::new())
         .keep_alive_interval(CLIENT_TIMEOUT)
         .max_header_list_size(LONGEST_HEAD as u32);
-    let (mut connection, mut seen) = (Box::pin(builder.serve_connection(TokioIo::new(stream), service)), 0);
-    let (mut finished, mut idle) = (0, Duration::ZERO);
+    let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
+    let mut seen = 0;
+    let mut finished = 0;
+    let mut idle = Duration::ZERO;
     while timeout(CLIENT_TIMEOUT, &mut connection).await.is_err() {
         // The unread end of a response would hold up a graceful shutdown forever.
         idle = if in_flight.was_busy(&mut finished) { Duration::ZERO } else { idle + CLIENT_TIMEOUT };

@@ -85,7 +85,8 @@ impl Drop for Entry {
         let path = uri.path_and_query().map_or("-", |path| path.as_str()).as_bytes().escape_ascii();
         let time = self.began.elapsed();
         crate::totals::count(self.owner.as_deref().unwrap_or(""), *status, time);
-        let (mut rest, millis) = (Vec::with_capacity(256), time.as_millis() as u64);
+        let mut rest = Vec::with_capacity(256);
+        let millis = time.as_millis() as u64;
         let _ = writeln!(
             rest,
             r#""{method} {path} {version:?}" {status} {bytes} "{referer}" "{agent}" "{host}" {}.{:03} {owner} {endpoint}"#,
@@ -98,9 +99,9 @@ impl Drop for Entry {
             self.log.written.notify_one();
         }
         if lines.len() < MOST_WAITING {
-            [self.client.as_bytes(), time.as_bytes(), &rest]
-                .iter()
-                .for_each(|part| lines.extend_from_slice(part));
+            for part in [self.client.as_bytes(), time.as_bytes(), &rest].iter() {
+                lines.extend_from_slice(part);
+            }
         }
     }
 }

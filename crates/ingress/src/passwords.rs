@@ -40,15 +40,15 @@ impl Users {
         let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim);
         let known = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| {
             let mut fields = line.split(':');
-            let (name, hash) = (fields.next().unwrap_or(""), fields.next().unwrap_or(""));
+            let name = fields.next().unwrap_or("");
+let hash = fields.next().unwrap_or("");
             let is_bcrypt =
                 hash.parse::<bcrypt::HashParts>().is_ok_and(|parts| parts.get_cost() <= HIGHEST_COST);
-            match is_bcrypt || hash.starts_with("$apr1$") || hash.starts_with("{SHA}") {
-                true => Ok((name.into(), (hash.into(), OnceLock::new()))),
-                false => {
+            if is_bcrypt || hash.starts_with("$apr1$") || hash.starts_with("{SHA}") {
+Ok((name.into(), (hash.into(), OnceLock::new())))
+} else {
                     Err("every line must be NAME:HASH with a bcrypt, apr1 or SHA-1 hash: generate one with 'htpasswd -nB NAME'")
                 }
-            }
         });
         let realm = realm.replace(char::is_control, " ").replace('\\', r"\\").replace('"', "\\\"");
         let challenge = format!("Basic realm=\"{realm}\"")
@@ -67,7 +67,9 @@ impl Users {
         if proved.get() == Some(&quick) {
             return Some(());
         }
-        let (turn, hash, password) = (HASHING.acquire().await, hash.clone(), rest[1..].to_vec());
+        let turn = HASHING.acquire().await;
+        let hash = hash.clone();
+        let password = rest[1..].to_vec();
         let (is_right, _) = clock::blocking(move || (fits(&password, &hash), turn)).await?;
         is_right.then(|| drop(proved.set(quick)))
     }

@@ -94,7 +94,9 @@ impl Proxy {
     /// Closes backend connections that have been idle for too long.
     pub fn sweep(&self) {
         let endpoints = self.table_mut().live_endpoints();
-        endpoints.iter().for_each(|endpoint| endpoint.sweep());
+        for endpoint in endpoints.iter() {
+            endpoint.sweep();
+        }
     }
 
     /// A trusted proxy must send the header: if it were optional, a client could send its own through the proxy.
@@ -117,8 +119,9 @@ impl Proxy {
         client: &Arc<Client>,
     ) -> Response<Download> {
         let (head, body) = request.into_parts();
-        let (authority, version, is_head) =
-            (target::authority(&head), head.version, head.method == Method::HEAD);
+        let authority = target::authority(&head);
+        let version = head.version;
+        let is_head = head.method == Method::HEAD;
         let forwarded = client.origin.forwarded(&head.headers, &self.table().proxies);
         let origin = forwarded.as_ref().unwrap_or(&client.origin);
         let mut entry = Entry::begin(self.log.clone(), origin.address_text.clone(), &head, authority.clone());
@@ -146,7 +149,8 @@ impl Proxy {
         let mut body = Upload::new(body, head.version == Version::HTTP_2);
         let is_sound = !client.signs.is_broken.load(Relaxed) && head.method != Method::CONNECT;
         let authority = authority.filter(|_| is_sound).ok_or(BAD)?;
-        let (host, path) = (target::host(&authority), target::canonical(head.uri.path()).ok_or(BAD)?);
+        let host = target::host(&authority);
+        let path = target::canonical(head.uri.path()).ok_or(BAD)?;
         if let Some(token) = path.strip_prefix(CHALLENGES)
             && let Some(proof) = (self.challenges)(token).await
         {
@@ -234,7 +238,8 @@ fn spoken(mut head: Parts, body: Upload, protocol: Protocol) -> Option<Request<U
     } else if !body.is_end_stream() && !head.headers.contains_key(CONTENT_LENGTH) {
         head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
-    (head.uri, head.version) = (uri.build().ok()?, Version::HTTP_11);
+    head.uri = uri.build().ok()?;
+    head.version = Version::HTTP_11;
     Some(Request::from_parts(head, body))
 }
 

@@ -56,7 +56,8 @@ impl From<io::Error> for HeaderError {
 /// Consumes the header and nothing after it.
 pub async fn read(connection: &mut Connection) -> Result<Option<Header>, HeaderError> {
     let reading = async {
-        let (mut bytes, mut consumed) = (vec![0; V2_MAX_BYTES], 0);
+        let mut bytes = vec![0; V2_MAX_BYTES];
+        let mut consumed = 0;
         loop {
             let available = consumed + connection.stream().peek(&mut bytes[consumed..]).await?;
             match parse(&bytes[..available])? {

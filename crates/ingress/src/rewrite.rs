@@ -27,9 +27,11 @@ pub enum Rewritten {
 
 /// Returns `None` if the result is not a valid URL, or would traverse to a parent directory.
 pub fn apply(target: &str, pattern: Option<&Regex>, request: &Request<'_>) -> Option<Rewritten> {
-    let (uri, query) = (request.uri, request.uri.query().unwrap_or(""));
+    let uri = request.uri;
+    let query = request.uri.query().unwrap_or("");
     // Groups keep the client's encoding, unless only the decoded path matches.
-    let (mut path, decoded) = (uri.path().to_owned(), canonical(uri.path())?);
+    let mut path = uri.path().to_owned();
+    let decoded = canonical(uri.path())?;
     while path.contains("//") {
         path = path.replace("//", "/");
     }

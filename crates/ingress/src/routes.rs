@@ -197,7 +197,8 @@ impl Routes {
             faults.push("Resource backends are not supported and return 503: use a service backend".into());
             return None;
         };
-        let (settings, port) = (settings.clone()?, &said["service"]["port"]);
+        let settings = settings.clone()?;
+        let port = &said["service"]["port"];
         let port = port["name"]
             .as_str()
             .filter(|name| !name.is_empty())
@@ -249,7 +250,8 @@ impl Route {
         mut destination: Option<(Arc<Settings>, usize)>,
         faults: &mut Vec<String>,
     ) -> Route {
-        let (text, mut pattern) = (text_of(said), None);
+        let text = text_of(said);
+        let mut pattern = None;
         let written = said["path"].as_str().unwrap_or("");
         let plain = canonical(written).unwrap_or(written.into());
         let operator = text.find(OPERATORS).filter(|_| is_pattern);

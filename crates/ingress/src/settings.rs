@@ -89,7 +89,8 @@ impl Settings {
                 }
             }
         }
-        let (read, send) = (said.seconds("proxy-read-timeout")?, said.seconds("proxy-send-timeout")?);
+        let read = said.seconds("proxy-read-timeout")?;
+        let send = said.seconds("proxy-send-timeout")?;
         let path = |text: &str| {
             (["/", "$", "http://", "https://"].iter().any(|start| text.starts_with(start))
                 && text.bytes().all(|byte| byte.is_ascii_graphic()))

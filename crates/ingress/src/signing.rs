@@ -91,16 +91,15 @@ impl Credential {
         let certificate = parse(&authority.chain[0])?;
         let not_after = certificate.validity().not_after.timestamp();
         let may_sign = certificate.key_usage()?.is_none_or(|usage| usage.value.key_cert_sign());
-        match () {
-            () if !certificate.is_ca() || !may_sign => {
-                Err("tls.crt is not a CA certificate: issue it with 'isCA: true'".into())
-            }
-            () if not_after <= now => Err("tls.crt has expired".into()),
+        if !certificate.is_ca() || !may_sign {
+            Err("tls.crt is not a CA certificate: issue it with 'isCA: true'".into())
+        } else if not_after <= now {
+            Err("tls.crt has expired".into())
+        } else if certificate.subject().iter().any(|part| part.iter().next().is_none()) {
             // rcgen panics on such a name.
-            () if certificate.subject().iter().any(|part| part.iter().next().is_none()) => {
-                Err("tls.crt has an invalid subject".into())
-            }
-            () => Ok((authority, not_after)),
+            Err("tls.crt has an invalid subject".into())
+        } else {
+            Ok((authority, not_after))
         }
     }
 }
@@ -136,8 +135,8 @@ pub fn current(
     secret: &Object,
 ) -> Option<Validity> {
     let own = Credential::of(secret).ok()?;
-    let (certificate, signer) =
-        (parse(&own.chain[0]).ok()?, parse(&authority.unwrap_or(&own).chain[0]).ok()?);
+    let certificate = parse(&own.chain[0]).ok()?;
+    let signer = parse(&authority.unwrap_or(&own).chain[0]).ok()?;
     let listed = certificate.subject_alternative_name().ok()?;
     let names = listed.iter().flat_map(|listed| &listed.value.general_names).filter_map(|name| match name {
         GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name) => {
@@ -159,8 +158,8 @@ pub fn current(
         && certificate.issuer().as_raw() == signer.subject().as_raw()
         && certificate.verify_signature(Some(signer.public_key())).is_ok()
         && authority.is_none_or(|authority| authority.root_pem == own.root_pem);
-    let (not_before, not_after) =
-        (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
+    let not_before = certificate.validity().not_before.timestamp();
+    let not_after = certificate.validity().not_after.timestamp();
     let renews_at = not_after - renew_before_s(spec, not_after - not_before - BACKDATED_S);
     is_right.then_some(Validity { not_before, not_after, renews_at })
 }
@@ -176,7 +175,8 @@ pub fn issue(
     old: Option<&Object>,
     now: i64,
 ) -> Result<Value, Failure> {
-    let (key, params) = (spec.private_key(), params(spec, now)?);
+    let key = spec.private_key();
+    let params = params(spec, now)?;
     let algorithm = match (key.algorithm(), key.size()) {
         ("Ed25519", _) => &rcgen::PKCS_ED25519,
         ("ECDSA", 384) => &rcgen::PKCS_ECDSA_P384_SHA384,
@@ -222,7 +222,8 @@ fn sign(
 }
 
 fn params(spec: CertificateSpec<'_>, now: i64) -> Result<CertificateParams, Failure> {
-    let (mut params, subject) = (CertificateParams::default(), spec.subject());
+    let mut params = CertificateParams::default();
+    let subject = spec.subject();
     params.distinguished_name = DistinguishedName::new();
     // Some clients reject an empty subject.
     let fallback = spec.dns_names().chain([spec.secret_name()]).find(|name| name.len() <= 64);
@@ -255,12 +256,15 @@ fn params(spec: CertificateSpec<'_>, now: i64) -> Result<CertificateParams, Fail
     params.is_ca = if spec.is_ca() { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::ExplicitNoCa };
     let default = spec.usages().is_empty().then_some("signing");
     let implied = default.into_iter().chain(spec.is_ca().then_some("cert sign"));
-    spec.usages().chain(implied).for_each(|usage| add_usage(&mut params, usage));
+    for usage in spec.usages().chain(implied) {
+        add_usage(&mut params, usage);
+    }
     // rcgen would derive it from the key, which a renewal may keep.
     params.serial_number = Some(crate::clock::random_bytes().ok_or("no randomness")?.to_vec().into());
     let at =
         |seconds: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds.max(0).unsigned_abs());
-    (params.not_before, params.not_after) = (at(now - BACKDATED_S), at(now + duration_s(spec).min(1 << 32)));
+    params.not_before = at(now - BACKDATED_S);
+    params.not_after = at(now + duration_s(spec).min(1 << 32));
     Ok(params)
 }
 

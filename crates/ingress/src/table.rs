@@ -34,7 +34,9 @@ impl Table {
     pub fn update(&mut self, removed: &[Arc<Routes>], added: Vec<(Arc<Routes>, Vec<Endpoints>)>) {
         let added: Vec<Arc<Group>> =
             added.into_iter().map(|(routes, backends)| self.group(routes, backends).into()).collect();
-        removed.iter().flat_map(|routes| routes.hosts()).for_each(|host| drop(self.groups.remove(host)));
+        for host in removed.iter().flat_map(|routes| routes.hosts()) {
+            self.groups.remove(host);
+        }
         for group in added {
             self.groups.extend(group.routes.hosts().map(|host| (host.clone(), group.clone())));
         }
@@ -45,7 +47,9 @@ impl Table {
         let pools = backends.into_iter().enumerate().map(|(index, Endpoints { protocol, ready, lost })| {
             let lost =
                 lost.into_iter().filter_map(|address| self.endpoints.get(&(address, protocol))?.upgrade());
-            lost.for_each(|endpoint| endpoint.is_lost.store(true, Relaxed));
+            for endpoint in lost {
+                endpoint.is_lost.store(true, Relaxed);
+            }
             let turn =
                 old.as_ref().and_then(|old| old.pools.get(index)).map_or(0, |pool| pool.turn.load(Relaxed));
             Pool {

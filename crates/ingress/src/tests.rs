@@ -74,7 +74,9 @@ fn the_nearest_host_and_then_the_longest_path_is_taken() {
             "test/y c.b.test/y a.test/y/../x a.test/%2e%2e/x a.test/..;/x a.test/./x a.test/y%5c..%5cx a.test/%00",
         ),
     ] {
-        urls.split(' ').for_each(|url| assert_eq!(find(&routes, url), rule, "{url}"));
+        for url in urls.split(' ') {
+            assert_eq!(find(&routes, url), rule, "{url}");
+        }
     }
     add(&mut routes, &Object(json!({"spec": {"defaultBackend": {"service": {"name": "rest"}}}})));
     assert_eq!(routes.backends[find(&routes, "test/y").unwrap()].service, "rest");
@@ -317,7 +319,8 @@ async fn annotations_mean_what_they_mean_to_nginx() {
 
 #[tokio::test]
 async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
-    let (closed, good) = (TcpSocket::new_v4().unwrap(), backend().await);
+    let closed = TcpSocket::new_v4().unwrap();
+    let good = backend().await;
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let refusing = ("127.0.0.1".to_string(), closed.local_addr().unwrap().port());
     let behind = async |first: &Address| {
@@ -351,8 +354,8 @@ async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
 #[tokio::test]
 async fn an_upgraded_connection_carries_any_bytes_through_a_change_of_routes() {
     let front = Front::of(&[], "/").await;
-    let (mut stream, mut head) =
-        (front.send("GET / HTTP/1.1|Host: a|Connection: Upgrade|Upgrade: websocket||").await, Vec::new());
+    let mut stream = front.send("GET / HTTP/1.1|Host: a|Connection: Upgrade|Upgrade: websocket||").await;
+    let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
     }

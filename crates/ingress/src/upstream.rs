@@ -115,7 +115,8 @@ impl Endpoint {
 
     /// Takes a pooled connection. An HTTP/1 connection must have been idle for less than `within`.
     pub fn reuse(self: &Arc<Self>, within: Duration) -> Option<Lease> {
-        let (mut kept, now) = (self.kept(), clock::now());
+        let mut kept = self.kept();
+        let now = clock::now();
         for at in (0..kept.len()).rev() {
             let sender = match &mut kept[at] {
                 (Sender::One(one), _) if one.is_closed() => None,

@@ -252,7 +252,9 @@ impl Cgroups {
     pub fn remove_nested(&self, uid: &PodUid, name: &ContainerName) {
         for directory in self.directories(&self.container(uid, name)) {
             // `remove_container` handles those that are still in use.
-            descendants(&directory).iter().rev().for_each(|nested| drop(fs::remove_dir(nested)));
+            for nested in descendants(&directory).iter().rev() {
+                drop(fs::remove_dir(nested));
+            }
         }
     }
 
@@ -302,9 +304,10 @@ impl Cgroups {
 
     /// Returns the cgroup's directory in the freezer hierarchy, if it exists.
     fn set_frozen(&self, path: &str, frozen: bool) -> Result<Option<PathBuf>, CgroupError> {
-        let (file, words) = match self.unified {
-            true => ("cgroup.freeze", ["0", "1"]),
-            false => ("freezer.state", ["THAWED", "FROZEN"]),
+        let (file, words) = if self.unified {
+            ("cgroup.freeze", ["0", "1"])
+        } else {
+            ("freezer.state", ["THAWED", "FROZEN"])
         };
         let found = self.directories(path).find(|directory| directory.join(file).exists());
         found.iter().try_for_each(|directory| write(&directory.join(file), words[usize::from(frozen)]))?;

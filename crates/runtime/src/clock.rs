@@ -28,10 +28,14 @@ impl Timestamp {
         let text = text.strip_suffix('Z')?;
         let (date, time) = text.split_once('T')?;
         let mut date = date.splitn(3, '-').map(str::parse::<i64>);
-        let (year, month, day) = (date.next()?.ok()?, date.next()?.ok()?, date.next()?.ok()?);
+        let year = date.next()?.ok()?;
+        let month = date.next()?.ok()?;
+        let day = date.next()?.ok()?;
         let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
         let mut time = time.splitn(3, ':').map(str::parse::<i64>);
-        let (hour, minute, second) = (time.next()?.ok()?, time.next()?.ok()?, time.next()?.ok()?);
+        let hour = time.next()?.ok()?;
+        let minute = time.next()?.ok()?;
+        let second = time.next()?.ok()?;
         if fraction.is_empty() || fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
             return None;
         }
@@ -48,7 +52,9 @@ impl fmt::Display for Timestamp {
         let (year, month, day) = civil_from_days(seconds.div_euclid(86_400));
         let rest = seconds.rem_euclid(86_400);
         let nanos = self.0.rem_euclid(1_000_000_000);
-        let (hour, minute, second) = (rest / 3600, rest / 60 % 60, rest % 60);
+        let hour = rest / 3600;
+        let minute = rest / 60 % 60;
+        let second = rest % 60;
         write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z")
     }
 }

@@ -116,7 +116,8 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
     let address = address.ok_or(
         "the node cannot resolve the server's name: use an address, or for a Service its cluster IP",
     )?;
-    let (source, flags) = (export.to_string(), flags(&export.options));
+    let source = export.to_string();
+    let flags = flags(&export.options);
     let mut reported = None;
     for version in versions(&export.options) {
         let data = data(&export.options, version, address);
@@ -194,7 +195,8 @@ fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
     std::mem::forget(points.iter().filter_map(|point| mounts::handle(point).ok()).collect::<Vec<_>>());
     let (sender, answers) = mpsc::channel();
     for point in points {
-        let (point, sender) = (point.clone(), sender.clone());
+        let point = point.clone();
+        let sender = sender.clone();
         // The timeout of a soft mount is not a response.
         spawn(move || {
             if !matches!(statfs(&point), Err(Errno::EIO | Errno::ETIMEDOUT)) {

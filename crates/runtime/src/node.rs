@@ -204,7 +204,8 @@ impl Runtime {
         container: &ContainerName,
         options: LogOptions,
     ) -> Result<LogReceiver, LogError> {
-        let (paths, pod) = (self.inner.paths.pod(uid), self.inner.find(uid));
+        let paths = self.inner.paths.pod(uid);
+        let pod = self.inner.find(uid);
         let directory = paths.logs(container);
         let kept = if options.all_attempts { crate::logs::attempts(&directory) } else { Ok(Vec::new()) };
         let kept = kept.map_err(|source| LogError::Io { path: directory, source })?.into_iter();
@@ -217,10 +218,8 @@ impl Runtime {
             (_, Some(_)) => return Err(LogError::UnknownContainer),
             (_, None) => return Err(LogError::UnknownPod),
         };
-        let attempt = match options.previous {
-            false => latest,
-            true => latest.checked_sub(1).ok_or(LogError::NoPrevious)?,
-        };
+        let attempt =
+            if options.previous { latest.checked_sub(1).ok_or(LogError::NoPrevious)? } else { latest };
         let all = kept.filter(|earlier| *earlier < attempt).chain([attempt]).map(path).collect();
         let name = container.clone();
         let pod = Arc::downgrade(&pod);

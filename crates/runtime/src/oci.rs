@@ -128,7 +128,8 @@ fn swap_masked_conditions(config: &Path) -> Result<(), OciError> {
         let conditions = rule.get_mut("args").and_then(Value::as_array_mut);
         for condition in conditions.into_iter().flatten() {
             if condition["op"] == "SCMP_CMP_MASKED_EQ" {
-                let (mask, datum) = (condition["value"].take(), condition["valueTwo"].take());
+                let mask = condition["value"].take();
+                let datum = condition["valueTwo"].take();
                 condition["value"] = datum;
                 condition["valueTwo"] = mask;
             }

@@ -107,7 +107,8 @@ fn detach(name: &CStr, oom_score: &str) -> io::Result<()> {
 }
 
 fn parse(args: impl IntoIterator<Item = String>) -> Option<(PathBuf, Option<PathBuf>)> {
-    let (mut dir, mut program) = (None, None);
+    let mut dir = None;
+    let mut program = None;
     let mut args = args.into_iter();
     while let Some(arg) = args.next() {
         match arg.as_str() {

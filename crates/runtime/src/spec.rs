@@ -194,9 +194,10 @@ impl NfsExport {
 
 impl std::fmt::Display for NfsExport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.server.contains(':') {
-            true => write!(f, "[{}]:{}", self.server, self.path),
-            false => write!(f, "{}:{}", self.server, self.path),
+        if self.server.contains(':') {
+            write!(f, "[{}]:{}", self.server, self.path)
+        } else {
+            write!(f, "{}:{}", self.server, self.path)
         }
     }
 }

@@ -154,7 +154,8 @@ pub fn set_mount_attributes(
     let attributes =
         libc::mount_attr { attr_set: set, attr_clr: 0, propagation: propagation.bits(), userns_fd: 0 };
     let flags = libc::AT_EMPTY_PATH | if recursive { libc::AT_RECURSIVE } else { 0 };
-    let (fd, size) = (tree.as_raw_fd(), size_of_val(&attributes));
+    let fd = tree.as_raw_fd();
+    let size = size_of_val(&attributes);
     // SAFETY: the string and the structure of that size outlive the call, which only reads them.
     let done = unsafe {
         libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &raw const attributes, size)
@@ -164,7 +165,8 @@ pub fn set_mount_attributes(
 
 /// Attaches a cloned mount in the calling thread's mount namespace, following symlinks.
 pub fn attach_mount(tree: &OwnedFd, target: &Path) -> io::Result<()> {
-    let (fd, flags) = (tree.as_raw_fd(), libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_SYMLINKS);
+    let fd = tree.as_raw_fd();
+    let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_SYMLINKS;
     // SAFETY: both strings are terminated and outlive the call, which only reads them.
     target.with_nix_path(|target| unsafe {
         Errno::result(libc::syscall(

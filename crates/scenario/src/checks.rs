@@ -12,7 +12,8 @@ pub struct Budget {
 }
 
 pub fn budget(probe: &ProbeResult, budget: Budget) -> Check {
-    let (mut parts, mut violations) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut violations = Vec::new();
     let limits = [
         ("total", probe.total_outage_ms, budget.total),
         ("longest", probe.longest_outage_ms, budget.longest),

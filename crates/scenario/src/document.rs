@@ -47,7 +47,8 @@ impl Document {
 
 /// The line of every key and list item.
 fn lines(text: &str) -> Result<BTreeMap<Vec<String>, usize>, YamlError> {
-    let (mut lines, mut open) = (BTreeMap::new(), Vec::<Level>::new());
+    let mut lines = BTreeMap::new();
+    let mut open = Vec::<Level>::new();
     let path = |open: &[Level]| -> Vec<String> {
         let step = |level: &Level| match level {
             Level::List(index) => index.to_string(),

@@ -192,7 +192,8 @@ fn timeline(
             error.message += "; inside braces, quote a step that contains a comma";
             error
         })?;
-        let (at, what) = (field.required("at")?, field.required("do")?);
+        let at = field.required("at")?;
+        let what = field.required("do")?;
         let time = at.duration()?;
         if steps.last().is_some_and(|previous| previous.at > time) {
             return Err(at.error("this step is earlier than the one before it: times count from the start"));

@@ -49,7 +49,8 @@ impl Pod {
     }
 
     fn of(pod: &Value) -> Pod {
-        let (name, owner) = (text(pod, "/metadata/name"), text(pod, "/metadata/ownerReferences/0/name"));
+        let name = text(pod, "/metadata/name");
+        let owner = text(pod, "/metadata/ownerReferences/0/name");
         let workload = match text(pod, "/metadata/ownerReferences/0/kind") {
             "ReplicaSet" => owner.rsplit_once('-').map_or(owner, |(deployment, _)| deployment),
             "" | "StatefulSet" | "DaemonSet" => name,
@@ -129,7 +130,9 @@ impl Observer {
 }
 
 fn print_failures(session: &Session, prober: &Prober, stop: &AtomicBool) {
-    let (name, mut last_failure_ms, mut seen) = (&prober.probe.name, None, 0);
+    let name = &prober.probe.name;
+    let mut last_failure_ms = None;
+    let mut seen = 0;
     repeat(stop, Duration::from_millis(100), || {
         let now_ms = session.now_ms();
         let error = prober.next_failure(&mut seen);
@@ -149,7 +152,9 @@ mod tests {
     use super::*;
 
     fn pod(uid: &str, node: &str, ready: bool) -> Pod {
-        let (name, workload, address) = (uid.into(), "default/web".into(), String::new());
+        let name = uid.into();
+        let workload = "default/web".into();
+        let address = String::new();
         Pod { uid: uid.into(), name, workload, node: node.into(), address, ready }
     }
 

@@ -54,8 +54,10 @@ pub fn timeline(
     on_failure: OnFailure,
     mut execute: impl FnMut(&Action) -> Result<(), RunError>,
 ) -> Outcome {
-    let (stop, observer) = (AtomicBool::new(false), Observer::default());
-    let (mut executed, mut failures) = (0, Vec::new());
+    let stop = AtomicBool::new(false);
+    let observer = Observer::default();
+    let mut executed = 0;
+    let mut failures = Vec::new();
     let (finished, duration_ms) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| observer.run(session, probers, &stop));

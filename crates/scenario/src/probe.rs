@@ -107,8 +107,8 @@ impl Probe {
             Request::Tcp { port, .. } => connect(*port).map(|_| String::new()),
             Request::Dns { .. } => Err(io::Error::other("cluster DNS is not reachable from outside")),
             Request::Command { line, directory } => {
-                let (seconds, directory) =
-                    (self.timeout.as_secs_f64().to_string(), directory.to_string_lossy());
+                let seconds = self.timeout.as_secs_f64().to_string();
+                let directory = directory.to_string_lossy();
                 let argv = ["env", "-C", &directory, "timeout", "-s", "KILL", &seconds, "sh", "-c", line];
                 self.result(cluster.run_outside(&argv)?).map_err(io::Error::other)
             }
@@ -156,7 +156,8 @@ fn get(mut stream: TcpStream, host: &str, path: &str, end: Instant) -> io::Resul
     stream.set_write_timeout(Some(left(end)?))?;
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())?;
-    let (mut response, mut buffer) = (Vec::new(), [0; 4096]);
+    let mut response = Vec::new();
+    let mut buffer = [0; 4096];
     while response.len() < LONGEST_RESPONSE {
         stream.set_read_timeout(Some(left(end)?))?;
         match stream.read(&mut buffer)? {

@@ -39,7 +39,8 @@ pub fn unready(object: &Value) -> Option<String> {
     let number = |pointer: &str| object.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
     let current = number("/status/observedGeneration") >= number("/metadata/generation");
     let has = |ready: &str, wanted: &str| {
-        let (ready, wanted) = (number(ready), number(wanted));
+        let ready = number(ready);
+        let wanted = number(wanted);
         (!current || ready != wanted).then(|| format!("has {ready} of {wanted} pods ready and up to date"))
     };
     let kind = text(object, "/kind");

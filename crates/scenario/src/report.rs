@@ -151,7 +151,8 @@ impl ProbeResult {
     pub fn of(name: &str, samples: &[Sample], end_ms: u64) -> ProbeResult {
         let mut ordered: Vec<&Sample> = samples.iter().collect();
         ordered.sort_by_key(|sample| sample.at_ms);
-        let (mut outages, mut open) = (Vec::new(), None::<Outage>);
+        let mut outages = Vec::new();
+        let mut open = None::<Outage>;
         for sample in ordered {
             match &sample.result {
                 Ok(_) => outages.extend(open.take().map(|outage| Outage { to_ms: sample.at_ms, ..outage })),

@@ -139,7 +139,8 @@ impl<C: Cluster + ?Sized> Session<C> {
         limit: Duration,
         mut look: impl FnMut() -> Result<Result<T, String>, RunError>,
     ) -> Result<T, RunError> {
-        let (begun, limit) = (clock::now(), self.cluster.scaled(limit));
+        let begun = clock::now();
+        let limit = self.cluster.scaled(limit);
         loop {
             let seen = match look() {
                 Ok(Ok(found)) => return Ok(found),

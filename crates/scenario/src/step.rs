@@ -73,7 +73,9 @@ impl Action {
 
 /// Splits at white space outside single or double quotes.
 fn split(text: &str) -> Result<Vec<String>, String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     for character in text.chars() {
         match quote {
             Some(open) if character == open => quote = None,
@@ -155,7 +157,8 @@ pub fn failed(session: &Session, error: &RunError) -> String {
 }
 
 fn resolve(session: &Session, target: &str, rng: &mut StdRng) -> Result<String, RunError> {
-    let (mut nodes, leader) = (session.nodes_in(&[NodeState::Running]), session.cluster.leader());
+    let mut nodes = session.nodes_in(&[NodeState::Running]);
+    let leader = session.cluster.leader();
     match target {
         "leader" => nodes.retain(|node| Some(node) == leader.as_ref()),
         "follower" => nodes.retain(|node| Some(node) != leader.as_ref()),

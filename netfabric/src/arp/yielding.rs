@@ -31,7 +31,8 @@ fn script(held: &BTreeSet<Ipv4Addr>, own: &BTreeSet<[u8; 6]>) -> String {
     }
     let announcements: Vec<String> = held.iter().map(|address| format!("{address} . {address}")).collect();
     let own: Vec<String> = own.iter().map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":")).collect();
-    let (announcements, own) = (announcements.join(", "), own.join(", "));
+    let announcements = announcements.join(", ");
+    let own = own.join(", ");
     format!(
         "{remove}table arp {NAME} {{
     set yielded {{ type ipv4_addr; flags dynamic, timeout; timeout {SILENCE_SECONDS}s; size 65535; }}

@@ -63,7 +63,9 @@ impl Services {
 impl FromIterator<Service> for Services {
     fn from_iter<I: IntoIterator<Item = Service>>(all: I) -> Self {
         let mut services = Self::default();
-        all.into_iter().for_each(|service| services.insert(service));
+        for service in all {
+            services.insert(service);
+        }
         services
     }
 }

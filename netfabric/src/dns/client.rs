@@ -113,7 +113,8 @@ mod tests {
             links: vec![("db".into(), "in-back".into()), ("other".into(), "in-default".into())],
             ..Client::default()
         };
-        let (both, single) = (Ipv4Addr::new(10, 44, 0, 9), Ipv4Addr::new(10, 44, 0, 8));
+        let both = Ipv4Addr::new(10, 44, 0, 9);
+        let single = Ipv4Addr::new(10, 44, 0, 8);
         let mut records = default.beside(vec![front, back]);
         records.set_client(both, "uid", Some(client));
         records.set_search(&["lan".into()]);

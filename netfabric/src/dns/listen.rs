@@ -56,7 +56,9 @@ async fn heartbeat(socket: std::net::UdpSocket, address: SocketAddr) {
 
 /// Only a query that is forwarded gets a task.
 async fn serve_udp(socket: Arc<UdpSocket>, handler: Handler) {
-    let (mut tasks, mut buffer, mut batch) = (JoinSet::new(), vec![0; 4096], Vec::new());
+    let mut tasks = JoinSet::new();
+    let mut buffer = vec![0; 4096];
+    let mut batch = Vec::new();
     while socket.readable().await.is_ok() {
         while tasks.try_join_next().is_some() {}
         for _ in 0..BATCH {
@@ -72,7 +74,8 @@ async fn serve_udp(socket: Arc<UdpSocket>, handler: Handler) {
                     _ = SockRef::from(&*socket).send_to(&response, &client.into())
                 }
                 Outcome::Foreign(foreign) => {
-                    let (socket, handler) = (socket.clone(), handler.clone());
+                    let socket = socket.clone();
+                    let handler = handler.clone();
                     tasks.spawn(async move {
                         if let Some(response) = handler.finish(foreign).await {
                             let _ = socket.send_to(&response, client).await;

@@ -154,8 +154,12 @@ impl Records {
             let exists = Named { is_ordered: true, ..Named::EMPTY };
             records.names.set(&format!("{zone}.{DOMAIN}"), (Rank::Cluster, exists), true);
         }
-        services.into_iter().for_each(|service| records.set_service(service, true));
-        pods.into_iter().for_each(|pod| records.set_pod(pod, Rank::ReadyPod, true));
+        for service in services {
+            records.set_service(service, true);
+        }
+        for pod in pods {
+            records.set_pod(pod, Rank::ReadyPod, true);
+        }
         records
     }
 
@@ -169,8 +173,8 @@ impl Records {
 
     /// Adds a pod, or removes one that was added with this rank.
     pub fn set_pod(&mut self, pod: &NamedPod, rank: Rank, is_present: bool) {
-        let (mut claims, by_address) =
-            (Claims::default(), format!("{}.{}.pod.{DOMAIN}", dashed(pod.address), pod.namespace));
+        let mut claims = Claims::default();
+        let by_address = format!("{}.{}.pod.{DOMAIN}", dashed(pod.address), pod.namespace);
         let in_network = |name| format!("{name}.{}", self.network);
         for name in &pod.names {
             claims.add_address(&in_network(name), pod.address);
@@ -215,7 +219,9 @@ impl Records {
 
     /// A cluster name with one of these domains appended is not forwarded, so that it resolves while upstream servers are down.
     pub fn set_search(&mut self, search: &[String]) {
-        self.apart.iter_mut().for_each(|(_, records)| records.set_search(search));
+        for (_, records) in self.apart.iter_mut() {
+            records.set_search(search);
+        }
         self.search = search.to_vec();
     }
 

@@ -214,7 +214,9 @@ impl Handler {
             return fail(ResponseCode::Refused);
         };
         let all = self.records.borrow();
-        let (records, mut name, mut aliases) = (&all.seen_by(client), text(query.name()), Vec::new());
+        let records = &all.seen_by(client);
+        let mut name = text(query.name());
+        let mut aliases = Vec::new();
         let mut found = loop {
             match records.find(&name) {
                 Meaning::Known(Named { alias: Some(alias), .. }) => {
@@ -225,12 +227,14 @@ impl Handler {
                     if query.query_type() == RecordType::CNAME {
                         break Answer { authoritative: true, ..Answer::default() };
                     }
-                    (name, query) = (alias.clone(), Query::query(target, query.query_type()));
+                    name = alias.clone();
+                    query = Query::query(target, query.query_type());
                 }
                 Meaning::Known(named) => break known(records, &name, &query, named, request.metadata.id),
                 Meaning::Unknown => break nothing(ResponseCode::NXDomain, &name),
                 Meaning::Foreign => {
-                    let (completions, upstream) = (records.completions(&name), records.upstream().clone());
+                    let completions = records.completions(&name);
+                    let upstream = records.upstream().clone();
                     return Outcome::Foreign(Box::new(Foreign {
                         request,
                         aliases,
@@ -348,7 +352,9 @@ fn text(name: &Name) -> String {
         |label: &[u8]| label.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte));
     let mut text = String::with_capacity(64);
     if name.iter().all(is_plain) {
-        name.iter().for_each(|label| text.extend([std::str::from_utf8(label).unwrap_or(""), "."]));
+        for label in name.iter() {
+            text.extend([std::str::from_utf8(label).unwrap_or(""), "."]);
+        }
     } else {
         text = name.to_ascii();
     }

@@ -40,7 +40,8 @@ impl Table {
 
     /// Adds a claim, or removes an equal one.
     pub fn set(&mut self, name: &str, claim: (Rank, Named), is_present: bool) {
-        let (has_records, mut is_changed) = (claim.1 != EMPTY, true);
+        let has_records = claim.1 != EMPTY;
+        let mut is_changed = true;
         self.change(name, |entry| {
             match (entry.claims.binary_search(&claim), is_present) {
                 (Ok(at) | Err(at), true) => {

@@ -45,9 +45,10 @@ fn joined(items: impl IntoIterator<Item = impl ToString>) -> String {
 }
 
 fn set(name: &str, declaration: &str, elements: String) -> String {
-    match elements.is_empty() {
-        true => format!("set {name} {{ {declaration}; }}"),
-        false => format!("set {name} {{ {declaration}; elements = {{ {elements} }}; }}"),
+    if elements.is_empty() {
+        format!("set {name} {{ {declaration}; }}")
+    } else {
+        format!("set {name} {{ {declaration}; elements = {{ {elements} }}; }}")
     }
 }
 

@@ -75,7 +75,8 @@ impl Prober {
     /// The overlay addresses of the nodes whose probes have arrived since the last call.
     pub fn received(&self) -> Vec<Ipv4Addr> {
         let expected = [&MAGIC[..], &self.tag.to_be_bytes()].concat();
-        let (mut packet, mut senders) = ([0; 64], Vec::new());
+        let mut packet = [0; 64];
+        let mut senders = Vec::new();
         for _ in 0..MAX_PACKETS {
             let Ok((length, SocketAddr::V4(from))) = self.icmp.recv_from(&mut packet) else { break };
             if let Some([ECHO_REQUEST, _, _, _, rest @ ..]) = packet.get(IP_HEADER..length)

@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_storm_backs_off_up_to_the_longest_pause() {
-        let (mut pause, start) = (Pause::new(LONGEST), start());
+        let mut pause = Pause::new(LONGEST);
+        let start = start();
         let found = passes(&mut pause, start, 20, Duration::from_millis(20));
         assert_eq!(found[..5], [0.0, 0.1, 0.3, 0.7, 1.5]);
         assert_eq!(found.len(), 13);

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 pub const LEGACY: &str = "iptables-legacy";
 
 pub fn items(saved: &str) -> Vec<Value> {
-    let (mut table, mut items) = ("", Vec::new());
+    let mut table = "";
+    let mut items = Vec::new();
     for line in saved.lines() {
         if let Some(name) = line.strip_prefix('*') {
             table = name;
@@ -16,7 +17,8 @@ pub fn items(saved: &str) -> Vec<Value> {
         match words(line).as_slice() {
             [":INPUT" | ":FORWARD", policy, ..] => {
                 let name = line[1..].split(' ').next().unwrap_or_default();
-                let (hook, policy) = (name.to_lowercase(), policy.to_lowercase());
+                let hook = name.to_lowercase();
+                let policy = policy.to_lowercase();
                 let chain =
                     json!({"family": LEGACY, "table": table, "name": name, "hook": hook, "policy": policy});
                 items.push(json!({"chain": chain}));
@@ -33,7 +35,8 @@ pub fn items(saved: &str) -> Vec<Value> {
 
 /// Splits at spaces outside double quotes.
 pub fn words(line: &str) -> Vec<&str> {
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     let is_separator = |c: char| {
         quoted ^= c == '"' && !escaped;
         escaped = c == '\\' && !escaped;

@@ -166,7 +166,9 @@ fn read(answer: Raw<'_>) -> Option<Entry> {
     let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = message.inner else {
         return None;
     };
-    let (mut original, mut answer, mut status) = (Vec::new(), Vec::new(), Status::empty());
+    let mut original = Vec::new();
+    let mut answer = Vec::new();
+    let mut status = Status::empty();
     for attribute in attributes {
         match attribute {
             ConntrackAttribute::CtaTupleOrig(tuples) => original = tuples,

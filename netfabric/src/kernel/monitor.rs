@@ -176,7 +176,8 @@ impl Notifications {
             return;
         }
 
-        let (index, (address, mac)) = (message.header.ifindex, read_entry(message));
+        let index = message.header.ifindex;
+        let (address, mac) = read_entry(message);
         let there = there && is_permanent(message.header.state);
         match (message.header.family, address, mac) {
             (AddressFamily::Inet, Some(address), mac) => {

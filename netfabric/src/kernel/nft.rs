@@ -154,7 +154,8 @@ impl Running {
             .stderr(Stdio::piped())
             .spawn()?;
         let gone = || io::Error::other("the nft process has no pipes");
-        let (input, errors) = (child.stdin.take().ok_or_else(gone)?, child.stderr.take().ok_or_else(gone)?);
+        let input = child.stdin.take().ok_or_else(gone)?;
+        let errors = child.stderr.take().ok_or_else(gone)?;
         Ok(Self { child, input, errors, sent: 0 })
     }
 

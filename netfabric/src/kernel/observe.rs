@@ -286,7 +286,9 @@ pub fn bypassed_by(
     };
     let places = [Some(flow.destination), flow.masqueraded_as.filter(is_orphaned)];
     places.into_iter().flatten().flat_map(|place| {
-        let (address, protocol, port) = (*place.ip(), Protocol::Udp, place.port());
+        let address = *place.ip();
+        let protocol = Protocol::Udp;
+        let port = place.port();
         let node_port = node_port_addresses.contains(&address);
         let node_port = node_port.then_some(Frontend::NodePort { protocol, port });
         node_port.into_iter().chain([Frontend::Vip { address, protocol, port }])
@@ -299,7 +301,9 @@ pub fn frontend_of(
     desired: &Desired,
     node_port_addresses: &BTreeSet<Ipv4Addr>,
 ) -> Option<Frontend> {
-    let (address, protocol, port) = (found.address, found.protocol, found.port);
+    let address = found.address;
+    let protocol = found.protocol;
+    let port = found.port;
     let at_address = Frontend::Vip { address, protocol, port };
     // DNS fallback is NATed without load-balancing slots.
     if port == 53 && desired.dns.is_some_and(|dns| [dns.local, dns.fallback].contains(&address)) {

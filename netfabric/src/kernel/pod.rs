@@ -52,7 +52,8 @@ fn gateway(link: u32) -> NeighbourInfo {
 }
 
 fn routes(link: u32, end: &PodEnd) -> impl Iterator<Item = RouteInfo> {
-    let (source, metric) = (Some(end.address), end.metric);
+    let source = Some(end.address);
+    let metric = end.metric;
     let ranges = end.range.into_iter().chain([EVERYWHERE]);
     let through = ranges.map(move |to| RouteInfo::through(to, link, POD_GATEWAY, source));
     let all = [RouteInfo::direct(Ipv4Net::host(POD_GATEWAY), link, source)].into_iter().chain(through);

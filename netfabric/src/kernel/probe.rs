@@ -46,7 +46,8 @@ pub fn probe(rules: String) -> Result<(), ProbeError> {
     let thread = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_NEWNET).map_err(|error| ProbeError::Namespace(error.into()))?;
         let routing = Routing::open().map_err(ProbeError::Vxlan)?;
-        let (link, local) = (LinkName::of_overlay(0), (Ipv4Addr::LOCALHOST, 4789).into());
+        let link = LinkName::of_overlay(0);
+        let local = (Ipv4Addr::LOCALHOST, 4789).into();
         links::create_vxlan(&routing, &link, 1, local, Mac::of_overlay("probe", 0), 1450)
             .map_err(ProbeError::Vxlan)?;
         nft::run_once(&rules, |_| ()).map_err(|error| blame(error, nft::version()))
@@ -96,7 +97,8 @@ mod tests {
         let text = |error: &str, version: &str| {
             blame(NftError::Refused(error.into()), Some(version.into())).to_string()
         };
-        let (syntax, kernel) = ("Error: syntax error", "Error: Could not process rule: No such file");
+        let syntax = "Error: syntax error";
+        let kernel = "Error: Could not process rule: No such file";
         assert!(text(syntax, "0.9.8").starts_with("nft 0.9.8 does not support"));
         assert!(text(kernel, "0.9.8").starts_with("nft 0.9.8 does not support"));
         assert!(text(syntax, "1.0.2").starts_with("nft 1.0.2 does not support"));

@@ -53,7 +53,8 @@ impl Listener {
 
     /// Reads all pending messages. An error means that some were lost.
     pub fn drain(&self, mut take: impl FnMut(Raw<'_>)) -> io::Result<()> {
-        let (mut buffer, mut whole) = (Vec::with_capacity(BUFFER), Ok(()));
+        let mut buffer = Vec::with_capacity(BUFFER);
+        let mut whole = Ok(());
         loop {
             buffer.clear();
             match self.socket.get_ref().recv(&mut buffer, 0) {

@@ -70,7 +70,8 @@ fn read_peer(device: &mut Device, attributes: &WireguardPeer) {
 }
 
 fn read_range(range: &WireguardAllowedIp) -> Option<(std::net::IpAddr, u8)> {
-    let (mut address, mut length) = (None, None);
+    let mut address = None;
+    let mut length = None;
     for attribute in &range.0 {
         match attribute {
             WireguardAllowedIpAttr::IpAddr(found) => address = Some(*found),
@@ -128,7 +129,8 @@ fn request(
     let mut message = GenlMessage::from_payload(WireguardMessage { cmd, attributes });
     message.set_resolved_family_id(family(&socket)?);
     let flags = if cmd == WireguardCmd::GetDevice { NLM_F_DUMP } else { NLM_F_ACK };
-    let (mut found, mut is_whole) = (Vec::new(), true);
+    let mut found = Vec::new();
+    let mut is_whole = true;
     socket.exchange(NetlinkMessage::from(message), flags, |answer| {
         let answer = NetlinkMessage::<GenlMessage<WireguardMessage>>::deserialize(answer.into_inner());
         match answer.map(|answer| answer.payload) {

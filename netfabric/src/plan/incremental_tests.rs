@@ -40,7 +40,8 @@ fn any_service() -> impl Strategy<Value = Service> {
             by_agent: false,
             sources: is_closed.then(Vec::new),
         });
-        let (network, affinity_seconds) = (network.map(NetworkId), is_sticky.then_some(60));
+        let network = network.map(NetworkId);
+        let affinity_seconds = is_sticky.then_some(60);
         Service {
             traffic: Traffic { network, affinity_seconds, internal_local, external_local, balancer },
             ..service
@@ -83,7 +84,8 @@ fn apply(state: &mut Desired, change: Change) {
         }
         Change::Toggle(0) => {
             let [cidr, block] = ["10.50.0.0/16", "10.50.1.0/24"].map(|text| text.parse().unwrap());
-            let (id, overlay) = (NetworkId(1), Ipv4Addr::new(10, 50, 1, 0));
+            let id = NetworkId(1);
+            let overlay = Ipv4Addr::new(10, 50, 1, 0);
             let network = Network { id, cidr, block, overlay, vni: 1, ..state.networks[0].clone() };
             toggle(&mut state.networks, network);
         }
@@ -131,8 +133,12 @@ proptest! {
 
 #[test]
 fn a_later_pass_does_not_look_at_unchanged_services() {
-    let (mut state, mut observed, mut planner) = (crowded(), empty_machine(), Planner::default());
-    planner.plan(&state, &observed).steps.iter().for_each(|step| observed.absorb(&step.action));
+    let mut state = crowded();
+    let mut observed = empty_machine();
+    let mut planner = Planner::default();
+    for step in planner.plan(&state, &observed).steps.iter() {
+        observed.absorb(&step.action);
+    }
     let elements = &mut observed.table.as_mut().unwrap().elements;
     elements.retain(|element| !matches!(element, Element::Slot(Frontend::Vip { port: 80, .. }, ..)));
     state.services.insert(service("s10", 10, &[11]));

@@ -64,7 +64,8 @@ pub fn without_clashes<'a>(desired: &'a Desired, draft: &mut Draft) -> Cow<'a, D
         else {
             continue;
         };
-        let (name, cidr) = (&network.name, network.cidr);
+        let name = &network.name;
+        let cidr = network.cidr;
         let reason = format!(
             "network {name} ({cidr}) overlaps {subnet} on {link}: remove it, and create it with another --subnet"
         );
@@ -147,7 +148,8 @@ impl Wanted {
         for (service, balancer) in
             desired.balanced().filter(|(_, balancer)| balancer.held && !balancer.by_agent)
         {
-            let (subject, address) = (Subject::Service(service.id.clone()), balancer.address);
+            let subject = Subject::Service(service.id.clone());
+            let address = balancer.address;
             let nearest = subnets(observed)
                 .filter(|(subnet, _)| subnet.contains(address))
                 .max_by_key(|(subnet, _)| subnet.length());
@@ -226,7 +228,8 @@ impl Wanted {
 
     fn add_pod(&mut self, pod: &Pod<'_>) {
         let subject = Subject::Pod(pod.pod.uid.clone());
-        let (link, address) = (pod.link.clone(), pod.pod.address);
+        let link = pod.link.clone();
+        let address = pod.pod.address;
         let route = Route::Pod { link: link.clone(), source: pod.network.overlay };
         self.routes.insert(Ipv4Net::host(address), (subject.clone(), route));
         let end = PodEnd::of(pod.pod, pod.network, self.mtu);
@@ -272,7 +275,9 @@ impl Wanted {
     pub fn settle(&self, draft: &mut Draft) {
         // Before any forwarding entry names a tunnel address, which would otherwise take the default route.
         self.put_routes(self.routes.get_key_value(&encryption::RANGE), draft);
-        self.tunnels.iter().for_each(|tunnel| tunnel.settle(self.mtu + VXLAN_OVERHEAD, draft));
+        for tunnel in self.tunnels.iter() {
+            tunnel.settle(self.mtu + VXLAN_OVERHEAD, draft);
+        }
         self.settle_overlays(draft);
         self.settle_addresses(draft);
         self.attach_pods(draft);
@@ -284,7 +289,8 @@ impl Wanted {
 
     fn settle_overlays(&self, draft: &mut Draft) {
         for (link, (subject, Overlay { vni, port, local, mac })) in &self.overlays {
-            let (mac, mtu) = (*mac, self.mtu);
+            let mac = *mac;
+            let mtu = self.mtu;
             let action = match draft.after.links.get(link) {
                 None => Action::CreateOverlay {
                     link: link.clone(),
@@ -403,7 +409,8 @@ impl Wanted {
 }
 
 fn repair(link: &LinkName, known: &Link, mac: Mac, mtu: u32) -> Option<Action> {
-    let (new_mac, new_mtu) = ((known.mac != mac).then_some(mac), (known.mtu != mtu).then_some(mtu));
+    let new_mac = (known.mac != mac).then_some(mac);
+    let new_mtu = (known.mtu != mtu).then_some(mtu);
     let wrong = new_mac.is_some() || new_mtu.is_some() || !known.up;
     wrong.then(|| Action::RepairLink { link: link.clone(), mac: new_mac, mtu: new_mtu })
 }

@@ -50,7 +50,8 @@ impl<'a> Wanted<'a> {
     }
 
     pub fn add_node(&mut self, desired: &Desired, peers: &[AcceptedPeer<'_>], pods: &[Pod<'_>]) {
-        let (elements, observed) = (&mut self.elements, self.observed);
+        let elements = &mut self.elements;
+        let observed = self.observed;
         elements.extend(peers.iter().map(|peer| Element::Peer(peer.underlay)));
         if let IpAddr::V4(own) = desired.node.underlay {
             elements.remove(&Element::Peer(own));
@@ -99,8 +100,12 @@ impl<'a> Wanted<'a> {
     /// Adds the chains that belong to no single frontend. Those that an earlier pass has installed are not rendered.
     pub fn add_chains(&mut self, desired: &Desired, history: &mut History) {
         let most = history.counts.keys().next_back().copied().unwrap_or(0);
-        (0..most).for_each(|slot| self.add_once(slot_chain(slot), || layout::slot(slot)));
-        history.counts.keys().for_each(|count| self.add_once(draw_chain(*count), || layout::draw(*count)));
+        for slot in 0..most {
+            self.add_once(slot_chain(slot), || layout::slot(slot));
+        }
+        for count in history.counts.keys() {
+            self.add_once(draw_chain(*count), || layout::draw(*count));
+        }
         if self.scope.has_same_policies {
             self.kept.extend(history.policy_chains.iter().cloned());
         } else {
@@ -114,9 +119,10 @@ impl<'a> Wanted<'a> {
     /// Adds a chain whose name determines its rules.
     fn add_once(&mut self, name: String, render: impl FnOnce() -> Chain) {
         let table = self.observed.table.as_ref().filter(|_| !self.scope.is_whole);
-        match table.is_some_and(|table| table.chains.contains_key(&name)) {
-            true => _ = self.kept.insert(name),
-            false => self.chains.push(render()),
+        if table.is_some_and(|table| table.chains.contains_key(&name)) {
+            _ = self.kept.insert(name);
+        } else {
+            self.chains.push(render())
         }
     }
 

@@ -79,11 +79,13 @@ impl History {
         let last = self.last.take().filter(|(last, last_addresses)| {
             networks(last) == networks(desired) && last.dns == desired.dns && *last_addresses == addresses
         });
-        let (last, none) = (last.map(|(last, _)| last), Services::default());
+        let last = last.map(|(last, _)| last);
+        let none = Services::default();
         if last.is_none() {
             *self = Self::default();
         }
-        let (mut frontends, mut vips) = (BTreeSet::new(), BTreeSet::new());
+        let mut frontends = BTreeSet::new();
+        let mut vips = BTreeSet::new();
         for (old, new) in desired.services.changes_since(last.as_ref().map_or(&none, |last| &last.services)) {
             for (service, is_present) in [(old, false), (new, true)] {
                 let Some(service) = service.filter(|service| desired.serves(service)) else { continue };

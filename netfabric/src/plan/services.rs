@@ -42,7 +42,8 @@ pub fn frontends<'a>(
         frontends.insert(frontend, Target { endpoints, service: None });
     }
     let of_services = scope.claimants.iter().flat_map(|service| {
-        let (subject, owner) = (Subject::Service(service.id.clone()), service.id.0.as_str());
+        let subject = Subject::Service(service.id.clone());
+        let owner = service.id.0.as_str();
         let wanted = of_service(service).filter(|(frontend, _)| scope.frontends.contains(frontend));
         wanted.map(move |(frontend, ends)| (subject.clone(), owner, frontend, ends, Some(*service)))
     });

@@ -19,7 +19,9 @@ use crate::table::Element;
 fn settle(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
     let plan = plan(desired, observed);
     let actions: Vec<Action> = plan.steps.into_iter().map(|step| step.action).collect();
-    actions.iter().for_each(|action| observed.absorb(action));
+    for action in actions.iter() {
+        observed.absorb(action);
+    }
     actions
 }
 
@@ -72,7 +74,9 @@ fn a_pod_keeps_its_host_port_against_a_later_pod_regardless_of_uids() {
     let mut state = desired();
     let wanted = Frontend::NodePort { protocol: Protocol::Tcp, port: 8080 };
     for holder in [0, 1] {
-        state.pods.iter_mut().for_each(|pod| pod.host_ports.clear());
+        for pod in state.pods.iter_mut() {
+            pod.host_ports.clear();
+        }
         state.pods[holder].host_ports = vec![host_port(8080)];
         let mut observed = empty_machine();
         settle(&state, &mut observed);
@@ -152,7 +156,8 @@ fn udp_flows_that_bypass_a_frontend_are_deleted_once_it_has_endpoints() {
         service.ports[0].protocol = Protocol::Udp;
         crate::Services::from_iter([service])
     };
-    let (mut state, mut observed) = (desired(), empty_machine());
+    let mut state = desired();
+    let mut observed = empty_machine();
     assert_eq!(forgotten(&state, &mut observed), [""; 0], "TCP clients reconnect");
     state.services = udp(&[]);
     assert_eq!(forgotten(&state, &mut observed), [""; 0], "no endpoints yet");
@@ -211,9 +216,11 @@ fn fallback_dns_uses_the_next_nodes_that_serve_dns() {
 
 #[test]
 fn a_new_network_that_overlaps_a_host_subnet_is_skipped() {
-    let (mut state, mut observed) = (desired(), empty_machine());
+    let mut state = desired();
+    let mut observed = empty_machine();
     settle(&state, &mut observed);
-    let (id, cidr) = (crate::NetworkId(7), "192.168.0.0/16".parse().unwrap());
+    let id = crate::NetworkId(7);
+    let cidr = "192.168.0.0/16".parse().unwrap();
     state.networks.push(crate::Network { id, cidr, ..state.networks[0].clone() });
     assert_settled(&state, &observed);
     assert!(
@@ -224,11 +231,13 @@ fn a_new_network_that_overlaps_a_host_subnet_is_skipped() {
 #[test]
 fn a_host_port_on_all_addresses_conflicts_with_the_same_port_on_one_of_them() {
     let on = |address: [u8; 4]| HostPort { address: Some(address.into()), ..host_port(8095) };
-    let (own, other) = (on([192, 168, 0, 1]), on([192, 168, 0, 2]));
+    let own = on([192, 168, 0, 1]);
+    let other = on([192, 168, 0, 2]);
     for (first, second, conflicts) in
         [(host_port(8095), own, 1), (own, host_port(8095), 1), (host_port(8095), other, 0)]
     {
-        let (mut state, mut observed) = (desired(), empty_machine());
+        let mut state = desired();
+        let mut observed = empty_machine();
         state.pods[1].host_ports = vec![first];
         settle(&state, &mut observed);
         state.pods[0].host_ports = vec![second];
@@ -250,7 +259,8 @@ fn checksum_offload_is_turned_off_above_vmxnet3_unless_it_is_forced_on() {
         ("virtio_net", Auto, false),
         ("virtio_net", Off, true),
     ] {
-        let (state, mut observed) = (Desired { checksum_offload, ..desired() }, empty_machine());
+        let state = Desired { checksum_offload, ..desired() };
+        let mut observed = empty_machine();
         observed.underlay_drivers.insert(driver.into());
         settle(&state, &mut observed);
         assert_settled(&state, &observed);
@@ -298,7 +308,9 @@ fn damage(observed: &mut Observed, which: usize) {
         0 => observed.table = None,
         1 => {
             let links: Vec<LinkName> = observed.links.keys().cloned().collect();
-            links.into_iter().for_each(|link| observed.absorb(&Action::DeleteLink { link }));
+            for link in links {
+                observed.absorb(&Action::DeleteLink { link });
+            }
         }
         2 => observed.routes.clear(),
         3 => observed.neighbours.clear(),
@@ -370,18 +382,22 @@ proptest! {
 
 #[test]
 fn another_interface_with_a_fixed_address_leaves_the_first_alone() {
-    let (mut state, mut observed) = (desired(), empty_machine());
+    let mut state = desired();
+    let mut observed = empty_machine();
     settle(&state, &mut observed);
     let address = [10, 50, 9, 9].into();
     let options =
         crate::NetworkOptions { is_internal: true, gateway: None, fixed: [(address, "a".into())].into() };
     let [cidr, block] = ["10.50.0.0/16", "10.50.1.0/24"].map(|text| text.parse().unwrap());
-    let (id, overlay) = (crate::NetworkId(1), [10, 50, 1, 1].into());
+    let id = crate::NetworkId(1);
+    let overlay = [10, 50, 1, 1].into();
     state.networks.push(crate::Network { id, name: "back".into(), cidr, vni: 1, block, overlay, options });
     state.pods.push(LocalPod { address, interface: crate::Interface { number: 1, mac: None }, ..pod(10) });
     let steps = plan(&state, &observed).steps;
     assert!(!steps.iter().any(|step| matches!(step.action, Action::DeleteLink { .. })));
-    steps.iter().for_each(|step| observed.absorb(&step.action));
+    for step in steps.iter() {
+        observed.absorb(&step.action);
+    }
     assert_eq!((observed.pods.len(), plan(&state, &observed)), (3, Default::default()));
     state.networks[1].options.fixed.insert(address, "b".into());
     assert_eq!(plan(&state, &observed).refused.len(), 1, "another node has claimed the address");

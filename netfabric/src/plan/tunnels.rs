@@ -23,8 +23,8 @@ pub fn wanted(desired: &Desired, peers: &[AcceptedPeer<'_>], draft: &mut Draft) 
     let encryption = &desired.encryption;
     let one = |tunnel: &Tunnel| {
         let sends = encryption.sends_through == Some(tunnel.slot);
-        let (subject, link) =
-            (if sends { Subject::Tunnel } else { Subject::SpareTunnel }, tunnel.slot.link());
+        let subject = if sends { Subject::Tunnel } else { Subject::SpareTunnel };
+        let link = tunnel.slot.link();
         if draft.after.taken_names.contains(&link) {
             let reason = format!(
                 "interface {link} already exists and is not managed by skein; remove it (ip link del {link})"

@@ -36,7 +36,8 @@ async fn apply(
             std::array::from_fn(|at| u8::from_str_radix(&text[2 * at..][..2], 16).unwrap())
         };
         let peers = [(world.nodes[1 - index].name.as_str().into(), PublicKey(key(1 - index, 1)))].into();
-        let (private_key, public_key) = (PrivateKey(key(index, 0)), PublicKey(key(index, 1)));
+        let private_key = PrivateKey(key(index, 0));
+        let public_key = PublicKey(key(index, 1));
         Tunnel { slot: *slot, port: 7444 + *slot as u16, private_key, public_key, peers }
     };
     let numbers = world.nodes.iter().map(|node| (node.name.as_str().into(), node.number.into())).collect();
@@ -83,7 +84,8 @@ async fn a_probe_in_clear_text_arrives() {
 #[ignore = "needs a kernel with WireGuard"]
 async fn a_connection_survives_every_phase_and_pods_cannot_enter_the_tunnel() {
     let mut world = World::running(2, 1).await;
-    let (client, server) = (world.nodes[0].pods[0].clone(), world.nodes[1].pods[0].address);
+    let client = world.nodes[0].pods[0].clone();
+    let server = world.nodes[1].pods[0].address;
     let mut stream = client.netns.run(move || TcpStream::connect((server, 8080)).unwrap());
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     stream.read_exact(&mut [0; "n2-10 10.42.1.10\n".len()]).unwrap();
@@ -121,6 +123,8 @@ async fn a_connection_survives_every_phase_and_pods_cannot_enter_the_tunnel() {
             assert!(client.netns.udp(&format!("{}:4789", slot.address(2))).is_err());
             assert_ne!(spoofed(), before);
         }
-        probed.into_iter().for_each(|through| probe(&world, through));
+        for through in probed {
+            probe(&world, through);
+        }
     }
 }

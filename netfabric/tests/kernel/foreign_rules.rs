@@ -86,7 +86,8 @@ fn add_set_of_newer_nft(netns: &Netns) {
         attribute(10, &1u32.to_be_bytes()),
         attribute(13, &user_data),
     ];
-    let (subsystem, request) = (libc::NFNL_SUBSYS_NFTABLES as u8, libc::NLM_F_REQUEST as u16);
+    let subsystem = libc::NFNL_SUBSYS_NFTABLES as u8;
+    let request = libc::NLM_F_REQUEST as u16;
     let new_set = u16::from(subsystem) << 8 | libc::NFT_MSG_NEWSET as u16;
     let batch = [
         message(libc::NFNL_MSG_BATCH_BEGIN as u16, request, &[0, 0, 0, subsystem]),

@@ -93,7 +93,8 @@ impl Netns {
         let said = name.to_owned();
         std::thread::spawn(move || {
             for stream in tcp.incoming().flatten() {
-                let (mut stream, said) = (stream, said.clone());
+                let mut stream = stream;
+                let said = said.clone();
                 std::thread::spawn(move || converse(&mut stream, &said));
             }
         });

@@ -31,7 +31,8 @@ fn records(count: u8) -> Records {
         NamedPod { namespace: "default".to_owned(), address: [10, 42, 1, 10].into(), names: Vec::new() };
     let endpoint =
         |last| NamedEndpoint { address: [10, 42, 9, last].into(), hostname: None, ports: Vec::new() };
-    let (addresses, endpoints) = (ServiceAddresses::Endpoints, (1..=50).map(endpoint).collect());
+    let addresses = ServiceAddresses::Endpoints;
+    let endpoints = (1..=50).map(endpoint).collect();
     services.push(NamedService { addresses, endpoints, ..service("many".to_owned(), VIP) });
     Records::build("default", &services, &[pod])
 }
@@ -50,7 +51,8 @@ fn serve(
 }
 
 async fn dig(netns: &Netns, what: &str) -> String {
-    let (netns, what) = (netns.clone(), what.to_owned());
+    let netns = netns.clone();
+    let what = what.to_owned();
     let asked = tokio::task::spawn_blocking(move || netns.sh(&format!("dig +tries=1 +time=3 {what}")));
     asked.await.unwrap()
 }
@@ -193,7 +195,8 @@ async fn another_node_answers_for_a_frozen_server() {
     let (_other, _records) = serve(&world.nodes[1].netns, at(&world, 1), Vec::new());
     // The server runs only while this runtime is driven.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (netns, addresses) = (node.netns.clone(), at(&world, 0));
+    let netns = node.netns.clone();
+    let addresses = at(&world, 0);
     let (runtime, _frozen) = node.netns.run(move || {
         let server = runtime.block_on(async {
             let server = serve(&netns, addresses, Vec::new());

@@ -96,7 +96,8 @@ const NOTHING: [&str; 0] = [];
 #[tokio::test]
 async fn a_forged_source_is_dropped_however_it_is_sent() {
     let world = World::running(2, 3).await;
-    let (node, far) = (&world.nodes[0], &world.nodes[1].pods[0]);
+    let node = &world.nodes[0];
+    let far = &world.nodes[1].pods[0];
     let [sender, neighbour, near] = [0, 1, 2].map(|index| &node.pods[index]);
     for (netns, to) in
         [(&near.netns, near.address), (&far.netns, far.address), (&node.netns, node.underlay())]
@@ -131,8 +132,10 @@ async fn a_forged_fragment_does_not_become_part_of_another_pods_datagram() {
 async fn networks_and_policies_hold_for_crafted_packets() {
     let mut world = World::running(2, 3).await;
     let [sender, friend, protected] = [0, 1, 2].map(|index| world.nodes[0].pods[index].clone());
-    let (far, overlay) = (world.nodes[1].pods[0].clone(), world.nodes[0].overlay());
-    let (apart, apart_address) = (Netns::new(), Ipv4Addr::new(10, 50, 1, 10));
+    let far = world.nodes[1].pods[0].clone();
+    let overlay = world.nodes[0].overlay();
+    let apart = Netns::new();
+    let apart_address = Ipv4Addr::new(10, 50, 1, 10);
     let mut desired = world.desired(0);
     desired.networks.push(Network {
         id: NetworkId(1),
@@ -143,7 +146,8 @@ async fn networks_and_policies_hold_for_crafted_packets() {
         overlay: [10, 50, 1, 0].into(),
         options: Default::default(),
     });
-    let (uid, netns) = ("apart".into(), apart.path());
+    let uid = "apart".into();
+    let netns = apart.path();
     desired.pods.push(LocalPod {
         uid,
         address: apart_address,
@@ -179,7 +183,8 @@ async fn networks_and_policies_hold_for_crafted_packets() {
 async fn ipv6_from_a_pod_is_dropped_even_if_the_host_enables_it() {
     const EXPERIMENTAL: u8 = 253;
     let world = World::running(1, 1).await;
-    let (node, pod) = (&world.nodes[0].netns, &world.nodes[0].pods[0]);
+    let node = &world.nodes[0].netns;
+    let pod = &world.nodes[0].pods[0];
     node.sh("echo 0 > /proc/sys/net/ipv6/conf/all/disable_ipv6");
     let open = || Socket::new(Domain::IPV6, Type::RAW.nonblocking(), Some(i32::from(EXPERIMENTAL).into()));
     let socket = UdpSocket::from(node.run(open).unwrap());
@@ -199,8 +204,10 @@ async fn ipv6_from_a_pod_is_dropped_even_if_the_host_enables_it() {
 #[tokio::test]
 async fn forged_arp_changes_nothing_on_the_node() {
     let world = World::running(1, 2).await;
-    let (node, held) = (&world.nodes[0], Ipv4Addr::new(192, 168, 77, 200));
-    let (sender, neighbour) = (&node.pods[0], &node.pods[1]);
+    let node = &world.nodes[0];
+    let held = Ipv4Addr::new(192, 168, 77, 200);
+    let sender = &node.pods[0];
+    let neighbour = &node.pods[1];
     node.netns.run(move || arp::yield_when_announced(&[held].into())).unwrap();
     let mac = Mac([2, 0, 0, 0, 0, 66]);
     let forge = |operation: u8, from: Ipv4Addr, to: Ipv4Addr| {
@@ -227,12 +234,15 @@ async fn forged_arp_changes_nothing_on_the_node() {
 #[tokio::test]
 async fn vxlan_from_a_pod_reaches_no_overlay() {
     let world = World::running(2, 2).await;
-    let (own, peer, sender) = (&world.nodes[0], &world.nodes[1], &world.nodes[0].pods[0]);
+    let own = &world.nodes[0];
+    let peer = &world.nodes[1];
+    let sender = &world.nodes[0].pods[0];
     let second = Ipv4Addr::new(192, 168, 77, 102);
     peer.netns.sh(&format!("ip addr add {second}/24 dev u0"));
     assert!(sender.netns.pings(second, 56) && sender.netns.pings(peer.underlay(), 56));
     for (node, other, more) in [(own, peer, Ipv4Addr::BROADCAST), (peer, own, second)] {
-        let (target, mac) = (&node.pods[1], Mac::of_overlay(&node.name, 0));
+        let target = &node.pods[1];
+        let mac = Mac::of_overlay(&node.name, 0);
         let socket = bind(&target.netns, PORT);
         let vxlan = |text: &str| {
             let inner = datagram(other.pods[1].address, target.address, text);
@@ -252,7 +262,9 @@ async fn vxlan_from_a_pod_reaches_no_overlay() {
 #[tokio::test]
 async fn a_pod_cannot_divert_a_peers_vxlan_to_itself() {
     let world = World::running(2, 1).await;
-    let (own, peer, pod) = (&world.nodes[0], &world.nodes[1], &world.nodes[0].pods[0]);
+    let own = &world.nodes[0];
+    let peer = &world.nodes[1];
+    let pod = &world.nodes[0].pods[0];
     assert!(pod.netns.pings(peer.underlay(), 56));
     let socket = bind(&pod.netns, VXLAN_PORT);
     socket.send_to(b"opens a flow", (peer.underlay(), PORT)).unwrap();

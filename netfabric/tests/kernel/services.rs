@@ -121,10 +121,12 @@ struct Load {
 
 impl Load {
     fn start(from: &[&Netns], to: &str) -> Self {
-        let (stop, made) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let made = Arc::new(AtomicUsize::new(0));
         let to: SocketAddr = to.parse().unwrap();
         let threads = from.iter().map(|netns| {
-            let (stop, made) = (stop.clone(), made.clone());
+            let stop = stop.clone();
+            let made = made.clone();
             netns.spawn(move || {
                 let mut failures = Vec::new();
                 while !stop.load(Ordering::Relaxed) {

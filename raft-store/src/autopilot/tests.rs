@@ -58,16 +58,16 @@ impl Bed {
 
     fn dies(&mut self, id: u64) {
         self.member(id).dead = true;
-        self.status
-            .peers
-            .iter_mut()
-            .filter(|peer| peer.id.0 == id)
-            .for_each(|peer| peer.recent_active = false);
+        for peer in self.status.peers.iter_mut().filter(|peer| peer.id.0 == id) {
+            peer.recent_active = false;
+        }
     }
 
     /// Makes these nodes learners.
     fn learn(mut self, ids: &[u64]) -> Bed {
-        ids.iter().for_each(|id| self.take(&[learn(*id)]));
+        for id in ids.iter() {
+            self.take(&[learn(*id)]);
+        }
         self
     }
 
@@ -352,7 +352,8 @@ fn a_voter_that_came_back_as_another_leaves_when_that_one_can_take_its_place() {
         });
         hinder(bed.member(4));
         assert_eq!(bed.settle(), [1, 2, 3], "three do not become fewer meanwhile");
-        (bed.member(4).avoid_as_voter, bed.member(4).dead) = (false, false);
+        bed.member(4).avoid_as_voter = false;
+        bed.member(4).dead = false;
         assert_eq!(bed.settle(), [1, 2, 4]);
     }
 }
@@ -421,7 +422,10 @@ fn an_only_voter_that_is_drained_is_not_kept_beside_its_heir() {
 fn newcomers_that_are_late_are_tried_again_soon_and_then_seldom() {
     let mut bed = Bed::of(3, 1).learn(&[2, 3]);
     for round in 0..2 {
-        bed.status.peers.iter_mut().for_each(|peer| (peer.matched, peer.recent_active) = (0, false));
+        for peer in bed.status.peers.iter_mut() {
+            peer.matched = 0;
+            peer.recent_active = false;
+        }
         let removed = bed.within(timing::PROMOTION_MS + 1_000);
         let Next::Change(first) = removed else { panic!("{removed:?}") };
         bed.now += 250;

@@ -65,7 +65,9 @@ impl Search {
         // The chosen operations, each with the value before it. After backtracking, the search resumes at the
         // next index.
         let mut chosen: Vec<(usize, u64)> = Vec::new();
-        let (mut value, mut from, mut first) = (0, 0, 0);
+        let mut value = 0;
+        let mut from = 0;
+        let mut first = 0;
         let counts = |operation: &Operation| usize::from(operation.returned != u64::MAX);
         let mut left = self.known;
         loop {
@@ -81,14 +83,16 @@ impl Search {
                     chosen.push((index, value));
                     self.done[index] = true;
                     left -= counts(&self.operations[index]);
-                    (value, from) = (after, 0);
+                    value = after;
+                    from = 0;
                 }
                 None => {
                     let Some((index, before)) = chosen.pop() else { return Ok(false) };
                     self.done[index] = false;
                     left += counts(&self.operations[index]);
                     first = first.min(index);
-                    (value, from) = (before, index + 1);
+                    value = before;
+                    from = index + 1;
                 }
             }
         }

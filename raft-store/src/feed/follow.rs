@@ -221,14 +221,16 @@ impl Follower {
         let source = self.source.as_ref()?;
         let hears = standing.member && standing.silent_ms < timing::FEED_SILENCE_MS;
         let leaderless = source.leaderless.is_some_and(|at| now.since(at) >= timing::FEED_LEADERLESS_MS);
-        match () {
-            () if standing.leads || hears => Some(0),
-            () if self.is_silent(now) => Some(timing::FEED_REST_MS),
-            () if leaderless => Some(timing::FEED_REST_MS),
-            () if source.news.is_some_and(|news| news.hops >= limits::FEED_HOPS) => {
-                Some(timing::FEED_REST_MS)
-            }
-            () => None,
+        if standing.leads || hears {
+            Some(0)
+        } else if self.is_silent(now) {
+            Some(timing::FEED_REST_MS)
+        } else if leaderless {
+            Some(timing::FEED_REST_MS)
+        } else if source.news.is_some_and(|news| news.hops >= limits::FEED_HOPS) {
+            Some(timing::FEED_REST_MS)
+        } else {
+            None
         }
     }
 
@@ -276,17 +278,27 @@ impl Follower {
         }
         let votes = |peer: &NodeId| voters.contains(peer);
         let named_by_voter = self.refused_by.as_ref().is_some_and(votes);
-        let rank = |peer: &NodeId| match () {
-            () if self.peers.get(peer) == Some(&true) || self.silent.contains_key(peer) => 5,
-            () if leader == Some(*peer) => 4,
-            () if self.hinted.contains(peer) && named_by_voter => 0,
-            () if votes(peer) => 1,
-            () if self.hinted.contains(peer) => 2,
-            () => 3,
+        let rank = |peer: &NodeId| {
+            if self.peers.get(peer) == Some(&true) || self.silent.contains_key(peer) {
+                5
+            } else if leader == Some(*peer) {
+                4
+            } else if self.hinted.contains(peer) && named_by_voter {
+                0
+            } else if votes(peer) {
+                1
+            } else if self.hinted.contains(peer) {
+                2
+            } else {
+                3
+            }
         };
-        let chance = |peer: &NodeId| match votes(peer) {
-            true => 0,
-            false => crate::replica::mix(self.seed ^ peer.0.rotate_left(17) ^ self.streams),
+        let chance = |peer: &NodeId| {
+            if votes(peer) {
+                0
+            } else {
+                crate::replica::mix(self.seed ^ peer.0.rotate_left(17) ^ self.streams)
+            }
         };
         let free = self.peers.keys().filter(|peer| !self.not_before.contains_key(peer));
         let feeder = *free.min_by_key(|peer| (rank(peer), chance(peer), **peer))?;
@@ -341,7 +353,8 @@ impl Follower {
         if !late && source.since_bytes < limits::FEED_CREDIT_BYTES / 8 {
             return None;
         }
-        (source.acknowledged, source.since_bytes) = (now, 0);
+        source.acknowledged = now;
+        source.since_bytes = 0;
         Some((source.feeder, source.stream))
     }
 
@@ -421,12 +434,14 @@ pub(crate) fn fit(batch: Batch, me: u64, term: u64, log: &RaftLog<Memory>) -> Fi
     let term = term.max(batch.news.term);
     let (mut index, mut anchor_term) = batch.after;
     if planted!(StaleFeedWithGap) && index > log.last_index() {
-        (index, anchor_term) = (log.last_index(), log.last_term());
+        index = log.last_index();
+        anchor_term = log.last_term();
     }
     // Skip entries that are already committed locally, and check only the last of them.
     let known = (log.committed.saturating_sub(index) as usize).min(batch.entries.len());
     if known > 0 {
-        (index, anchor_term) = (index + known as u64, batch.entries[known - 1].term);
+        index = index + known as u64;
+        anchor_term = batch.entries[known - 1].term;
     }
     if index > log.last_index() {
         return Fit::Gap;

@@ -130,17 +130,19 @@ impl Feeder {
             return Ok(());
         }
         self.feeds.remove(&from);
-        match () {
-            () if scope != Scope::Full => Err(Reason::ScopeNotServed),
-            () if !stock.fresh || stock.applied.index == 0 || !has(&place, stock) => Err(Reason::Behind),
-            () if differs(&place, stock) => Err(Reason::Diverged),
-            () if !self.has_place(now, from, stock) => Err(Reason::Full),
-            () => {
-                self.stale_since = None;
-                self.feeds.insert(from, Feeding::new(now, (stream, self.subscribed), place.index));
-                self.subscribed += 1;
-                Ok(())
-            }
+        if scope != Scope::Full {
+            Err(Reason::ScopeNotServed)
+        } else if !stock.fresh || stock.applied.index == 0 || !has(&place, stock) {
+            Err(Reason::Behind)
+        } else if differs(&place, stock) {
+            Err(Reason::Diverged)
+        } else if !self.has_place(now, from, stock) {
+            Err(Reason::Full)
+        } else {
+            self.stale_since = None;
+            self.feeds.insert(from, Feeding::new(now, (stream, self.subscribed), place.index));
+            self.subscribed += 1;
+            Ok(())
         }
     }
 
@@ -252,7 +254,9 @@ impl Feeder {
     /// Returns all messages to send now. Entries are batched briefly and sent to many subscribers at once,
     /// because each batch costs every subscriber a message and a sync.
     pub(crate) fn pump(&mut self, now: Millis, stock: &Stock<'_>) -> Vec<Said> {
-        self.feeds.values_mut().for_each(|feed| feed.look(now, stock));
+        for feed in self.feeds.values_mut() {
+            feed.look(now, stock);
+        }
         let mut said = self.shed(now, stock);
         let mut shared: Shared = None;
         let mut states = self.feeds.values().filter(|feed| feed.state.is_some()).count();
@@ -293,10 +297,7 @@ impl Feeder {
         // A snapshot receiver writes chunks as they arrive, and is silent while its disk stalls. The transfer
         // has its own timeout.
         self.feeds.retain(|_, feed| feed.state.is_some() || now.since(feed.heard) < timing::FEED_LOST_MS);
-        self.stale_since = match stock.fresh {
-            true => None,
-            false => self.stale_since.or(Some(now)),
-        };
+        self.stale_since = if stock.fresh { None } else { self.stale_since.or(Some(now)) };
         let stale = self.stale_since.is_some_and(|at| now.since(at) >= timing::FEED_STALE_MS);
         let (keep, reason) = if stale { (0, Reason::Behind) } else { (self.places(stock), Reason::Full) };
         let mut said = std::mem::take(&mut self.parting);
@@ -356,10 +357,7 @@ impl Feeding {
 
     /// The sort key for keeping subscribers: caught-up ones first, oldest first, then the others by their progress.
     fn rank(&self, applied: u64) -> (bool, u64) {
-        match self.has_caught_up(applied) {
-            true => (false, self.number as u64),
-            false => (true, u64::MAX - self.acked),
-        }
+        if self.has_caught_up(applied) { (false, self.number as u64) } else { (true, u64::MAX - self.acked) }
     }
 
     /// The rejection message that ends this feed.
@@ -457,17 +455,21 @@ impl Feeding {
 
 /// The next send time of a subscriber group that was last served at `fed`. The groups' times are evenly staggered.
 fn turn(part: usize, fed: Option<Millis>) -> Millis {
-    let (whole, offset) = (timing::FEED_GATHER_MS, part as u64 * timing::FEED_GATHER_MS / PARTS as u64);
+    let whole = timing::FEED_GATHER_MS;
+    let offset = part as u64 * timing::FEED_GATHER_MS / PARTS as u64;
     fed.map_or(Millis(0), |fed| Millis((fed.0 + whole - offset) / whole * whole + offset))
 }
 
 /// The base subscriber limit for this replica's role.
 fn bound(stock: &Stock<'_>) -> usize {
-    match () {
-        () if !stock.leads && !stock.votes => limits::FEEDS,
-        () if stock.others.is_empty() => limits::LONE_VOTER_FEEDS,
-        () if stock.leads => limits::LEADER_FEEDS,
-        () => limits::VOTER_FEEDS,
+    if !stock.leads && !stock.votes {
+        limits::FEEDS
+    } else if stock.others.is_empty() {
+        limits::LONE_VOTER_FEEDS
+    } else if stock.leads {
+        limits::LEADER_FEEDS
+    } else {
+        limits::VOTER_FEEDS
     }
 }
 

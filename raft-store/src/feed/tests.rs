@@ -437,7 +437,9 @@ fn what_is_applied_shortly_after_a_batch_is_gathered_and_not_all_are_fed_at_once
     assert_eq!(fed.values().sum::<usize>(), 8);
     assert_eq!(said(&mut feeder, now + 1, &store.stock(19)), []);
     assert!(feeder.due().is_some());
-    (1..=8).for_each(|from| feeder.left(NodeId(from), 1));
+    for from in 1..=8 {
+        feeder.left(NodeId(from), 1);
+    }
     assert_eq!(feeder.due(), None, "nobody waits: a driver would not sleep for a time that has passed");
     assert!(fed.len() >= 4 && fed.values().all(|fed| *fed <= 2), "{fed:?}");
 }
@@ -449,7 +451,8 @@ fn a_state_goes_in_pieces_of_which_few_are_under_way() {
     let mut feeder = Feeder::default();
     feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, Place::default()), &stock).unwrap();
     let mut growing = super::growing::Growing::new(NodeId(1), 1, (1, 1), Default::default());
-    let (mut now, mut pieces) = (1, 0);
+    let mut now = 1;
+    let mut pieces = 0;
     while !growing.is_whole() {
         for feed in said(&mut feeder, now, &stock) {
             let Feed::Piece(piece) = feed else { panic!("{feed:?}") };

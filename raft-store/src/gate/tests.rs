@@ -188,7 +188,8 @@ fn real_messages() -> &'static [Vec<u8>] {
 }
 
 fn record_messages() -> Vec<Vec<u8>> {
-    let (mut one, mut two) = (leader(), joining());
+    let mut one = leader();
+    let mut two = joining();
     let mut seen = Vec::new();
     for step in 10..60 {
         for (from, replica) in [(1, &mut one), (2, &mut two)] {

@@ -76,7 +76,9 @@ impl Batch {
 
     fn encode_body(&self, bytes: &mut Vec<u8>) {
         let HardState { term, vote, commit } = self.hard_state;
-        [term, vote, commit].iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
+        for number in [term, vote, commit].iter() {
+            bytes.extend_from_slice(&number.to_le_bytes());
+        }
         bytes.extend_from_slice(&(self.entries.len() as u32).to_le_bytes());
         for entry in &self.entries {
             bytes.extend_from_slice(&(entry.encoded_len() as u32).to_le_bytes());

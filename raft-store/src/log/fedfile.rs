@@ -51,10 +51,7 @@ impl<D: Disk> Log<D> {
         let Some(mut fed) = self.fed.take() else { return Ok(false) };
         // Leave space for another log segment, which may be needed during the transfer.
         let has_room = self.has_room(bytes.len() as u64 + self.segment_bytes);
-        let written = match has_room {
-            true => fed.file.write(&mut self.disk, bytes),
-            false => Ok(()),
-        };
+        let written = if has_room { fed.file.write(&mut self.disk, bytes) } else { Ok(()) };
         let full = matches!(&written, Err(error) if error.is_full());
         if !has_room || full {
             self.failed_transfer_bytes = fed.file.length + bytes.len() as u64;

@@ -46,11 +46,14 @@ impl Identity {
         let version = u32::from_le_bytes(array(&bytes[8..12]));
         let cluster = ClusterId(array(&bytes[12..28]));
         let node = NodeId(u64::from_le_bytes(array(&bytes[28..36])));
-        match () {
-            () if version != kind.version => Prefix::OtherVersion(version),
-            () if cluster != self.cluster => Prefix::OtherCluster(cluster),
-            () if node != self.node => Prefix::OtherNode(node),
-            () => Prefix::Ours,
+        if version != kind.version {
+            Prefix::OtherVersion(version)
+        } else if cluster != self.cluster {
+            Prefix::OtherCluster(cluster)
+        } else if node != self.node {
+            Prefix::OtherNode(node)
+        } else {
+            Prefix::Ours
         }
     }
 }

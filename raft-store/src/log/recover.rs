@@ -229,7 +229,8 @@ fn covered<D: Disk>(
         segments.push(segment);
     }
     let follows = |pair: &&[Segment]| {
-        let (oldest, next) = (&pair[0], &pair[1]);
+        let oldest = &pair[0];
+        let next = &pair[1];
         next.ordinal == oldest.ordinal + 1 && next.first_sequence >= oldest.first_sequence
     };
     let covered =
@@ -276,10 +277,7 @@ fn defer_large_deletions<D: Disk>(disk: &mut D, stale: &mut Vec<String>) -> Resu
     for name in std::mem::take(stale) {
         // Segments and partial snapshots from a feed are deleted immediately, because their names will be reused.
         let may_wait = name == snapfile::OLD || snapfile::index(&name).is_some();
-        match may_wait && is_big(disk, &name)? {
-            true => obsolete_files.push(name),
-            false => stale.push(name),
-        }
+        if may_wait && is_big(disk, &name)? { obsolete_files.push(name) } else { stale.push(name) }
     }
     obsolete_files.sort();
     obsolete_files.dedup();
@@ -445,15 +443,17 @@ impl Replay<'_> {
         let mut found = self.found;
         let end = found.segments.last().map(Segment::name).unwrap_or_default();
         let Some((file, sequence, state)) = snapshot else {
-            return match found.base == (0, 0) && found.entries.is_empty() {
-                true => Ok(found),
-                false => Err(corrupt(&end, 0, "the snapshot that this log continues is missing")),
+            return if found.base == (0, 0) && found.entries.is_empty() {
+                Ok(found)
+            } else {
+                Err(corrupt(&end, 0, "the snapshot that this log continues is missing"))
             };
         };
         if found.next_sequence <= sequence {
             return Err(corrupt(&end, 0, "batches that were synced before the snapshot are missing"));
         }
-        let (index, term) = (state.applied_index, state.applied_term);
+        let index = state.applied_index;
+        let term = state.applied_term;
         if found.base.0 > index {
             return Err(corrupt(
                 &file,
@@ -461,10 +461,11 @@ impl Replay<'_> {
                 "the snapshot is older than the start of the log; a newer one is missing",
             ));
         }
-        match found.term_at(index) == Some(term) {
-            true => found.forget_to(index, term),
+        if found.term_at(index) == Some(term) {
+            found.forget_to(index, term);
+        } else {
             // The crash happened after the leader's snapshot was installed, but before the new log was started.
-            false => found.restart_at(index, term),
+            found.restart_at(index, term);
         }
         found.hard_state.commit = found.hard_state.commit.max(index);
         if found.hard_state.term < found.last.1 {
@@ -522,27 +523,21 @@ fn classify_tail(
     let salt = segment.salt;
     if let Some(header) = batch::decode_header(rest, salt) {
         let beyond = rest.get(header.span()..).unwrap_or_default();
-        return match () {
-            () if header.sequence != expected => {
-                Err(corrupt(name, at, "a batch has the wrong sequence number"))
-            }
-            () if batch::decode(&header, rest, salt).is_some() => {
-                Err(corrupt(name, at, "a batch does not continue the checksum chain"))
-            }
-            () if beyond.iter().any(|byte| *byte != 0) => {
-                Err(corrupt(name, at, "a batch is corrupted and later batches follow it"))
-            }
-            () => Ok(()),
+        return if header.sequence != expected {
+            Err(corrupt(name, at, "a batch has the wrong sequence number"))
+        } else if batch::decode(&header, rest, salt).is_some() {
+            Err(corrupt(name, at, "a batch does not continue the checksum chain"))
+        } else if beyond.iter().any(|byte| *byte != 0) {
+            Err(corrupt(name, at, "a batch is corrupted and later batches follow it"))
+        } else {
+            Ok(())
         };
     }
     let later = (SECTOR..rest.len()).step_by(SECTOR).any(|offset| {
         let tail = &rest[offset..];
         batch::decode_header(tail, salt).is_some_and(|header| header.sequence > expected)
     });
-    match later {
-        true => Err(corrupt(name, at, "a batch is corrupted and later batches follow it")),
-        false => Ok(()),
-    }
+    if later { Err(corrupt(name, at, "a batch is corrupted and later batches follow it")) } else { Ok(()) }
 }
 
 fn read_snapshot<D: Disk>(disk: &D, identity: &Identity, index: Option<u64>) -> Result<Snapshot, OpenError> {

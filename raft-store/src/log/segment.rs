@@ -62,7 +62,9 @@ impl Segment {
         identity.write_prefix(KIND, &mut bytes);
         let numbers =
             [self.ordinal, self.first_sequence, self.boot, self.base.0, self.base.1, u64::from(self.salt)];
-        numbers.iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
+        for number in numbers.iter() {
+            bytes.extend_from_slice(&number.to_le_bytes());
+        }
         bytes.extend_from_slice(&self.chain.0);
         let checksum = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&checksum.to_le_bytes());

@@ -62,7 +62,8 @@ impl Aside {
         if !planted!(SnapshotNotSynced) {
             disk.sync(self.name)?;
         }
-        let (mut checksum, mut piece) = (0, Vec::new());
+        let mut checksum = 0;
+        let mut piece = Vec::new();
         while self.checked < self.length {
             let left = usize::try_from(self.length - self.checked).unwrap_or(usize::MAX);
             piece.resize(left.min(AT_A_TIME), 0);

@@ -76,7 +76,8 @@ impl<D: Disk> Replica<D> {
     }
 
     fn apply_command(&mut self, entry: &Entry) -> Result<(), Fatal> {
-        let (index, term) = (entry.index, entry.term);
+        let index = entry.index;
+        let term = entry.term;
         let newest = self.config.supported.newest;
         let command = codec::decode_command_for(&entry.data, newest)
             .map_err(|source| Fatal::Command { index, source })?;

@@ -121,7 +121,8 @@ impl<D: Disk> Replica<D> {
         if self.elections.set.as_ref().is_some_and(holds) {
             return;
         }
-        let (term, leader) = (raft.term, self.leader());
+        let term = raft.term;
+        let leader = self.leader();
         let elections = &mut self.elections;
         let was_candidate = elections.set.as_ref().is_some_and(|set| is_candidate(set.at.1));
         elections.attempts += u64::from(is_candidate(at.1) && !was_candidate);
@@ -141,7 +142,8 @@ fn is_candidate(role: StateRole) -> bool {
 /// The slot of `me` and the number of slots. `None` for a non-voter or the last leader.
 pub(super) fn turn(voters: &[NodeId], leader: Option<NodeId>, me: NodeId) -> Option<(usize, usize)> {
     let at = |id: NodeId| voters.iter().position(|voter| *voter == id);
-    let (mine, all) = (at(me)?, voters.len());
+    let mine = at(me)?;
+    let all = voters.len();
     match leader.and_then(at) {
         Some(leads) if leads == mine => None,
         Some(leads) => Some(((mine + all - leads - 1) % all, all - 1)),

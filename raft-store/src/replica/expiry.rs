@@ -44,7 +44,9 @@ impl Expiry {
             }
         };
         self.seen = Some(state.revision);
-        keys.into_iter().for_each(|key| self.count(now, state, key));
+        for key in keys {
+            self.count(now, state, key);
+        }
         self.take_due(now, state)
     }
 
@@ -69,7 +71,8 @@ impl Expiry {
     /// Returns the expired keys. They stay queued until they are deleted, so a lost proposal is retried at
     /// the next check.
     fn take_due(&self, now: Millis, state: &State) -> Vec<(Key, Revision)> {
-        let (mut bytes, mut values) = (0, 0);
+        let mut bytes = 0;
+        let mut values = 0;
         let fits = |(at, key): &&(Millis, Key)| {
             bytes += key.0.len() + size_of::<Revision>();
             values += state.get(&key.0).map_or(0, |entry| entry.value().len());
@@ -136,7 +139,8 @@ mod tests {
 
         fn put(&mut self, value: &str, seconds: Option<u32>) {
             self.sequence += 1;
-            let (key, value) = ("k".into(), value.into());
+            let key = "k".into();
+            let value = value.into();
             let op = match seconds {
                 Some(seconds) => Op::PutFor { key, value, seconds },
                 None => Op::Put { key, value },

@@ -21,9 +21,12 @@ impl<D: Disk> Replica<D> {
             Feed::Subscribe { scope, from: place } => {
                 let looped = self.follower.feeds_us(from);
                 let now = self.now;
-                let taken = self.with_feeder(|feeder, stock| match looped {
-                    true => Err(feed::Reason::Behind),
-                    false => feeder.subscribe(now, (from, stream), (scope, place), stock),
+                let taken = self.with_feeder(|feeder, stock| {
+                    if looped {
+                        Err(feed::Reason::Behind)
+                    } else {
+                        feeder.subscribe(now, (from, stream), (scope, place), stock)
+                    }
                 });
                 if let Err(reason) = taken {
                     let others = self.feeder.better(reason, &self.others(), self.state.applied_index);
@@ -157,7 +160,8 @@ impl<D: Disk> Replica<D> {
 
     /// Records the state hash after an entry is applied, and compares it with the feeder's.
     pub(super) fn compare_with_feeder(&mut self) {
-        let (index, hash) = (self.state.applied_index, self.state.hash);
+        let index = self.state.applied_index;
+        let hash = self.state.hash;
         self.recent.applied(index, hash);
         if !self.follower.agrees(index, hash) && !planted!(FeedsNotCompared) {
             self.differs(index);
@@ -239,7 +243,9 @@ impl<D: Disk> Replica<D> {
     /// does not mistake the feeder for a leader.
     pub(super) fn step_fed(&mut self, message: Message, news: News) {
         let raft = &self.node.raft;
-        let (term, leader, elapsed) = (raft.term, raft.leader_id, raft.election_elapsed);
+        let term = raft.term;
+        let leader = raft.leader_id;
+        let elapsed = raft.election_elapsed;
         let followed = raft.state == raft::StateRole::Follower;
         if let Err(error) = self.node.step(message) {
             self.refuse(NodeId(feed::FEED), &error.to_string());
@@ -283,7 +289,8 @@ impl<D: Disk> Replica<D> {
     }
 
     fn standing(&self) -> Standing {
-        let (id, members) = (self.config.id, &self.state.members);
+        let id = self.config.id;
+        let members = &self.state.members;
         let stays = [&members.voters, &members.learners, &members.learners_next];
         Standing {
             leads: self.leads(),
@@ -324,7 +331,8 @@ impl<D: Disk> Replica<D> {
     }
 
     fn others(&self) -> Vec<NodeId> {
-        let (id, leader) = (self.config.id, self.leader());
+        let id = self.config.id;
+        let leader = self.leader();
         let voters = self.state.members.voters.iter().copied().filter(|voter| *voter != id);
         let (leading, others): (Vec<_>, Vec<_>) = voters.partition(|voter| Some(*voter) == leader);
         others.into_iter().chain(leading).take(limits::FEED_HINTS).collect()

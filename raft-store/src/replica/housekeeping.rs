@@ -164,7 +164,8 @@ impl<D: Disk> Replica<D> {
             self.housekeeping.lacks_told.clear();
             return self.housekeeping.answered.clear();
         }
-        let (me, now) = (self.config.id.0, self.now);
+        let me = self.config.id.0;
+        let now = self.now;
         let others = self.node.raft.prs().iter().filter(|(id, _)| **id != me);
         // A new leader does not know which peers were responsive, so it assumes that all were.
         let active = others.filter(|(_, peer)| peer.recent_active || !led);

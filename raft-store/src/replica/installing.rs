@@ -45,20 +45,17 @@ impl<D: Disk> Replica<D> {
         let (index, term) = piece.place;
         let log = &self.node.raft.raft_log;
         let committed = log.committed;
-        match () {
-            () if index <= committed => {
-                self.say(from, stream, &Feed::Ack { index: self.durable_commit(), fits: true })
-            }
+        if index <= committed {
+            self.say(from, stream, &Feed::Ack { index: self.durable_commit(), fits: true })
+        } else if log.match_term(index, term) {
             // The log already has all of the snapshot's entries. They were only not known to be committed.
-            () if log.match_term(index, term) => {
-                let own = self.node.raft.term.max(piece.news.term);
-                let message = follow::append(self.config.id.0, own, (index, term), index, Vec::new());
-                self.step_fed(message, piece.news);
-            }
-            () if self.log.is_disk_full() => {
-                self.say(from, stream, &Feed::Took { index, pieces: 0, want: Want::Room });
-            }
-            () => return self.grow(from, stream, piece),
+            let own = self.node.raft.term.max(piece.news.term);
+            let message = follow::append(self.config.id.0, own, (index, term), index, Vec::new());
+            self.step_fed(message, piece.news);
+        } else if self.log.is_disk_full() {
+            self.say(from, stream, &Feed::Took { index, pieces: 0, want: Want::Room });
+        } else {
+            return self.grow(from, stream, piece);
         }
         self.growing = None;
     }
@@ -93,19 +90,19 @@ impl<D: Disk> Replica<D> {
             self.growing = Some(growing);
             return Ok(());
         }
-        let ((from, stream), (index, _)) = (growing.source(), growing.place());
+        let (from, stream) = growing.source();
+        let (index, _) = growing.place();
         let written = self.write_pieces(&mut growing)?;
-        match () {
-            () if !written => {
-                self.refuse(from, "not enough disk space for the replicated snapshot");
-                self.say(from, stream, &Feed::Took { index, pieces: 0, want: Want::Room });
-            }
-            () if growing.is_hopeless() => self.give_up(from)?,
-            () if growing.is_whole() => self.end_growing(growing)?,
-            () => {
-                self.say(from, stream, &Feed::Took { index, pieces: growing.taken(), want: Want::More });
-                self.growing = Some(growing);
-            }
+        if !written {
+            self.refuse(from, "not enough disk space for the replicated snapshot");
+            self.say(from, stream, &Feed::Took { index, pieces: 0, want: Want::Room });
+        } else if growing.is_hopeless() {
+            self.give_up(from)?;
+        } else if growing.is_whole() {
+            self.end_growing(growing)?;
+        } else {
+            self.say(from, stream, &Feed::Took { index, pieces: growing.taken(), want: Want::More });
+            self.growing = Some(growing);
         }
         Ok(())
     }
@@ -125,7 +122,9 @@ impl<D: Disk> Replica<D> {
     }
 
     fn end_growing(&mut self, growing: Growing) -> Result<(), Fatal> {
-        let ((from, stream), place, term) = (growing.source(), growing.place(), growing.term());
+        let (from, stream) = growing.source();
+        let place = growing.place();
+        let term = growing.term();
         match growing.finish() {
             Ok(state) if (state.applied_index, state.applied_term) == place => {
                 self.log.blocking().end_fed()?;
@@ -150,7 +149,8 @@ impl<D: Disk> Replica<D> {
     pub(super) fn install_fed(&mut self) -> Result<(), Fatal> {
         let Some(installing) = self.installing.take() else { return Ok(()) };
         let Installing { state, from, stream, term } = installing;
-        let (index, applied_term) = (state.applied_index, state.applied_term);
+        let index = state.applied_index;
+        let applied_term = state.applied_term;
         let log = &self.node.raft.raft_log;
         if self.leads() || index <= log.committed || log.match_term(index, applied_term) {
             self.log.blocking().drop_fed()?;

@@ -60,15 +60,14 @@ impl<D: Disk> Replica<D> {
         }
         let named: BTreeSet<NodeId> = changes.iter().map(MemberChange::node).collect();
         let (voters, learners) = after(&members.voters, &members.learners, changes);
-        match () {
-            () if named.len() != changes.len() || named.is_empty() || named.contains(&NodeId(0)) => {
-                Err(Outcome::Refused(Refusal::BadChange))
-            }
-            () if voters.is_empty() => Err(Outcome::Refused(Refusal::BadChange)),
-            () if !voters.contains(&self.config.id) && !planted!(LeaderLeaves) => {
-                Err(Outcome::Refused(Refusal::LeaderWouldLeave))
-            }
-            () => Ok(voters != members.voters || learners != members.learners),
+        if named.len() != changes.len() || named.is_empty() || named.contains(&NodeId(0)) {
+            Err(Outcome::Refused(Refusal::BadChange))
+        } else if voters.is_empty() {
+            Err(Outcome::Refused(Refusal::BadChange))
+        } else if !voters.contains(&self.config.id) && !planted!(LeaderLeaves) {
+            Err(Outcome::Refused(Refusal::LeaderWouldLeave))
+        } else {
+            Ok(voters != members.voters || learners != members.learners)
         }
     }
 
@@ -88,7 +87,8 @@ impl<D: Disk> Replica<D> {
             self.node.raft.pending_conf_index = 0;
         }
         self.node.propose_conf_change(Vec::new(), change).map_err(|_| Refusal::HandingOver)?;
-        let (term, index) = (self.node.raft.term, self.node.raft.raft_log.last_index());
+        let term = self.node.raft.term;
+        let index = self.node.raft.raft_log.last_index();
         self.membership.change = Some(Change { id, term, index, entered: false });
         Ok(())
     }
@@ -193,7 +193,8 @@ mod tests {
         assert_eq!(outcomes(&mut replica), [Outcome::Refused(Refusal::Overtaken)]);
         assert_eq!(replica.status().learners, []);
         replica.take_change(ProposalId(2), &[MemberChange::AddLearner(NodeId(2))]);
-        let (voters, learners) = (vec![NodeId(1)], vec![NodeId(2)]);
+        let voters = vec![NodeId(1)];
+        let learners = vec![NodeId(2)];
         assert_eq!(outcomes(&mut replica), [Outcome::MembersChanged { voters, learners }]);
     }
 }

@@ -65,9 +65,10 @@ impl<D: Disk> Replica<D> {
         }
         self.commit_notice.comes(self.now, self.config.stream_ms);
         let data = codec::encode_command(&command);
-        match data.len() <= limits::COMMAND_BYTES {
-            true => self.proposals.queue.push((Some(id), data)),
-            false => self.answer(Some(id), Outcome::Refused(Refusal::TooLarge)),
+        if data.len() <= limits::COMMAND_BYTES {
+            self.proposals.queue.push((Some(id), data))
+        } else {
+            self.answer(Some(id), Outcome::Refused(Refusal::TooLarge))
         }
     }
 
@@ -87,11 +88,12 @@ impl<D: Disk> Replica<D> {
             return;
         }
         let queue = std::mem::take(&mut self.proposals.queue);
-        match self.leads() {
-            true => self.propose_within_budget(queue),
-            false => {
-                let outcome = Outcome::NotLeader { leader: self.leader() };
-                queue.into_iter().for_each(|(id, _)| self.answer(id, outcome.clone()));
+        if self.leads() {
+            self.propose_within_budget(queue)
+        } else {
+            let outcome = Outcome::NotLeader { leader: self.leader() };
+            for (id, _) in queue {
+                self.answer(id, outcome.clone());
             }
         }
     }
@@ -143,7 +145,8 @@ impl<D: Disk> Replica<D> {
         }
         // The appends carry the commit index.
         self.commit_notice.told(self.node.raft.raft_log.committed);
-        let (term, first) = (self.node.raft.term, before + 1);
+        let term = self.node.raft.term;
+        let first = before + 1;
         let named = ids.into_iter().zip(first..).filter_map(|(id, index)| id.map(|id| (index, (term, id))));
         self.proposals.pending.extend(named);
     }

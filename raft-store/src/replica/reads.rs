@@ -103,7 +103,9 @@ impl Reads {
             contexts.filter_map(|(context, index)| Some((context?, index))).collect();
         let (own, others): (Vec<_>, Vec<_>) =
             answers.into_iter().partition(|(context, _)| context.asker == self.next.asker);
-        own.into_iter().for_each(|(context, index)| self.confirmed(context, index));
+        for (context, index) in own {
+            self.confirmed(context, index);
+        }
         others
     }
 
@@ -141,7 +143,9 @@ impl Reads {
         let is_late = |read: &mut (ReadId, Millis)| now.since(read.1) >= timing::READ_DEADLINE_MS * factor;
         let late = |reads: &mut Vec<(ReadId, Millis)>| reads.extract_if(.., is_late).collect::<Vec<_>>();
         let mut failed = late(&mut self.waiting);
-        self.rounds.iter_mut().for_each(|round| failed.extend(late(&mut round.reads)));
+        for round in self.rounds.iter_mut() {
+            failed.extend(late(&mut round.reads));
+        }
         self.rounds.retain(|round| !round.reads.is_empty());
         let reason = ReadFailure::Timeout;
         effects.extend(failed.into_iter().map(|(id, _)| Effect::ReadFailed { id, reason }));

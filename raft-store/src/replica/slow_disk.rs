@@ -205,7 +205,8 @@ mod tests {
     }
 
     fn propose(replica: &mut Replica<MemDisk>, now: u64, sequence: u64) -> Outcome {
-        let (key, value) = (format!("k{sequence}").as_str().into(), vec![7u8; 500].into());
+        let key = format!("k{sequence}").as_str().into();
+        let value = vec![7u8; 500].into();
         let transaction = Transaction { compares: vec![], ops: vec![Op::Put { key, value }] };
         let command = match sequence {
             0 => Command::OpenSession { session: SessionId(1) },
@@ -226,7 +227,8 @@ mod tests {
         disk.set_capacity(Some(128 << 10));
         let mut replica = Replica::create_first(disk.clone(), config()).unwrap();
         replica.advance(Millis(1)).unwrap();
-        let (mut now, mut written) = (10, 0);
+        let mut now = 10;
+        let mut written = 0;
         let refused = loop {
             now += 25;
             replica.handle(Millis(now), Input::Tick);
@@ -292,7 +294,9 @@ mod tests {
         let mut slow_disk = SlowDisk::default();
         slow_disk.synced(200);
         assert!(slow_disk.is_light());
-        (0..timing::SLOW_SYNCS - 2).for_each(|_| slow_disk.synced(200));
+        for _ in 0..timing::SLOW_SYNCS - 2 {
+            slow_disk.synced(200);
+        }
         assert!(!slow_disk.is_light());
         assert!(slow_disk.slow_in_a_row < timing::SLOW_SYNCS);
         slow_disk.synced(1);

@@ -39,7 +39,8 @@ fn says(replica: &mut Replica<MemDisk>, kind: MessageType, more: Message) -> Vec
     let mut bytes = vec![1];
     bytes.extend_from_slice(&CLUSTER.0);
     message.encode(&mut bytes).unwrap();
-    let (now, refused) = (replica.now, replica.refused);
+    let now = replica.now;
+    let refused = replica.refused;
     replica.handle(now, Input::Message { from: PEER, bytes });
     assert_eq!(replica.refused, refused, "{message:?} is in order");
     replica.advance(now).unwrap()
@@ -104,9 +105,11 @@ fn a_state_that_is_as_big_as_it_may_be_takes_changes_deletes_and_decisions_and_n
     let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
     replica.advance(Millis(0)).unwrap();
     let epoch = replica.view().epoch();
-    let (mut now, mut sequence) = (0, 0);
+    let mut now = 0;
+    let mut sequence = 0;
     let mut answer = |epoch: Option<Epoch>, ops: Vec<Op>| {
-        (now, sequence) = (now + 1, sequence + 1);
+        now = now + 1;
+        sequence = sequence + 1;
         let session = SessionId(1);
         let transaction = Transaction { compares: vec![], ops };
         let command = match sequence {
@@ -134,7 +137,9 @@ fn a_state_that_is_as_big_as_it_may_be_takes_changes_deletes_and_decisions_and_n
     assert_eq!(more, 9);
     assert_ne!(answer(None, vec![delete(0), put(5_000, 1_000)]), full, "one for another, which is smaller");
     assert_eq!(answer(None, vec![put(5_001, 1)]), full);
-    (1..21).for_each(|n| assert_ne!(answer(None, vec![delete(n)]), full));
+    for n in 1..21 {
+        assert_ne!(answer(None, vec![delete(n)]), full);
+    }
     assert_ne!(answer(None, vec![put(5_001, 1)]), full, "there is room again");
 }
 
@@ -186,7 +191,9 @@ fn a_leader_holds_only_so_many_rounds_of_reads_for_its_peers() {
 fn all_reads_that_wait_share_one_round() {
     let mut replica = leader(MemberChange::AddVoter(PEER));
     let mut ask = |ids: std::ops::Range<u64>| {
-        ids.for_each(|id| replica.handle(Millis(2), Input::Read { id: ReadId(id) }));
+        for id in ids {
+            replica.handle(Millis(2), Input::Read { id: ReadId(id) });
+        }
         let asked = sent(&replica.advance(Millis(2)).unwrap(), MessageType::MsgHeartbeat);
         asked.into_iter().map(|message| message.context).collect::<Vec<_>>()
     };

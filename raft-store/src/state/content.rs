@@ -17,7 +17,9 @@ impl Content {
     #[cfg(test)]
     pub(crate) fn of<'a>(objects: impl IntoIterator<Item = &'a Entry>) -> Content {
         let mut content = Content::default();
-        objects.into_iter().for_each(|entry| content.put(entry));
+        for entry in objects {
+            content.put(entry);
+        }
         content
     }
 
@@ -53,7 +55,8 @@ mod tests {
 
     #[test]
     fn the_sum_knows_contents_and_no_order() {
-        let (one, two) = (entry("a", "one", 2), entry("b", "two", 3));
+        let one = entry("a", "one", 2);
+        let two = entry("b", "two", 3);
         let both = Content::of([&one, &two]);
         assert_eq!(Content::of([&two, &one]), both);
         assert_ne!(Content::of([&entry("a", "two", 3), &entry("b", "one", 2)]), both, "whose value it is");

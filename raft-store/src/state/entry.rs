@@ -182,7 +182,8 @@ impl<'de, C> BorrowDecode<'de, C> for Change {
             1 => borrow_held(key, decoder).map(Some),
             _ => Err(DecodeError::Other("invalid option tag")),
         };
-        let (before, after) = (entry()?, entry()?);
+        let before = entry()?;
+        let after = entry()?;
         match (&before, &after) {
             (None, None) => Err(DecodeError::Other("a change has neither an old nor a new value")),
             _ => Ok(Change { revision, before, after }),

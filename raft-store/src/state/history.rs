@@ -93,7 +93,8 @@ impl History {
     }
 
     fn first_after(&self, after: Revision) -> usize {
-        let (mut low, mut high) = (0, self.changes.len());
+        let mut low = 0;
+        let mut high = self.changes.len();
         while low < high {
             let middle = low + (high - low) / 2;
             match self.changes.get(middle) {

@@ -160,7 +160,9 @@ impl Objects {
 impl FromIterator<Entry> for Objects {
     fn from_iter<I: IntoIterator<Item = Entry>>(entries: I) -> Objects {
         let mut objects = Objects::default();
-        entries.into_iter().for_each(|entry| drop(objects.insert(entry)));
+        for entry in entries {
+            objects.insert(entry);
+        }
         objects
     }
 }
@@ -222,9 +224,10 @@ impl Node {
                 let left = Arc::make_mut(leaf);
                 let mut right = left.split_off(middle);
                 let low = Shared::concat([right[0].key()]);
-                match at <= middle {
-                    true => left.insert(at, entry),
-                    false => right.insert(at - middle, entry),
+                if at <= middle {
+                    left.insert(at, entry);
+                } else {
+                    right.insert(at - middle, entry);
                 }
                 return Inserted::Split(low, Node::Leaf(Arc::new(right)));
             }
@@ -297,9 +300,10 @@ impl Branch {
         let mut right =
             Branch { lows: self.lows.split_off(middle), children: self.children.split_off(middle) };
         let between = self.lows.pop_back();
-        match at <= middle {
-            true => self.add(at, low, child),
-            false => right.add(at - middle, low, child),
+        if at <= middle {
+            self.add(at, low, child);
+        } else {
+            right.add(at - middle, low, child);
         };
         Inserted::Split(between, Node::Branch(Arc::new(right)))
     }
@@ -319,7 +323,8 @@ impl Branch {
                 None => false,
             };
             if let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(both) {
-                let (low, right) = (self.lows.remove(left), self.children.remove(left + 1));
+                let low = self.lows.remove(left);
+                let right = self.children.remove(left + 1);
                 self.children[left].append(low, right);
             }
         }

@@ -421,7 +421,8 @@ impl Extents {
         }
         // Unmap an empty extent, unless no other extent has an empty page.
         if extent.empty == u128::MAX && self.roomy.len() > 1 {
-            let (begin, place) = (extent.begin, extent.place);
+            let begin = extent.begin;
+            let place = extent.place;
             self.roomy.swap_remove(place as usize);
             if let Some(moved) = self.roomy.get(place as usize) {
                 self.all[*moved as usize].place = place;
@@ -460,7 +461,8 @@ mod tests {
             match rng.random_range(0..10) {
                 0..5 => {
                     let most = if rng.random_bool(0.1) { 5_000 } else { 400 };
-                    let (length, seed) = (rng.random_range(0..most), rng.random());
+                    let length = rng.random_range(0..most);
+                    let seed = rng.random();
                     kept.push((made(length, seed), length, seed));
                 }
                 5 if !kept.is_empty() => {
@@ -482,7 +484,9 @@ mod tests {
     fn bytes_stay_what_they_are_until_the_last_owner_goes_whatever_others_do() {
         let turns = if cfg!(miri) { 300 } else { 20_000 };
         let threads: Vec<_> = (0..4).map(|seed| std::thread::spawn(move || churn(seed, turns))).collect();
-        threads.into_iter().for_each(|thread| thread.join().unwrap());
+        for thread in threads {
+            thread.join().unwrap();
+        }
     }
 
     #[test]
@@ -524,14 +528,18 @@ mod tests {
 
     fn give_all(pool: &Pool, slots: impl IntoIterator<Item = NonNull<u8>>, size: usize) {
         // SAFETY: the tests free each slot once, with its original size.
-        slots.into_iter().for_each(|slot| unsafe { pool.give(slot, size) });
+        for slot in slots {
+            unsafe { pool.give(slot, size) };
+        }
     }
 
     #[test]
     fn pages_are_filled_and_what_is_empty_serves_other_lengths_and_goes() {
         // Static like the real pool, because it never unmaps its last extent.
         static OWN: Pool = Pool::new();
-        let (pool, size, other) = (&OWN, 320, 100);
+        let pool = &OWN;
+        let size = 320;
+        let other = 100;
         let per_page = (PAGE_BYTES - STEP * usize::from(FIRST)) / size;
         let full = 2 * PAGES;
         let mut slots = taken(pool, full * per_page, size);

@@ -165,7 +165,9 @@ impl Tail {
 impl FromIterator<Entry> for Tail {
     fn from_iter<I: IntoIterator<Item = Entry>>(entries: I) -> Tail {
         let mut tail = Tail::default();
-        entries.into_iter().for_each(|entry| tail.push(&entry));
+        for entry in entries {
+            tail.push(&entry);
+        }
         tail
     }
 }
@@ -230,18 +232,24 @@ mod tests {
             assert!(tail.blocks.is_empty(), "after {length} bytes");
         }
         // The earlier entry in the block has already been removed.
-        [300_000, 0].into_iter().for_each(|length| tail.push(&entry(7, 1, length)));
+        for length in [300_000, 0] {
+            tail.push(&entry(7, 1, length));
+        }
         tail.pop_front();
         tail.truncate(0);
         assert!(tail.blocks.is_empty());
         // An empty entry has the same offset as the next one.
-        [(1, 0), (2, 10)].into_iter().for_each(|(term, length)| tail.push(&entry(7, term, length)));
+        for (term, length) in [(1, 0), (2, 10)] {
+            tail.push(&entry(7, term, length));
+        }
         tail.truncate(1);
         tail.push(&entry(8, 3, 10));
         tail.pop_front();
         assert_eq!((tail.len(), tail.from(0).next().map(|entry| entry.data)), (1, Some(vec![3; 10])));
         tail.clear();
-        [3, 4].into_iter().for_each(|index| tail.push(&entry(index, 1, 10)));
+        for index in [3, 4] {
+            tail.push(&entry(index, 1, 10));
+        }
         tail.truncate(1);
         tail.push(&entry(4, 2, 10));
         assert_eq!((tail.blocks.len(), tail.term(1)), (1, Some(2)));

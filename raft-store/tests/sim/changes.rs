@@ -59,7 +59,8 @@ impl Changes {
 
     /// Checks that three voters shrink to fewer only on request, or if fewer than three nodes remain in the cluster.
     fn applied(&mut self, view: &View, machines: usize) {
-        let ((newest, before), members) = (&self.voters, view.members());
+        let (newest, before) = &self.voters;
+        let members = view.members();
         let (index, _) = view.applied();
         if index <= *newest {
             return;

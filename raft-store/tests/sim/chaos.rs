@@ -139,7 +139,9 @@ fn heal_all(world: &mut World) {
     let leader = world.leader().unwrap();
     let view = world.view(leader);
     let undecided = world.clients.verify(world, &view);
-    (0..undecided).for_each(|_| world.count(GIVEN_UP));
+    for _ in 0..undecided {
+        world.count(GIVEN_UP);
+    }
     crate::watchers::verify(world, &view);
     contents_are_equal(world, leader);
 }
@@ -248,9 +250,13 @@ impl Report {
         let (points, faults): (Vec<_>, Vec<_>) =
             self.done.iter().partition(|(what, _)| what.starts_with(DEATH));
         println!("what happened to them, by kind:");
-        faults.iter().for_each(|(what, times)| println!("  {times:>8} {what}"));
+        for (what, times) in faults.iter() {
+            println!("  {times:>8} {what}");
+        }
         println!("{} failpoints hit, all before a step of the disk:", points.len());
-        points.iter().for_each(|(what, times)| println!("  {times:>8} {what}"));
+        for (what, times) in points.iter() {
+            println!("  {times:>8} {what}");
+        }
         let missed = FAILPOINTS.iter().filter(|point| !self.done.contains_key(&format!("{DEATH}{point}")));
         println!("never hit: {:?}", missed.collect::<Vec<_>>());
     }
@@ -299,7 +305,8 @@ const FAILPOINTS: [&str; 28] = [
 /// Runs the seeds on `threads` threads. Every `twice`-th seed is run again, and must produce the same trace.
 fn sweep(seeds: Range<u64>, chaos_ms: u64, twice: u64, threads: usize) {
     let began = clock();
-    let (next, report) = (AtomicU64::new(seeds.start), Mutex::new(Report::default()));
+    let next = AtomicU64::new(seeds.start);
+    let report = Mutex::new(Report::default());
     let work = || {
         let _stop = StopAll { next: &next, end: seeds.end };
         loop {

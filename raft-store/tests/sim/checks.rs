@@ -171,7 +171,9 @@ impl Checks {
     /// Counts the changes of every key, for many lookups.
     pub fn counts(&self) -> BTreeMap<&Key, usize> {
         let mut counts = BTreeMap::new();
-        self.changes.values().flatten().for_each(|(key, _)| *counts.entry(key).or_default() += 1);
+        for (key, _) in self.changes.values().flatten() {
+            *counts.entry(key).or_default() += 1;
+        }
         counts
     }
 

@@ -223,7 +223,9 @@ impl Clients {
         let fresh = self.fresh_session();
         let ended = self.sessions.iter_mut().find(|session| session.id == request.session);
         *ended.unwrap() = fresh;
-        let (sequence, called, floor) = (request.sequence + 1, now, self.newest);
+        let sequence = request.sequence + 1;
+        let called = now;
+        let floor = self.newest;
         let late = Request {
             sequence,
             intent: Intent::Own,
@@ -345,9 +347,10 @@ impl Request {
             Intent::Own => {
                 let text = format!("{session:?} {sequence} attempt {attempt} {}", "x".repeat(100));
                 let shared = Key::from(format!("shared/{}", sequence % 5));
-                let to_shared = match self.deletes_shared() {
-                    true => Op::Delete { key: shared },
-                    false => put(shared, text.clone()),
+                let to_shared = if self.deletes_shared() {
+                    Op::Delete { key: shared }
+                } else {
+                    put(shared, text.clone())
                 };
                 vec![put(self.key(), text), to_shared]
             }
@@ -414,8 +417,12 @@ fn begin(world: &mut World) {
     let sequence = if intent == Intent::Open { 0 } else { sequence + 1 };
     let phase = if intent == Intent::Close { Phase::Closing } else { phase };
     world.clients.sessions[at] = Session { id: session, phase, sequence };
-    let (called, floor) = (world.now, world.clients.newest);
-    let (attempt, node, late, waiting) = (0, 0, false, None);
+    let called = world.now;
+    let floor = world.clients.newest;
+    let attempt = 0;
+    let node = 0;
+    let late = false;
+    let waiting = None;
     let request = Request { session, sequence, intent, attempt, node, at: 0, called, floor, late, waiting };
     world.clients.open.push(request);
 }
@@ -429,9 +436,10 @@ fn intent(world: &mut World) -> Intent {
         10..=12 => {
             let epochs = &world.clients.epochs;
             let recent = epochs.len().saturating_sub(3)..epochs.len();
-            match recent.is_empty() {
-                true => Intent::Own,
-                false => Intent::Decide(world.clients.epochs[world.rng.random_range(recent)]),
+            if recent.is_empty() {
+                Intent::Own
+            } else {
+                Intent::Decide(world.clients.epochs[world.rng.random_range(recent)])
             }
         }
         13..=15 => {

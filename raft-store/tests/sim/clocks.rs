@@ -46,7 +46,8 @@ fn a_cut_off_leader_whose_clock_stands_still_leads_on_and_answers_nothing() {
 #[test]
 fn a_follower_whose_clock_stands_still_takes_and_acknowledges_all_the_same() {
     let (mut world, leader, term) = rested();
-    let (still, away) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let still = leader % 3 + 1;
+    let away = (leader + 1) % 3 + 1;
     world.isolate(away);
     stop_clock(&mut world, still);
     assert!(is_applied(&propose(&mut world, put(1, "a", "1", None))), "the two are a majority");
@@ -57,7 +58,8 @@ fn a_follower_whose_clock_stands_still_takes_and_acknowledges_all_the_same() {
 #[test]
 fn a_write_that_needs_a_slow_disk_waits_for_it() {
     let (mut world, leader, _) = rested();
-    let (slow, away) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let slow = leader % 3 + 1;
+    let away = (leader + 1) % 3 + 1;
     world.isolate(away);
     world.nodes.get_mut(&slow).unwrap().slow_until = u64::MAX;
     let begun = world.now;
@@ -68,7 +70,8 @@ fn a_write_that_needs_a_slow_disk_waits_for_it() {
 #[test]
 fn a_paused_follower_acknowledges_what_came_meanwhile_when_it_wakes() {
     let (mut world, leader, _) = rested();
-    let (paused, away) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let paused = leader % 3 + 1;
+    let away = (leader + 1) % 3 + 1;
     world.isolate(away);
     world.nodes.get_mut(&paused).unwrap().paused_until = world.now + 300;
     let id = world.clients.fresh_proposal();

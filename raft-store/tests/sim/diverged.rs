@@ -16,7 +16,9 @@ fn holding(value: &str) -> World {
     let mut world = World::new(42, 0);
     // Use production sizes, so that the entries that the observer will miss are kept.
     world.roomy = true;
-    (1..=OBSERVER).for_each(|id| world.add(id));
+    for id in 1..=OBSERVER {
+        world.add(id);
+    }
     let mut world = grown(world, &[2, 3], &[]);
     write(&mut world, 1..=1, value);
     settle(&mut world);
@@ -38,7 +40,8 @@ fn write(world: &mut World, numbers: std::ops::RangeInclusive<u64>, value: &str)
 
 /// Stops the observer and gives it a disk on which a different value was written at the same index.
 fn astray() -> World {
-    let (mut world, other) = (holding("one"), holding("two"));
+    let mut world = holding("one");
+    let other = holding("two");
     assert_eq!(world.view(OBSERVER).applied(), other.view(OBSERVER).applied());
     assert_eq!(world.view(OBSERVER).applied(), world.view(1).applied());
     assert_ne!(world.view(OBSERVER).hash(), other.view(OBSERVER).hash());
@@ -106,7 +109,8 @@ pub fn noticed() -> World {
     write(&mut world, 2..=MANY, "later");
     let (before, _) = world.view(1).applied();
     assert!(before > MANY);
-    let (batches, pieces) = (world.fed["batch"], world.fed.get("piece").copied());
+    let batches = world.fed["batch"];
+    let pieces = world.fed.get("piece").copied();
     world.restart(OBSERVER);
     let named = |w: &World| w.status(OBSERVER).is_some_and(|status| status.diverged.is_some());
     assert!(world.run_until(2_000, named), "{:?}", world.status(OBSERVER));

@@ -48,7 +48,8 @@ fn an_observer_whose_feeder_dies_goes_on_at_its_index_with_another_within_two_se
     write(&mut world, 1, 5);
     settle(&mut world);
     let dead = feeder_of(&world, 4).unwrap();
-    let (sent, pieces) = (world.bulk_sent, *world.fed.get("piece").unwrap_or(&0));
+    let sent = world.bulk_sent;
+    let pieces = *world.fed.get("piece").unwrap_or(&0);
     world.crash(dead);
     assert!(world.run_until(2_000, |w| feeder_of(w, 4).is_some_and(|feeder| feeder != dead)));
     write(&mut world, 6, 40);
@@ -246,7 +247,8 @@ fn one_voter_feeds_however_many_observe_so_that_writes_wait_for_no_feed() {
 fn a_leader_whose_followers_vote_feeds_nobody_for_long_however_much_is_written() {
     let mut world = world(11, &[2, 3], &[]);
     assert!(world.run_until(20_000, |w| all_fed(w, 4..=11)), "all find a feeder");
-    let (mut writes, begun) = (0, world.now);
+    let mut writes = 0;
+    let begun = world.now;
     while world.now < begun + 20_000 {
         write(&mut world, writes + 1, writes + 20);
         writes += 20;

@@ -87,7 +87,9 @@ fn two_full_disks_of_three_end_writes_and_neither_reads_nor_elections() {
     let before = last(&world).unwrap();
     world.run_for(900_000);
     assert!(last(&world).unwrap() <= before + 6, "leadership that goes round takes the last room");
-    [leader, other].iter().for_each(|id| world.nodes[id].disk.set_capacity(None));
+    for id in [leader, other].iter() {
+        world.nodes[id].disk.set_capacity(None);
+    }
     settle(&mut world);
 }
 
@@ -103,7 +105,9 @@ fn a_write_that_two_full_disks_of_three_refused_holds_up_no_change_of_members() 
     }
     let leader = world.leader().unwrap();
     let full: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    full.iter().for_each(|id| fill(&mut world, *id));
+    for id in full.iter() {
+        fill(&mut world, *id);
+    }
     world.run_for(1_000);
     assert_eq!(world.leader(), Some(leader));
     let write = world.clients.fresh_proposal();

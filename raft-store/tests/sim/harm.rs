@@ -129,7 +129,9 @@ impl Mix {
     /// Injects a fault, and returns whether it had an effect. Delayed faults, such as a disk that will fail,
     /// are counted when they occur.
     fn hurt(&self, world: &mut World, harm: Harm, id: u64, ids: &[u64]) -> bool {
-        let (now, runs, cuts) = (world.now, world.runs(id), world.cut.len());
+        let now = world.now;
+        let runs = world.runs(id);
+        let cuts = world.cut.len();
         match harm {
             Harm::Crash => crash_and_restart(world, id),
             Harm::Kill => {
@@ -178,7 +180,9 @@ impl Mix {
                 let is_hurt = cuts > 0 || !world.muted.is_empty();
                 world.cut.clear();
                 world.muted.clear();
-                world.nodes.values().for_each(|node| node.disk.set_capacity(None));
+                for node in world.nodes.values() {
+                    node.disk.set_capacity(None);
+                }
                 return is_hurt;
             }
             Harm::Fill => {
@@ -192,13 +196,16 @@ impl Mix {
                 let slow_ms =
                     if world.rng.random_bool(0.3) { world.rng.random_range(1_001..30_000) } else { 300 };
                 let node = world.nodes.get_mut(&id).unwrap();
-                (node.slow_until, node.slow_ms) = (now + 5_000, slow_ms);
+                node.slow_until = now + 5_000;
+                node.slow_ms = slow_ms;
                 return false;
             }
             Harm::ChangeMembers => return !self.autopilot && change_members(world),
             Harm::Transfer => {
                 let to = NodeId(id);
-                ids.iter().for_each(|node| world.input(*node, Input::TransferLeadership { to }));
+                for node in ids.iter() {
+                    world.input(*node, Input::TransferLeadership { to });
+                }
                 return world.leader().is_some_and(|leader| leader != id) && world.members().is_voter(to);
             }
             Harm::Damage => return damage(world, id),
@@ -230,7 +237,8 @@ fn cut(world: &mut World, harm: Harm, id: u64, ids: &[u64]) {
 
 /// Stops a node's clock, either alone or by pausing the whole machine.
 fn stand_still(world: &mut World, id: u64) {
-    let (now, ms) = (world.now, world.rng.random_range(100..STALL_MS));
+    let now = world.now;
+    let ms = world.rng.random_range(100..STALL_MS);
     let is_machine = world.rng.random_bool(0.5);
     let node = world.nodes.get_mut(&id).unwrap();
     node.clock.stand_still(now, ms);
@@ -291,7 +299,8 @@ fn damage(world: &mut World, id: u64) -> bool {
     let bytes = disk.read(&name).unwrap_or_default();
     let length = if Some(&name) == last.as_ref() { before_the_last_batches(&bytes) } else { bytes.len() };
     let offset = world.rng.random_range(0..length.max(1));
-    let (sector, sectors) = (offset / SECTOR, length / SECTOR);
+    let sector = offset / SECTOR;
+    let sectors = length / SECTOR;
     let changed = length > 0
         && match world.rng.random_range(0..3) {
             1 if sector < sectors => disk.misplace(&name, sector, None),
@@ -421,7 +430,9 @@ pub fn pilots(world: &mut World) {
     if leaders.len() > 1 {
         world.count("two autopilots at once");
     }
-    leaders.into_iter().for_each(|leader| pilot(world, leader));
+    for leader in leaders {
+        pilot(world, leader);
+    }
 }
 
 /// Runs one leader's autopilot. Nodes that its side of the network cannot reach count as dead, and

@@ -12,7 +12,9 @@ const LACKS: usize = limits::MESSAGE_BYTES + (12 << 20);
 fn a_follower_that_lacks_more_than_a_message_may_hold_is_sent_entries() {
     let mut world = World::new(42, 0);
     world.roomy = true;
-    (1..=3).for_each(|id| world.add(id));
+    for id in 1..=3 {
+        world.add(id);
+    }
     let mut world = grown(world, &[2, 3], &[]);
     settle(&mut world);
     let leader = world.leader().unwrap();
@@ -45,7 +47,9 @@ fn a_voter_that_lacks_a_state_too_big_for_a_message_is_fed_it_while_its_leader_l
         propose(world, put(sequence, &format!("k{}", sequence % 20), &"x".repeat(200), None));
     };
     world.isolate(late);
-    (0..300).for_each(|_| write(&mut world));
+    for _ in 0..300 {
+        write(&mut world);
+    }
     // Entries are kept for the follower for this long.
     world.run_for(timing::LAGGARD_MS);
     write(&mut world);

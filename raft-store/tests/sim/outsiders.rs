@@ -44,8 +44,11 @@ pub fn core_gets_on(world: &mut World, core: &[u64]) -> bool {
             Fate::Restless => restless.push(id),
         }
     }
-    core.iter().for_each(|id| world.revive(*id));
-    let (before, end) = (world.clients.acked(), world.now + CORE_MS);
+    for id in core.iter() {
+        world.revive(*id);
+    }
+    let before = world.clients.acked();
+    let end = world.now + CORE_MS;
     let mut led = false;
     while world.now < end && !(led && world.clients.acked() > before + 3) {
         led |= world.leader().is_some_and(|leader| core.contains(&leader));

@@ -127,8 +127,12 @@ fn replicas_that_went_apart_are_told_by_their_marks() {
 #[test]
 fn without_a_bug_the_same_stories_and_seeds_are_silent() {
     plant(None);
-    NAMED.into_iter().for_each(|(_, story)| story());
-    (0..CONTROL).for_each(|seed| drop(run(seed, CHAOS_MS)));
+    for (_, story) in NAMED {
+        story();
+    }
+    for seed in 0..CONTROL {
+        drop(run(seed, CHAOS_MS));
+    }
 }
 
 #[test]

@@ -86,7 +86,9 @@ pub fn a_snapshot_that_its_receiver_did_not_live_to_take_is_sent_again() {
     let mut world = world(3, &[2, 3], &[]);
     let behind = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
     world.isolate(behind);
-    (1..=400).for_each(|n| drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None))));
+    for n in 1..=400 {
+        drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None)));
+    }
     world.run_for(timing::LAGGARD_MS);
     propose(&mut world, put(401, "k", "401", None));
     // Keep the snapshot in flight long enough to be lost.
@@ -100,7 +102,8 @@ pub fn a_snapshot_that_its_receiver_did_not_live_to_take_is_sent_again() {
             world.crash(behind);
             world.run_for(200);
             world.restart(behind);
-            (sent, lost) = (world.bulk_sent, lost + 1);
+            sent = world.bulk_sent;
+            lost = lost + 1;
         }
         assert!(world.now < 60_000, "it is not sent again, after {lost}");
     }

@@ -71,7 +71,9 @@ fn a_leader_that_a_majority_answers_goes_on() {
     let leader = world.leader().unwrap();
     let term = world.status(leader).unwrap().term;
     let away: Vec<u64> = (1..=5).filter(|id| *id != leader).take(2).collect();
-    away.iter().for_each(|id| world.isolate(*id));
+    for id in away.iter() {
+        world.isolate(*id);
+    }
     world.run_for(5_000);
     assert!(leads(&world, leader));
     assert_eq!(world.status(leader).unwrap().term, term);

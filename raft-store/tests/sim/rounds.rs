@@ -35,7 +35,9 @@ fn answers(effects: &[Effect]) -> Vec<u64> {
 
 fn hears(replica: &mut Replica<sim_disk::MemDisk>, now: Millis, from: u64, messages: Vec<Vec<u8>>) {
     let input = |bytes| Input::Message { from: NodeId(from), bytes };
-    messages.into_iter().map(input).for_each(|message| replica.handle(now, message));
+    for message in messages.into_iter().map(input) {
+        replica.handle(now, message);
+    }
 }
 
 #[test]

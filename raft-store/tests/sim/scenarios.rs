@@ -85,12 +85,16 @@ fn a_single_voter_leads_at_once_and_after_restart() {
 #[test]
 fn a_single_voter_sends_nothing_in_a_term_that_is_not_durable() {
     let mut world = world(2, &[], &[2]);
-    (1..=300).for_each(|n| drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None))));
+    for n in 1..=300 {
+        drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None)));
+    }
     world.crash(1);
     let config = world.config(1, 9);
     let mut replica = Replica::open(world.nodes[&1].disk.clone(), config).unwrap();
     let now = Millis(world.now);
-    (0..40).for_each(|_| replica.handle(now, Input::Tick));
+    for _ in 0..40 {
+        replica.handle(now, Input::Tick);
+    }
     assert!(replica.status().last_term > replica.status().term, "it has appended an entry as the leader");
     let sends = |effects: &[Effect]| effects.iter().filter(|e| matches!(e, Effect::Send { .. })).count();
     assert_eq!(sends(&replica.outbox(now)), 0, "it has won, but its term is not on disk");
@@ -125,7 +129,9 @@ fn a_follower_that_fell_behind_catches_up_by_snapshot_without_a_gap_in_its_watch
     let behind = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
     world.isolate(behind);
     let before = world.view(behind).revision();
-    (1..=400).for_each(|n| drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None))));
+    for n in 1..=400 {
+        drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None)));
+    }
     // Entries are kept for the follower for this long.
     world.run_for(timing::LAGGARD_MS);
     propose(&mut world, put(401, "k", "401", None));
@@ -286,9 +292,15 @@ pub fn a_returning_node_does_not_depose_the_leader() {
 #[test]
 fn everything_acknowledged_survives_a_power_cut_of_all() {
     let mut world = world(3, &[2, 3], &[]);
-    (1..=50).for_each(|n| assert!(is_applied(&propose(&mut world, put(n, &format!("k{n}"), "v", None)))));
-    (1..=3).for_each(|id| world.crash(id));
-    (1..=3).for_each(|id| world.restart(id));
+    for n in 1..=50 {
+        assert!(is_applied(&propose(&mut world, put(n, &format!("k{n}"), "v", None))));
+    }
+    for id in 1..=3 {
+        world.crash(id);
+    }
+    for id in 1..=3 {
+        world.restart(id);
+    }
     assert!(world.run_until(5_000, |w| w.leader().is_some()));
     assert_eq!(world.view(world.leader().unwrap()).len(), 50);
 }
@@ -336,7 +348,9 @@ fn a_failed_sync_stops_the_replica_and_acknowledges_nothing() {
 #[test]
 pub fn a_rotten_bit_in_the_log_is_no_torn_tail() {
     let mut world = world(3, &[2, 3], &[]);
-    (1..=6).for_each(|n| drop(propose(&mut world, put(n, "a", &n.to_string(), None))));
+    for n in 1..=6 {
+        drop(propose(&mut world, put(n, "a", &n.to_string(), None)));
+    }
     settle(&mut world);
     world.crash(2);
     let disk = world.nodes[&2].disk.clone();
@@ -358,7 +372,9 @@ pub fn a_rolled_back_disk_stops_its_replica() {
     let leader = world.leader().unwrap();
     let victim = (1..=3).find(|id| *id != leader).unwrap();
     let image = world.nodes[&victim].disk.image();
-    (1..=5).for_each(|n| drop(propose(&mut world, put(n, "a", &n.to_string(), None))));
+    for n in 1..=5 {
+        drop(propose(&mut world, put(n, "a", &n.to_string(), None)));
+    }
     world.run_for(300);
     let config = world.config(victim, 77);
     world.nodes.get_mut(&victim).unwrap().replica = None;
@@ -472,7 +488,8 @@ fn write_much(world: &mut World, from: u64) {
 fn a_leader_that_starts_again_is_sent_entries_by_the_next_one_and_no_snapshot() {
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
-    let (old, sent) = (world.leader().unwrap(), world.bulk_sent);
+    let old = world.leader().unwrap();
+    let sent = world.bulk_sent;
     world.crash(old);
     assert!(world.run_until(3_000, |w| w.leader().is_some_and(|leader| leader != old)));
     // Let the new leader check its peers' activity once.
@@ -491,7 +508,8 @@ fn an_observer_that_lags_is_fed_entries_and_no_state() {
     assert!(world.run_until(5_000, |w| w.status(4).is_some_and(|status| status.fed_by.is_some())));
     settle(&mut world);
     let feeder = |world: &World| world.status(4).and_then(|status| status.fed_by).map(|fed| fed.feeder);
-    let (before, by) = (pieces(&world), feeder(&world));
+    let before = pieces(&world);
+    let by = feeder(&world);
     // Shorter than the feeder timeout.
     world.nodes.get_mut(&4).unwrap().paused_until = world.now + 500;
     write_much(&mut world, 1);

@@ -24,8 +24,11 @@ fn operation(world: &mut World, number: u64, written: &mut u64) {
 /// Measures the speed without checkers.
 fn plain(virtual_ms: u64) -> String {
     let mut world = World::new(1, 0);
-    (world.roomy, world.ticks_together) = (true, 3);
-    (1..=5).for_each(|id| world.add(id));
+    world.roomy = true;
+    world.ticks_together = 3;
+    for id in 1..=5 {
+        world.add(id);
+    }
     world.run_until(2_000, |w| w.leader().is_some());
     world.grow(&[2, 3, 4, 5], &[]);
     world.blind = true;
@@ -34,8 +37,10 @@ fn plain(virtual_ms: u64) -> String {
     world.input(leader, Input::Propose { id: ProposalId(1 << 40), command });
     world.run_for(1_000);
     world.answers.clear();
-    let (began, from) = (Cost::now(), world.now);
-    let (mut number, mut written) = (0, 0);
+    let began = Cost::now();
+    let from = world.now;
+    let mut number = 0;
+    let mut written = 0;
     while world.now < from + virtual_ms {
         operation(&mut world, number, &mut written);
         number += 1;
@@ -66,7 +71,8 @@ impl Cost {
     fn times(&self, virtual_ms: u64) -> String {
         let now = Cost::now();
         let times = |nanos: f64| virtual_ms as f64 * 1e6 / nanos;
-        let (real, core) = ((now.real - self.real).as_nanos() as f64, (now.core - self.core) as f64);
+        let real = (now.real - self.real).as_nanos() as f64;
+        let core = (now.core - self.core) as f64;
         format!("{:.0} by the clock, {:.0} by the core", times(real), times(core))
     }
 }

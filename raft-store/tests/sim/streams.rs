@@ -60,7 +60,8 @@ fn a_read_at_a_follower_does_not_wait_for_the_rest_of_a_stream() {
     for follower in (1..=3).filter(|id| *id != leader) {
         let number = world.view(leader).revision().0;
         stream(&mut world, leader, number + 1..=number + 5);
-        let (id, began) = (ReadId(1_000 + follower), world.now);
+        let id = ReadId(1_000 + follower);
+        let began = world.now;
         world.input(follower, Input::Read { id });
         assert!(world.run_until(1_000, |w| w.reads.iter().any(|(_, read, _)| *read == id)));
         assert!(world.now - began <= 20, "{follower}: {} ms", world.now - began);

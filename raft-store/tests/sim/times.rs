@@ -34,7 +34,8 @@ pub fn key(brief: u64) -> Key {
 /// Writes a key with a TTL of `seconds`, or without one if that is 0. The value is the TTL, so the same value
 /// is often rewritten.
 pub fn write(brief: u64, seconds: u32) -> Op {
-    let (key, value) = (key(brief), Value::from(seconds.to_string()));
+    let key = key(brief);
+    let value = Value::from(seconds.to_string());
     match seconds {
         0 => Op::Put { key, value },
         seconds => Op::PutFor { key, value, seconds },
@@ -73,7 +74,8 @@ pub fn applied(world: &mut World, view: &View) {
     let Ok(changes) = view.changes(seen.max(view.floor())) else { return };
     for change in changes.filter(|change| change.after.is_none() && change.key().starts_with(PREFIX)) {
         let before = change.before.as_ref().unwrap();
-        let (key, seconds) = (Key::from(change.key()), seconds(before));
+        let key = Key::from(change.key());
+        let seconds = seconds(before);
         assert!(seconds > 0, "A7: {key:?} was written to stay at {}, and went", before.mod_revision());
         let written = before.mod_revision();
         let terms = epochs.start().0..=epochs.end().0;
@@ -124,7 +126,8 @@ pub fn a_key_stays_if_it_was_written_again_and_that_had_not_applied_when_its_rem
     // Repeat the run, up to shortly before that moment.
     let (mut world, held) = three_and_a_key();
     world.run_for(proposed - 15 - world.now);
-    let (leader, id) = (world.leader().unwrap(), world.clients.fresh_proposal());
+    let leader = world.leader().unwrap();
+    let id = world.clients.fresh_proposal();
     world.input(leader, Input::Propose { id, command: transact(2, write(0, 3)) });
     assert!(world.run_until(50, |world| last_index(world) == held + 2), "the write and the removal");
     assert_eq!(world.status(leader).unwrap().commit, held, "neither is committed");

@@ -48,7 +48,9 @@ fn a_cluster_is_raised_when_its_last_member_is_upgraded_and_not_before() {
     upgrade(&mut world, 1);
     assert_eq!(versions(&world), [Supported::OURS.newest.0; 3]);
     // The raised version survives a snapshot and a restart.
-    (1..=3).for_each(|id| upgrade(&mut world, id));
+    for id in 1..=3 {
+        upgrade(&mut world, id);
+    }
     assert_eq!(versions(&world), [Supported::OURS.newest.0; 3]);
 }
 
@@ -69,11 +71,14 @@ fn a_new_version_is_not_proposed_by_a_leader_whose_own_binary_is_older() {
 
 #[test]
 fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
-    let (old, newer) = (version::OLDEST, version::KERNEL_PROBES);
+    let old = version::OLDEST;
+    let newer = version::KERNEL_PROBES;
     let mut world = three_of(old);
     world.piloted = false;
     // Force a version raise while one node still has the old binary.
-    (1..=2).for_each(|id| upgrade(&mut world, id));
+    for id in 1..=2 {
+        upgrade(&mut world, id);
+    }
     world.run_until(5_000, |w| w.leader().is_some());
     let leader = world.leader().unwrap();
     if leader == 3 {

@@ -6,7 +6,8 @@ use crate::scenarios::{answer, world};
 use crate::world::{Event, World};
 
 fn change(world: &mut World, changes: Vec<MemberChange>) -> ProposalId {
-    let (id, leader) = (world.clients.fresh_proposal(), world.leader().unwrap());
+    let id = world.clients.fresh_proposal();
+    let leader = world.leader().unwrap();
     world.input(leader, Input::ChangeMembers { id, changes });
     id
 }

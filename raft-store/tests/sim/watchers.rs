@@ -54,7 +54,8 @@ impl Watcher {
             return true;
         };
         for change in changes {
-            let (revision, last) = (change.revision.0, self.picture.at);
+            let revision = change.revision.0;
+            let last = self.picture.at;
             assert!(revision <= last + 1, "A4: revision {} is missing", last + 1);
             let before = self.picture.take(revision, Key::from(change.key()), change.after.clone()).unwrap();
             assert_eq!(

@@ -218,7 +218,9 @@ impl World {
             agenda: Agenda::new(),
             seed,
         };
-        (1..=size).for_each(|id| world.add(id));
+        for id in 1..=size {
+            world.add(id);
+        }
         world
     }
 
@@ -335,7 +337,8 @@ impl World {
     }
 
     fn tick(&mut self, id: u64) {
-        let (clock, together) = (&self.nodes[&id].clock, self.ticks_together);
+        let clock = &self.nodes[&id].clock;
+        let together = self.ticks_together;
         // A driver's timers use the node's clock too.
         if let Some(until) = clock.stands_until(self.now) {
             return self.at(until, Event::Tick(id));
@@ -343,7 +346,9 @@ impl World {
         let next = self.now + clock.takes(together * timing::TICK_MS) + self.lateness(id);
         self.at(next, Event::Tick(id));
         self.tell_peers(id);
-        (0..together).for_each(|_| self.input(id, Input::Tick));
+        for _ in 0..together {
+            self.input(id, Input::Tick);
+        }
     }
 
     /// A random scheduling delay for a node that is starved of CPU, and zero otherwise.
@@ -418,7 +423,9 @@ impl World {
 
     pub fn isolate(&mut self, id: u64) {
         let others: Vec<u64> = self.nodes.keys().copied().filter(|other| *other != id).collect();
-        others.into_iter().for_each(|other| self.cut.extend([(id, other), (other, id)]));
+        for other in others {
+            self.cut.extend([(id, other), (other, id)]);
+        }
     }
 
     fn fold(&mut self, id: u64, effect: &Effect) {

@@ -158,13 +158,17 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
 
 /// Thaws a host's frozen processes, so that they can be killed.
 pub fn thaw(run: &str, host: &str) {
-    hierarchies().iter().for_each(|h| thaw_tree(&h.mount.join(PARENT).join(run).join(host)));
+    for h in hierarchies().iter() {
+        thaw_tree(&h.mount.join(PARENT).join(run).join(host));
+    }
 }
 
 fn thaw_tree(directory: &Path) {
     let _ = fs::write(directory.join("freezer.state"), "THAWED");
     let _ = fs::write(directory.join("cgroup.freeze"), "0");
-    directories(directory).iter().for_each(|below| thaw_tree(below));
+    for below in directories(directory).iter() {
+        thaw_tree(below);
+    }
 }
 
 fn directories(parent: &Path) -> Vec<PathBuf> {

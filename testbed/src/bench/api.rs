@@ -126,7 +126,8 @@ fn compare(
 type Selection = (Vec<(&'static str, Operation)>, Vec<usize>);
 
 fn parse(arguments: &[String]) -> Result<Selection, BenchError> {
-    let (mut names, mut clients) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut clients = Vec::new();
     for argument in arguments {
         match argument.parse::<NonZeroUsize>() {
             Ok(count) => clients.push(count.get()),

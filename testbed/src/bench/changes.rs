@@ -115,7 +115,8 @@ fn policies(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
         measure(cluster, &format!("one more pod under {size} policies"), |api, index| {
             let mut pod = start::deployment(&cluster.image, "guarded", 1)["spec"]["template"].take();
             pod["metadata"]["name"] = json!(format!("guarded-{index}"));
-            let (pods, name) = ("/api/v1/namespaces/default/pods", format!("guarded-{index}"));
+            let pods = "/api/v1/namespaces/default/pods";
+            let name = format!("guarded-{index}");
             let events = api.watch(&format!("{pods}?watch=true&fieldSelector=metadata.name%3D{name}"))?;
             api.post(pods, &pod)?;
             for event in events {
@@ -133,7 +134,8 @@ fn policies(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
 
 fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-    let (count, rest) = (20_000 / divisor, Duration::from_secs(300 / divisor as u64));
+    let count = 20_000 / divisor;
+    let rest = Duration::from_secs(300 / divisor as u64);
     let pid = pids(cluster)?[0];
     let resident = || kilobytes(&format!("/proc/{pid}/status"), "VmRSS:") / 1000.0;
     until_quiet(&[pid]);
@@ -165,7 +167,9 @@ fn in_parallel(
     let leader = cluster.leader()?;
     clock::threads(|scope| {
         let client = |first| {
-            let (api, own, request) = (cluster.api(leader), indexes.clone().skip(first), &request);
+            let api = cluster.api(leader);
+            let own = indexes.clone().skip(first);
+            let request = &request;
             scope.spawn(move || own.step_by(CLIENTS).try_for_each(|index| request(&api, index).map(drop)))
         };
         let clients: Vec<_> = (0..CLIENTS).map(client).collect();
@@ -181,21 +185,26 @@ fn measure(
     what: &str,
     change: impl Fn(&Api, usize) -> Result<(), BenchError>,
 ) -> Result<(), BenchError> {
-    let (api, pids) = (cluster.api(cluster.leader()?), pids(cluster)?);
+    let api = cluster.api(cluster.leader()?);
+    let pids = pids(cluster)?;
     let used = || pids.iter().map(|pid| cpu_ms(*pid)).collect::<Vec<_>>();
     let mut costs = [Vec::new(), Vec::new(), Vec::new()];
     for index in 0..CHANGES {
         until_quiet(&pids);
-        let (before, began) = (used(), clock::now());
+        let before = used();
+        let began = clock::now();
         change(&api, index)?;
         until_quiet(&pids);
-        let (after, took) = (used(), began.elapsed());
+        let after = used();
+        let took = began.elapsed();
         std::thread::sleep(WINDOW);
         let share = took.as_secs_f64() / WINDOW.as_secs_f64();
         let cost: Vec<f64> =
             (0..).zip(used()).map(|(at, idle)| after[at] - before[at] - (idle - after[at]) * share).collect();
         let mean = cost.iter().sum::<f64>() / cost.len() as f64;
-        costs.iter_mut().zip([mean, cost[0], (cost[1] + cost[2]) / 2.0]).for_each(|(all, one)| all.push(one));
+        for (all, one) in costs.iter_mut().zip([mean, cost[0], (cost[1] + cost[2]) / 2.0]) {
+            all.push(one);
+        }
     }
     let [mean, leader, follower] =
         costs.map(|mut all| *all.select_nth_unstable_by(CHANGES / 2, f64::total_cmp).1);

@@ -33,10 +33,13 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     let distance = Distance::between_hosts(&cluster.bed).map_err(std::io::Error::other)?;
     watch(&cluster)?;
     let doctor = cluster.host(0).command(["skein", "doctor"]).limit(LENGTH).run()?.stdout;
-    doctor.lines().filter(|line| line.contains("round trip")).for_each(|line| println!("{}", line.trim()));
+    for line in doctor.lines().filter(|line| line.contains("round trip")) {
+        println!("{}", line.trim());
+    }
     cluster.remove(APP)?;
     for is_leader in [false, true] {
-        let (mut pods, mut writes) = (Vec::new(), Vec::new());
+        let mut pods = Vec::new();
+        let mut writes = Vec::new();
         for _ in 0..3 {
             let victim = (cluster.leader()? + usize::from(!is_leader)) % 3;
             let (back, written) = failure::kill(&cluster, victim, usize::from(victim == 0), Some(&distance))?;
@@ -69,10 +72,13 @@ fn watch(cluster: &Cluster) -> Result<(), BenchError> {
             rule_changes().matches("# new generation").count(),
         ])
     };
-    let (before, begun) = (counts()?, clock::now());
-    let (mut times, mut failed) = (Vec::new(), 0);
+    let before = counts()?;
+    let begun = clock::now();
+    let mut times = Vec::new();
+    let mut failed = 0;
     while begun.elapsed() < LENGTH {
-        let (sent, body) = (clock::now(), json!({"metadata": {"generateName": "write-"}}));
+        let sent = clock::now();
+        let body = json!({"metadata": {"generateName": "write-"}});
         let written = cluster.api(times.len() % 3).post("/api/v1/namespaces/default/configmaps", &body);
         failed += usize::from(written.is_err());
         times.push(sent.elapsed().as_secs_f64() * 1000.0);

@@ -25,7 +25,8 @@ pub fn follower(cluster: &Cluster) -> Result<(), BenchError> {
 
 /// Measures failover after killing the leader's host.
 pub fn leader(cluster: &Cluster) -> Result<(), BenchError> {
-    let (mut times, mut writes) = (Vec::new(), Vec::new());
+    let mut times = Vec::new();
+    let mut writes = Vec::new();
     for _ in 0..ROUNDS {
         let victim = cluster.leader()?;
         let witness = usize::from(victim == 0);

@@ -110,14 +110,16 @@ fn idle(cluster: &Cluster) -> Result<(), BenchError> {
     let samples = || -> Result<Vec<_>, BenchError> {
         (0..cluster.bed.hosts().len()).map(|index| Ok((sample(cluster, index)?, clock::now()))).collect()
     };
-    let (status, before) = (cluster.status(0)?, samples()?);
+    let status = cluster.status(0)?;
+    let before = samples()?;
     std::thread::sleep(IDLE);
     let after = samples()?;
     for role in ["leader", "voter", "observer"] {
         let nodes = with_role(cluster, 0, role)?;
         let figures = FIGURES.iter().enumerate().map(|(figure, unit)| {
             let values = nodes.iter().map(|node| {
-                let ((old, from), (new, to)) = (before[*node], after[*node]);
+                let (old, from) = before[*node];
+                let (new, to) = after[*node];
                 // The first four are rates.
                 if figure < 4 { (new[figure] - old[figure]) / (to - from).as_secs_f64() } else { new[figure] }
             });

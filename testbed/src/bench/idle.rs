@@ -15,8 +15,8 @@ pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
     let length = Duration::from_secs(20);
     let pids: Vec<i32> = (0..3).filter_map(|index| machine_pid(cluster, index)).collect();
     std::thread::sleep(Duration::from_secs(5));
-    let (before, revision) =
-        (pids.iter().map(|pid| cpu(*pid)).collect::<Vec<_>>(), cluster.status(0)?["revision"].clone());
+    let before = pids.iter().map(|pid| cpu(*pid)).collect::<Vec<_>>();
+    let revision = cluster.status(0)?["revision"].clone();
     std::thread::sleep(length);
     let after = cluster.status(0)?["revision"].clone();
     for (pid, before) in pids.iter().zip(before) {
@@ -58,7 +58,9 @@ const CROWD: usize = 10;
 /// elections.
 pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
     let stop = AtomicBool::new(false);
-    let (mut looks, mut suspected, mut dead) = (0, 0, 0);
+    let mut looks = 0;
+    let mut suspected = 0;
+    let mut dead = 0;
     let before = cluster.status(0)?["term"].as_u64();
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     crate::clock::threads(|scope| {

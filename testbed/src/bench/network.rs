@@ -72,7 +72,8 @@ fn names(cluster: &Cluster) -> Result<(), BenchError> {
 }
 
 fn moves(cluster: &Cluster) -> Result<(), BenchError> {
-    let (hosts, first) = (cluster.bed.hosts(), cluster.host(0));
+    let hosts = cluster.bed.hosts();
+    let first = cluster.host(0);
     first.ok(["skein", "address-pool", "add", &format!("{BALANCER}-{BALANCER}")])?;
     let mut web = super::start::deployment(&cluster.image, "web", 3);
     web["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["httpd", "-f"]);
@@ -119,7 +120,8 @@ async fn rules() -> io::Result<()> {
             Some(failure) => Err(io::Error::other(format!("{failure:?}"))),
         }
     };
-    let (mut all, mut one) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut one = Vec::new();
     for _ in 0..3 {
         pass(0, 1).await?;
         all.push(pass(10_000, 1).await?);
@@ -147,7 +149,8 @@ fn services(count: u16, first: u8) -> Option<Desired> {
         }
     };
     let overlay = Ipv4Addr::new(10, 42, 0, 0);
-    let (cidr, block) = (Ipv4Net::new(overlay, 16).ok()?, Ipv4Net::new(overlay, 24).ok()?);
+    let cidr = Ipv4Net::new(overlay, 16).ok()?;
+    let block = Ipv4Net::new(overlay, 24).ok()?;
     Some(Desired {
         node: LocalNode { name: "alone".into(), underlay: [192, 0, 2, 1].into() },
         networks: vec![Network {

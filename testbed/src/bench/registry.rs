@@ -72,9 +72,12 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
 
 /// Copies an image with skopeo and returns the duration in milliseconds.
 fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
-    let credentials = |place: &str, side: &str| match place.contains("registry.skein") {
-        true => vec![format!("--{side}-creds"), "bench:secret".into()],
-        false => Vec::new(),
+    let credentials = |place: &str, side: &str| {
+        if place.contains("registry.skein") {
+            vec![format!("--{side}-creds"), "bench:secret".into()]
+        } else {
+            Vec::new()
+        }
     };
     let mut words: Vec<String> = ["skopeo", "--insecure-policy", "copy", "-q"].map(String::from).into();
     words.extend(credentials(from, "src").into_iter().chain(credentials(to, "dest")));
@@ -87,7 +90,8 @@ fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
 /// Six hosts: two have a pushed image, and one or all of the others fetch, verify and sync it. Nothing is unpacked.
 fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
     let cluster = Cluster::form_with("copies", directory, 6, |_| Ok(()))?;
-    let (first, hosts) = (cluster.host(0), cluster.bed.hosts());
+    let first = cluster.host(0);
+    let hosts = cluster.bed.hosts();
     for host in &hosts[3..] {
         host.start_agent()?;
         cluster

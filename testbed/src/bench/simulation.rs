@@ -11,7 +11,8 @@ const PODS_PER_NODE: usize = 30;
 
 /// Measures the named parts, or both. A number replaces the default node count.
 pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
-    let (mut nodes, mut parts) = (NODES, Vec::new());
+    let mut nodes = NODES;
+    let mut parts = Vec::new();
     for argument in arguments {
         match (argument.parse(), argument.as_str()) {
             (Ok(count @ 10..), _) => nodes = count,

@@ -134,7 +134,8 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
 
 fn memory<S: System>(when: &str, system: &S) {
     let keys = system.written().load(Ordering::Relaxed);
-    let (all, own) = (system.memory("VmRSS:"), system.memory("RssAnon:"));
+    let all = system.memory("VmRSS:");
+    let own = system.memory("RssAnon:");
     println!("resident MB {when}: {} {all:.0?} (without files {own:.0?}), {keys} keys", system.name());
 }
 
@@ -174,7 +175,9 @@ fn beside<S: System + Sync>(
             if wanted("memory") {
                 let when = format!("after {name}");
                 memory(&when, ours);
-                other.into_iter().for_each(|other| memory(&when, other));
+                for other in other {
+                    memory(&when, other);
+                }
             }
         }
     }

@@ -7,7 +7,8 @@ use super::Cluster;
 fn of_day_ms(line: &str) -> Option<f64> {
     let time = line.get(11..26)?;
     let mut parts = time.split(':');
-    let (hours, minutes): (f64, f64) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+    let hours: f64 = parts.next()?.parse().ok()?;
+    let minutes: f64 = parts.next()?.parse().ok()?;
     let seconds: f64 = parts.next()?.parse().ok()?;
     Some(((hours * 60.0 + minutes) * 60.0 + seconds) * 1_000.0)
 }

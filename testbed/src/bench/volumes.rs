@@ -26,7 +26,8 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
         _ => None,
     };
     let divisor: u64 = divisor.ok_or_else(|| BenchError::Unknown(arguments.join(" ")))?;
-    let (bytes, files) = (BYTES / divisor, FILES / divisor);
+    let bytes = BYTES / divisor;
+    let files = FILES / divisor;
     let small = format!(
         "for d in $(seq 100); do mkdir $d; head -c {} /dev/urandom | split -b 4096 -a 4 - $d/; done",
         files / 100 * 4096
@@ -76,15 +77,20 @@ fn measure(cluster: &Cluster, case: &str, fill: &str) -> Result<(), BenchError> 
     let nodes = [first, (first + 1) % 3];
     shell(cluster, first, &format!("cd {path}; {fill}; sync -f ."))?;
     let before = nodes.map(|index| peak_megabytes(cluster, index));
-    let (mut rsync, mut moves, mut stops) = (Vec::new(), Vec::new(), Vec::new());
+    let mut rsync = Vec::new();
+    let mut moves = Vec::new();
+    let mut stops = Vec::new();
     for round in 0..ROUNDS {
-        let (from, to) = (nodes[round % 2], nodes[1 - round % 2]);
+        let from = nodes[round % 2];
+        let to = nodes[1 - round % 2];
         rsync.push(with_rsync(cluster, from, to)?);
         let (seconds, stopped) = with_skein(cluster, from, to)?;
         moves.push(seconds);
         stops.push(stopped);
     }
-    let (rsync, moved, longest) = (median(rsync), median(moves), stops.iter().copied().fold(0.0, f64::max));
+    let rsync = median(rsync);
+    let moved = median(moves);
+    let longest = stops.iter().copied().fold(0.0, f64::max);
     println!(
         "volumes, {case}: move {moved:.2} s, rsync {rsync:.2} s, speed ratio {:.2} (n {ROUNDS})",
         rsync / moved
@@ -104,7 +110,8 @@ fn warm(cluster: &Cluster, from: usize) -> Result<String, BenchError> {
 
 /// Seconds to pull the volume from an rsync daemon, without encryption, and to sync the copy.
 fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchError> {
-    let (host, path) = (cluster.host(from), warm(cluster, from)?);
+    let host = cluster.host(from);
+    let path = warm(cluster, from)?;
     let settings = format!("uid = 0\ngid = 0\nlog file = /dev/null\n[data]\npath = {path}\n");
     std::fs::write(host.srv_path().join("rsyncd.conf"), settings)?;
     let _daemon = host.spawn(["rsync", "--daemon", "--no-detach", "--config=/srv/rsyncd.conf"])?;
@@ -123,7 +130,8 @@ fn with_skein(cluster: &Cluster, from: usize, to: usize) -> Result<(f64, f64), B
     shell(cluster, from, &format!(": > {old}/beats"))?;
     let began = clock::now();
     shell(cluster, to, &format!("skein volume move data {}", cluster.host(to).name()))?;
-    let (seconds, path) = (began.elapsed().as_secs_f64(), place(cluster)?.1);
+    let seconds = began.elapsed().as_secs_f64();
+    let path = place(cluster)?.1;
     let beats = || shell(cluster, to, &format!("cat {path}/beats"));
     let copied = beats()?.len();
     cluster.wait("the pod's next heartbeat", || Ok(beats()?.len() > copied))?;

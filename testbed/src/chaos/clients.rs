@@ -97,7 +97,8 @@ impl<'a> Clients<'a> {
         // The latest revision that this client has seen. It carries that over to the next agent.
         let mut seen = self.note_began();
         while !self.stopped() && !self.quiet.load(Ordering::Relaxed) {
-            let (host, key) = (rng.random_range(0..self.cluster.len()), rng.random_range(0..KEYS));
+            let host = rng.random_range(0..self.cluster.len());
+            let key = rng.random_range(0..KEYS);
             match rng.random_range(0..100) {
                 0..30 => seen = seen.max(self.call(host, key, Ask::Read, None)),
                 30..48 => seen = seen.max(self.call(host, key, Ask::Write(self.fresh()), None)),

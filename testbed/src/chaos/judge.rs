@@ -188,7 +188,8 @@ fn backwards(name: &str, mut lists: Vec<&List>, wrong: &mut Vec<String>) {
     lists.sort_by_key(|list| list.called);
     let mut ended: Vec<&List> = lists.clone();
     ended.sort_by_key(|list| list.returned);
-    let (mut newest, mut next) = (0, 0);
+    let mut newest = 0;
+    let mut next = 0;
     for list in lists {
         while ended.get(next).is_some_and(|done| done.returned < list.called) {
             newest = newest.max(ended[next].at);
@@ -246,7 +247,8 @@ fn revisions(history: &History, wrong: &mut Vec<String>) {
     }
     acked.sort_unstable();
     asked.sort_unstable();
-    let (mut newest, mut next) = (0, 0);
+    let mut newest = 0;
+    let mut next = 0;
     for (called, at_most, what) in asked {
         while acked.get(next).is_some_and(|(returned, _)| *returned < called) {
             newest = newest.max(acked[next].1);
@@ -302,7 +304,9 @@ fn first_seen(history: &History) -> BTreeMap<(u64, u64), u64> {
         }
     }
     for list in &history.lists {
-        list.items.iter().for_each(|(key, value, _)| see(*key, *value, list.returned));
+        for (key, value, _) in list.items.iter() {
+            see(*key, *value, list.returned);
+        }
     }
     for call in &history.calls {
         if let (Ask::Read, Told::Done { value, .. }) = (call.ask, call.told) {

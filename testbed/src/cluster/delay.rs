@@ -81,7 +81,8 @@ fn start(mut tap: File, times: Arc<Times>) -> io::Result<()> {
         }
     })?;
     clock::thread("testbed-hold", move || {
-        let (mut buffer, mut rng) = (vec![0; 1 << 16], StdRng::seed_from_u64(0));
+        let mut buffer = vec![0; 1 << 16];
+        let mut rng = StdRng::seed_from_u64(0);
         loop {
             let length = match tap.read(&mut buffer) {
                 Ok(length) => length,

@@ -32,7 +32,9 @@ impl Distance {
 
     /// Replaces the shortest delay in each direction.
     pub fn set_delay(&self, delay: Duration) {
-        self.0.iter().for_each(|line| line.set(delay));
+        for line in self.0.iter() {
+            line.set(delay);
+        }
     }
 
     /// Must follow a boot: a delay is bound to the host's port, which is new.

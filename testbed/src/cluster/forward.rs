@@ -110,7 +110,8 @@ fn with_short_path<T>(path: &Path, act: impl FnOnce(PathBuf) -> io::Result<T>) -
 
 /// Copies between two sockets in both directions until both have ended or one fails.
 pub fn relay(a: OwnedFd, b: OwnedFd) {
-    let (a, b) = (File::from(a), File::from(b));
+    let a = File::from(a);
+    let b = File::from(b);
     clock::threads(|scope| {
         scope.spawn(|| copy(&a, &b));
         copy(&b, &a);

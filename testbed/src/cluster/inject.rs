@@ -36,7 +36,8 @@ impl Nodes {
                     return Err(ClusterError::InvalidFault(why.into()));
                 }
                 let groups = groups.iter().map(|Group(all)| all.iter().map(Target::to_string).collect());
-                let (groups, description) = (groups.collect(), description.clone());
+                let groups = groups.collect();
+                let description = description.clone();
                 self.network.cut(Cut { groups, one_way: *one_way, port: *port, description })?;
             }
             Fault::Start { .. } => in_parallel(&hosts, |host| self.start(host))?,
@@ -213,7 +214,8 @@ impl Nodes {
     }
 
     fn boot_new(&self) -> Result<&Host, ClusterError> {
-        let (hosts, count) = (self.bed.hosts(), lock(&self.records).len());
+        let hosts = self.bed.hosts();
+        let count = lock(&self.records).len();
         let full =
             || ClusterError::InvalidFault(format!("all {count} node names are used: start a new cluster"));
         let host = hosts.get(count).ok_or_else(full)?;

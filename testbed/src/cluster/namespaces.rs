@@ -32,7 +32,8 @@ pub fn settings(directory: &Path) -> Bind {
 
 /// The command line that enters all namespaces of a host, without the capabilities that reach beyond it.
 pub fn shell_in(init: i32, name: &str, command: &[String]) -> Vec<String> {
-    let (init, prompt) = (init.to_string(), format!("debian_chroot={name}"));
+    let init = init.to_string();
+    let prompt = format!("debian_chroot={name}");
     let path = format!("PATH={}", crate::init::PATH);
     let env = ["env", "-u", "SKEIN_SOCKET", &path, &prompt];
     let enter = ["nsenter", "--target", &init, "--all", "--"];
@@ -83,7 +84,8 @@ impl Driver for Namespaces {
     }
 
     fn start_agent(&self, host: &Host) -> Result<(), ClusterError> {
-        let (delay, parent) = (format!("{SETTINGS}/{}", host.name()), host.cgroup_parent());
+        let delay = format!("{SETTINGS}/{}", host.name());
+        let parent = host.cgroup_parent();
         let mut argv = vec!["env"];
         argv.extend(self.proxy.iter().map(String::as_str));
         argv.extend(["/usr/local/bin/testbed", "delay-syncs", &delay]);

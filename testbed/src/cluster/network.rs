@@ -173,7 +173,8 @@ impl Network {
             rules.push(format!("{side} {OUTSIDE_PORT} ether type arp accept"));
         }
         for (node, share) in &faults.loss {
-            let (port, last) = (self.port(node), ((share.0 * 10_000.0) as u32).max(1) - 1);
+            let port = self.port(node);
+            let last = ((share.0 * 10_000.0) as u32).max(1) - 1;
             let drop = |side| format!("{side} {port} numgen random mod 1000000 <= {last} drop");
             rules.extend(["iifname", "oifname"].map(drop));
         }

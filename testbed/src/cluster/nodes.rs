@@ -140,7 +140,8 @@ impl Nodes {
         what: &str,
         mut attempt: impl FnMut() -> Result<T, ClusterError>,
     ) -> Result<T, ClusterError> {
-        let (timeout, mut last) = (self.scaled(TIMEOUT / 2), String::new());
+        let timeout = self.scaled(TIMEOUT / 2);
+        let mut last = String::new();
         let pause = self.scaled(Duration::from_millis(100));
         let found = clock::poll(timeout, pause, || attempt().map_err(|error| last = error.to_string()).ok());
 

@@ -40,7 +40,8 @@ struct Proxy {
 
 pub fn serve(listener: TcpListener) -> Result<Forward, ClusterError> {
     let failed = doing("start the proxy for image pulls");
-    let (https, http) = (upstream("HTTPS_PROXY").map_err(&failed)?, upstream("HTTP_PROXY").map_err(&failed)?);
+    let https = upstream("HTTPS_PROXY").map_err(&failed)?;
+    let http = upstream("HTTP_PROXY").map_err(&failed)?;
     let proxy = Proxy { https, http, exceptions: variable("NO_PROXY") };
     let serve = move |mut client: TcpStream| match proxy.open(&mut client) {
         Ok(server) => forward::relay(client.into(), server.into()),
@@ -67,7 +68,8 @@ fn upstream(name: &str) -> io::Result<Option<Upstream>> {
         let encoded = base64::engine::general_purpose::STANDARD.encode(percent_decode(user));
         format!("Proxy-Authorization: Basic {encoded}\r\n")
     });
-    let (host, port) = (authority.host().to_owned(), authority.port_u16().unwrap_or(80));
+    let host = authority.host().to_owned();
+    let port = authority.port_u16().unwrap_or(80);
     Ok(Some(Upstream { host, port, authorization: authorization.unwrap_or_default() }))
 }
 
@@ -94,7 +96,8 @@ impl Proxy {
             return Err(invalid());
         };
         let uri: Uri = target.parse().map_err(|_| invalid())?;
-        let (host, port) = (uri.host().ok_or_else(invalid)?, uri.port_u16().unwrap_or(80));
+        let host = uri.host().ok_or_else(invalid)?;
+        let port = uri.port_u16().unwrap_or(80);
         let is_tunnel = method == "CONNECT";
         let upstream = if is_tunnel { &self.https } else { &self.http };
         let upstream = upstream.as_ref().filter(|_| host != MACHINE && !is_excepted(&self.exceptions, host));
@@ -111,9 +114,9 @@ impl Proxy {
         request += upstream.map_or("", |upstream| &upstream.authorization);
         let is_hop =
             |line: &str| ["connection:", "proxy-"].iter().any(|h| line.to_lowercase().starts_with(h));
-        headers.lines().filter(|line| !line.is_empty() && !is_hop(line)).for_each(|line| {
+        for line in headers.lines().filter(|line| !line.is_empty() && !is_hop(line)) {
             request.extend([line, "\r\n"]);
-        });
+        }
         // The client's next request may be for another server.
         request += if is_tunnel { "\r\n" } else { "Connection: close\r\n\r\n" };
         server.write_all(request.as_bytes())?;
@@ -124,7 +127,8 @@ impl Proxy {
 /// Reads byte by byte, so that nothing after the head is consumed.
 fn read_head(client: &mut TcpStream) -> io::Result<String> {
     client.set_read_timeout(Some(TIMEOUT))?;
-    let (mut head, mut byte) = (Vec::new(), [0]);
+    let mut head = Vec::new();
+    let mut byte = [0];
     while !head.ends_with(b"\r\n\r\n") {
         if head.len() == HEAD_BYTES {
             return Err(io::Error::other("the request's head is too long"));

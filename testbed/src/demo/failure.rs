@@ -100,7 +100,8 @@ pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Kill
     })?;
     let names = cluster.names();
     let survivors: Vec<&str> = names.iter().map(String::as_str).filter(|host| *host != name).collect();
-    let (prober, stop) = (Prober::new(web_probe(cluster), Some(name.clone())), AtomicBool::new(false));
+    let prober = Prober::new(web_probe(cluster), Some(name.clone()));
+    let stop = AtomicBool::new(false);
     // The prober counts failures only of nodes that it has seen in service.
     prober
         .check(&cluster.session)
@@ -294,7 +295,8 @@ fn judge(cluster: &Cluster<'_>, asked: &[Sample], killed_ms: u64) -> Result<(), 
         }
         let bad = asked.iter().filter(|one| one.result.is_err() || one.took_ms > limit_ms).take(8);
         let bad = bad.map(|one| {
-            let (after, took) = (one.at_ms.saturating_sub(killed_ms), span(one.took_ms));
+            let after = one.at_ms.saturating_sub(killed_ms);
+            let took = span(one.took_ms);
             format!("\n{after} ms after the kill, took {took}: {:?}", one.result)
         });
         let expected = format!("no failed request, no wait above {}", span(limit_ms));

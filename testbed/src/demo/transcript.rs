@@ -61,7 +61,9 @@ impl Transcript {
 
     pub fn log(&self, title: &str, lines: &[&str]) {
         print(&format!("\n{}", paint(BOLD, title)));
-        lines.iter().for_each(|line| self.line(line));
+        for line in lines.iter() {
+            self.line(line);
+        }
     }
 }
 

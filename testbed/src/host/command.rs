@@ -130,7 +130,8 @@ impl Process {
             || HostError::Late { host: self.host.clone(), what: "reap a killed command", limit: KILL_LIMIT };
         let end = ended.or_else(|| self.link.ended(self.id, KILL_LIMIT)).ok_or_else(late)?;
         let took = self.begun.elapsed();
-        let (stdout, stderr) = (self.stdout.finish(), self.stderr.finish());
+        let stdout = self.stdout.finish();
+        let stderr = self.stderr.finish();
         Ok(Output { command: self.command.clone(), end, stdout, stderr, took, timed_out })
     }
 }

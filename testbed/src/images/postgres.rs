@@ -23,7 +23,8 @@ pub fn postgres_with_python(cache: &Path) -> Result<PathBuf, ImageError> {
 
 fn build(cache: &Path, folder: &str, name: &'static str, packages: &str) -> Result<PathBuf, ImageError> {
     let directory = cache.join("images").join(format!("{folder}-{SUITE}"));
-    let (file, layer_file) = (directory.join("postgres.tar"), directory.join("root.layer"));
+    let file = directory.join("postgres.tar");
+    let layer_file = directory.join("root.layer");
     let _held = lock(&directory)?;
     if file.exists() {
         return Ok(file);

@@ -85,7 +85,8 @@ fn of_service(service: &Value) -> impl Iterator<Item = Wanted> {
         items(&service["spec"]["ports"]).filter(|port| port["protocol"].as_str().is_none_or(|p| p == "TCP"));
     tcp.filter_map(move |entry| {
         let number = |field: &str| u16::try_from(entry[field].as_u64()?).ok();
-        let (port, node_port) = (number("port")?, number("nodePort"));
+        let port = number("port")?;
+        let node_port = number("nodePort");
         Some(Wanted {
             name: format!("{SERVICE}{}/{}:{port}", text("/metadata/namespace"), text("/metadata/name")),
             address,

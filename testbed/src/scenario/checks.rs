@@ -137,14 +137,16 @@ fn durability(name: &str, history: &Durability, fewest: usize) -> Check {
 fn fencing(instances: &BTreeMap<String, Instance>, skew_ms: u64) -> Check {
     let mut ordered: Vec<&Instance> = instances.values().collect();
     ordered.sort_by_key(|instance| (&instance.pod, instance.first_ms));
-    let (mut replacements, mut overlaps) = (0, Vec::new());
+    let mut replacements = 0;
+    let mut overlaps = Vec::new();
     for (index, new) in ordered.iter().enumerate() {
         let earlier = ordered[..index].iter().filter(|old| old.pod == new.pod);
         let Some(old) = earlier.max_by_key(|old| old.last_ms) else { continue };
         replacements += 1;
         let skew_ms = if old.node == new.node { 0 } else { skew_ms };
         if old.last_ms > new.first_ms + skew_ms {
-            let (pod, late) = (&new.pod, span(old.last_ms - new.first_ms));
+            let pod = &new.pod;
+            let late = span(old.last_ms - new.first_ms);
             overlaps
                 .push(format!("{pod} made progress on {} {late} after it started on {}", old.node, new.node));
         }

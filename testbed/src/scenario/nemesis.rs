@@ -110,7 +110,8 @@ impl Nemesis<'_> {
         Ok(move |node: &String| {
             let names = |value: &serde_json::Value| value.to_string().contains(&format!("\"{node}\""));
             items(&list["items"]).any(|object| {
-                let (spec, owner) = (&object["spec"], text(object, "/metadata/ownerReferences/0/kind"));
+                let spec = &object["spec"];
+                let owner = text(object, "/metadata/ownerReferences/0/kind");
                 let has_data = items(&spec["volumes"]).any(|volume| volume["hostPath"].is_object())
                     && text(object, "/metadata/namespace") != "chaos";
                 let pinned =
@@ -156,7 +157,8 @@ impl Nemesis<'_> {
 
     /// Waits for convergence, then records the state of the cluster.
     pub fn settle(&mut self, limit: Duration) -> Result<bool, RunError> {
-        let (session, at_ms) = (self.session, self.session.now_ms());
+        let session = self.session;
+        let at_ms = self.session.now_ms();
         let mut problems = Vec::new();
         let waited = session.wait("convergence", limit, || {
             problems =
@@ -166,7 +168,8 @@ impl Nemesis<'_> {
         if let Err(RunError::Interrupted) = waited {
             return Err(RunError::Interrupted);
         }
-        let (converged, took_ms) = (problems.is_empty(), session.now_ms() - at_ms);
+        let converged = problems.is_empty();
+        let took_ms = session.now_ms() - at_ms;
         session.note(if converged {
             "converged".to_owned()
         } else {

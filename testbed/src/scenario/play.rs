@@ -35,7 +35,8 @@ pub struct Chaos<'a> {
 }
 
 pub fn scenario(session: &mut Session, scenario: &Scenario, seed: u64) -> Result<Outcome, RunError> {
-    let (mut rng, probers) = (StdRng::seed_from_u64(seed), probers(scenario));
+    let mut rng = StdRng::seed_from_u64(seed);
+    let probers = probers(scenario);
     let inside = probers.iter().any(|prober| prober.probe.from == Origin::Cluster);
     deploy::install(session, scenario, inside, &mut rng)?;
     let checks_freshness = scenario.timeline.iter().any(|step| matches!(step.action, Action::CheckFreshness));
@@ -62,8 +63,9 @@ pub fn scenario(session: &mut Session, scenario: &Scenario, seed: u64) -> Result
 }
 
 pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> Result<Outcome, RunError> {
-    let (mut rng, probers, mut histories) =
-        (StdRng::seed_from_u64(chaos.seed), probers(scenario), Histories::default());
+    let mut rng = StdRng::seed_from_u64(chaos.seed);
+    let probers = probers(scenario);
+    let mut histories = Histories::default();
     for node in session.cluster.nodes() {
         histories.before.insert(node.name.clone(), workloads::resources(session, &node.name)?);
     }
@@ -71,8 +73,12 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
     let workloads = Workloads::install(session, histories)?;
     deploy::wait_until_ready(session, &probers)?;
     session.begin();
-    let (session, stop, observer) = (&*session, AtomicBool::new(false), Observer::default());
-    let (workloads, observer, probers) = (&workloads, &observer, &probers[..]);
+    let session = &*session;
+    let stop = AtomicBool::new(false);
+    let observer = Observer::default();
+    let workloads = &workloads;
+    let observer = &observer;
+    let probers = &probers[..];
     let mut nemesis =
         Nemesis { session, observer, workloads, probers, rng, executed: 0, failures: Vec::new() };
     let (played, duration_ms) = clock::threads(|scope| {
@@ -107,7 +113,8 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
 }
 
 fn episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> Result<(), RunError> {
-    let (session, workloads) = (nemesis.session, nemesis.workloads);
+    let session = nemesis.session;
+    let workloads = nemesis.workloads;
     let sabotage = |first: bool| {
         let mut due = chaos.sabotage.iter().filter(|sabotage| sabotage.comes_first() == first);
         due.try_for_each(|sabotage| sabotage.commit(session, workloads))

@@ -62,7 +62,8 @@ impl Registry {
         nodes.retain(|node| node.state == NodeState::Running);
         let Some(node) = nodes.get(turn as usize % nodes.len().max(1)) else { return Ok(None) };
         let resolve = format!("registry.skein:5000:{}", node.address);
-        let (ca, login) = (self.directory.path().join("ca.crt"), format!("{USER}:{PASSWORD}"));
+        let ca = self.directory.path().join("ca.crt");
+        let login = format!("{USER}:{PASSWORD}");
         let ca = ca.to_string_lossy();
         let curl = [
             "curl",
@@ -94,7 +95,8 @@ impl Registry {
             [(&layer, upload(&layer)), (&config, upload(&config)), (&manifest, tag)]
         {
             fs::write(&file, body)?;
-            let (data, header) = (format!("@{}", file.display()), format!("Content-Type: {kind}"));
+            let data = format!("@{}", file.display());
+            let header = format!("Content-Type: {kind}");
             let url = format!("{REPOSITORY}/{path}");
             let args = ["-X", method, "-H", &header, "--data-binary", &data, "-w", "%{http_code}", &url];
             if self.curl(session, number, &args)?.as_deref() != Some("201") {
@@ -108,14 +110,15 @@ impl Registry {
         let parts = image(number)?;
         let [layer, config] =
             [&parts[0], &parts[1]].map(|blob| format!("{REPOSITORY}/blobs/{}", digest(blob)));
-        let (accept, manifest) =
-            (format!("Accept: {MANIFEST_TYPE}"), format!("{REPOSITORY}/manifests/{number}"));
+        let accept = format!("Accept: {MANIFEST_TYPE}");
+        let manifest = format!("{REPOSITORY}/manifests/{number}");
         Ok(self.curl(session, turn, &["-H", &accept, &layer, &config, &manifest])? == Some(parts.concat()))
     }
 
     /// The images that can be pulled with exactly the bytes that were pushed.
     pub fn pull_all(&self, session: &Session, mut missing: Vec<u64>) -> Result<BTreeSet<u64>, RunError> {
-        let (mut found, mut deadline) = (BTreeSet::new(), None);
+        let mut found = BTreeSet::new();
+        let mut deadline = None;
         for round in 1.. {
             for &number in &missing {
                 if self.is_intact(session, number, number + round)? {

@@ -130,7 +130,8 @@ impl Workloads {
         else {
             return;
         };
-        let (at_ms, script) = (session.now_ms(), format!("{FIND_PROBER}{CROSS}"));
+        let at_ms = session.now_ms();
+        let script = format!("{FIND_PROBER}{CROSS}");
         let Ok(output) =
             session.cluster.run(node, &["sh", "-c", &script, guarded, private], b"", REQUEST_LIMIT * 2)
         else {
@@ -217,7 +218,8 @@ impl Workloads {
         let pushes =
             self.registry.pull_all(session, pushed).inspect_err(|error| session.note(error.to_string())).ok();
         let mut histories = lock(&self.histories);
-        (histories.writes.found, histories.pushes.found) = (writes, pushes);
+        histories.writes.found = writes;
+        histories.pushes.found = pushes;
     }
 
     /// Deletes all pods, and records what remains on each node.

@@ -86,7 +86,8 @@ fn certificates_are_ordered_once_their_names_resolve_and_are_renewed() {
 
 /// Stores a response for `openssl s_server -HTTP`, which adds what Debian's pebble lacks.
 fn mock(world: &World, path: &str, head: &str, body: &Value) {
-    let (body, file) = (body.to_string(), world.host(0).srv_path().join(path));
+    let body = body.to_string();
+    let file = world.host(0).srv_path().join(path);
     std::fs::create_dir_all(file.parent().unwrap()).unwrap();
     let length = body.len();
     std::fs::write(file, format!("HTTP/1.0 {head}\r\nContent-Length: {length}\r\n\r\n{body}")).unwrap();
@@ -104,7 +105,8 @@ fn certificate_id(world: &World, host: usize) -> String {
         let digits = line.unwrap().trim().replace("serial=", "").replace("keyid", "").replace(':', "");
         (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
     };
-    let (mut serial, key) = (bytes(text.lines().next()), bytes(text.lines().nth(2)));
+    let mut serial = bytes(text.lines().next());
+    let key = bytes(text.lines().nth(2));
     if serial[0] >= 0x80 {
         serial.insert(0, 0);
     }

@@ -94,7 +94,9 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
         .api(host)
         .watch("/api/v1/namespaces/default/pods?watch=true&labelSelector=app%3Dmeshed")
         .unwrap();
-    ["stuck", "meshed"].into_iter().for_each(|name| world.apply(host, &app(name, 3)));
+    for name in ["stuck", "meshed"] {
+        world.apply(host, &app(name, 3));
+    }
     world.until("the leader waits for the webhook", || server.reviews("/inject").len() == 3);
     assert_eq!(
         server.reviews("/inject")[0]["userInfo"]["username"],
@@ -109,7 +111,8 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
     });
     quotas::let_pods_fail_over(world, host, world.host(leader).name());
     // A pod that was placed on the dead node is replaced, in the transaction that deletes it.
-    let (mut created, mut running) = (0, std::collections::BTreeSet::new());
+    let mut created = 0;
+    let mut running = std::collections::BTreeSet::new();
     for event in events {
         let pod = &event["object"];
         assert_eq!(pod["spec"]["containers"][1]["name"], "sidecar", "{event}");
@@ -197,7 +200,9 @@ fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
     assert_fails(world.api(1).post(MAPS, &map("a")), "its patch leads to an invalid object");
     // Even a webhook that denies everything can be replaced.
     configure(world, 0, "validating", &[webhook(server, "deny", "*/*", "")]);
-    ["mutating", "validating"].into_iter().for_each(|kind| configure(world, 0, kind, &[]));
+    for kind in ["mutating", "validating"] {
+        configure(world, 0, kind, &[]);
+    }
     server.forget();
 }
 

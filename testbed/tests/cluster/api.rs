@@ -246,7 +246,9 @@ pub fn the_socket_is_for_root_alone(world: &World) {
 pub fn pages_of_a_list_show_one_moment_whichever_agent_is_asked(world: &World) {
     let maps = world.own_maps("pages");
     let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "pages"}});
-    ["a", "c", "e", "g"].iter().for_each(|name| world.apply(0, &map(name)));
+    for name in ["a", "c", "e", "g"].iter() {
+        world.apply(0, &map(name));
+    }
     let names = |list: &serde_json::Value| -> Vec<String> {
         let items = list["items"].as_array().cloned().unwrap_or_default();
         let names = items.iter().map(|item| item["metadata"]["name"].as_str().unwrap_or("").to_string());
@@ -254,7 +256,9 @@ pub fn pages_of_a_list_show_one_moment_whichever_agent_is_asked(world: &World) {
     };
     let first = world.api(0).get(&format!("{maps}?limit=2")).unwrap();
     assert_eq!(names(&first), ["a", "c"]);
-    ["b", "f"].iter().for_each(|name| world.apply(0, &map(name)));
+    for name in ["b", "f"].iter() {
+        world.apply(0, &map(name));
+    }
     world.run(0, &["skein", "delete", "-n", "pages", "configmap", "e"]);
     let token = first["metadata"]["continue"].as_str().unwrap();
     let second = world.api(1).get(&format!("{maps}?limit=2&continue={token}")).unwrap();

@@ -72,7 +72,9 @@ pub fn six_applications_run_as_their_authors_mean_them(world: &World) {
 
 fn a_new_version_loses_no_request(world: &World) {
     let url = format!("http://{}/", address(&world.get(0, "service", "site")));
-    let (over, asked, lost) = (AtomicBool::new(false), AtomicUsize::new(0), AtomicUsize::new(0));
+    let over = AtomicBool::new(false);
+    let asked = AtomicUsize::new(0);
+    let lost = AtomicUsize::new(0);
     testbed::clock::threads(|scope| {
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {

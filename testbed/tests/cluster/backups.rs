@@ -104,7 +104,8 @@ fn locks(world: &World, index: usize) -> usize {
 #[test]
 fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_backup() {
     let world = World::of(3, "backups");
-    let (victim, node) = (world.follower(), world.host(world.follower()).name());
+    let victim = world.follower();
+    let node = world.host(world.follower()).name();
     let spare = 3 - victim;
     start_database(&world, node);
     sh(&world, victim, &in_volume(CLAIM, FILES));

@@ -136,7 +136,8 @@ pub fn what_one_machine_builds_the_others_run_and_find_in_the_cache(world: &Worl
     assert_eq!(built(1, "two", "--no-cache").0, 0);
     assert_eq!(built(0, "two", "--build-arg WHO=all -t registry.skein:5000/homemade --push").0, 0);
     let mut pod = pod("homemade", "cat /a /note", "Never");
-    (pod["spec"]["containers"][0]["image"], pod["spec"]["nodeName"]) = (json!("homemade"), json!("host3"));
+    pod["spec"]["containers"][0]["image"] = json!("homemade");
+    pod["spec"]["nodeName"] = json!("host3");
     world.apply(0, &pod);
     world.until("it has run", || world.phase(0, "homemade") == "Succeeded");
     assert_eq!(sh(world, 0, "skein logs homemade"), "'all'\nall\nscript\ntwo\n");

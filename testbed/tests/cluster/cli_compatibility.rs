@@ -34,10 +34,8 @@ pub fn objects_are_found_by_name_without_a_kind(world: &World) {
     world.until("it runs", || typist.output("get pod lone --no-headers").contains("Running"));
     assert_eq!(typist.output("exec lone echo -n a"), "a", "without --");
     assert_eq!(typist.output("logs lone --since=1h --tail=1"), "two\n");
-    let (name, two) = (
-        "jsonpath='{.items[*].metadata.name}'",
-        "custom-columns=N:.metadata.name,C:.spec.containers[0].name",
-    );
+    let name = "jsonpath='{.items[*].metadata.name}'";
+    let two = "custom-columns=N:.metadata.name,C:.spec.containers[0].name";
     assert_eq!(typist.output(&format!("get pods --field-selector metadata.name=lone -o {name}")), "lone");
     assert_eq!(typist.output(&format!("get pod lone -o '{two}'")), "N      C\nlone   c\n");
     world.until("both run", || {
@@ -154,7 +152,9 @@ pub fn type_lines(world: &World, paragraph: &str, namespace: &str, files: &[(&st
     world.own_maps(namespace);
     let directory = world.host(0).srv_path().join(namespace);
     std::fs::create_dir(&directory).unwrap();
-    files.iter().for_each(|(name, text)| std::fs::write(directory.join(name), text).unwrap());
+    for (name, text) in files.iter() {
+        std::fs::write(directory.join(name), text).unwrap();
+    }
     let mut wrong = Vec::new();
     for line in paragraph.lines().filter(|line| !line.starts_with('#')) {
         let (code, rest) = line.split_once(' ').unwrap();

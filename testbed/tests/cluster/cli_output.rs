@@ -154,10 +154,9 @@ fn color_is_used_only_on_terminals_that_allow_it(world: &World) {
             let said = command.run().unwrap().stdout;
             let lines = said.lines().filter(|line| line.contains(word));
             let wanted = lines.clone().count() > 0
-                && lines.clone().all(|line| match colours {
-                    true => line.starts_with(&coloured),
-                    false => line.starts_with(word),
-                });
+                && lines
+                    .clone()
+                    .all(|line| if colours { line.starts_with(&coloured) } else { line.starts_with(word) });
             assert!(wanted && colours == said.contains('\u{1b}'), "{line}, NO_COLOR {refused:?}: {said:?}");
         }
         let output = world.host(0).run(line.split(' ')).unwrap();
@@ -227,7 +226,8 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
     let env = |pairs: &[(&str, &str)]| -> Value {
         pairs.iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
     };
-    let (own, kept) = (env(&[("A", "1"), ("B", "2")]), env(&[("A", "one")]));
+    let own = env(&[("A", "1"), ("B", "2")]);
+    let kept = env(&[("A", "one")]);
     assert_eq!(apply(&of_two(("small:1", kept.clone()), ("small:1", own))), "deployment.apps/two created\n");
     // A field of another writer, which kubectl must preserve.
     let path = "/apis/apps/v1/namespaces/default/deployments/two";

@@ -18,7 +18,8 @@ use crate::world::World;
 
 /// Runs a web server on a host, and returns its address.
 fn serve(world: &World, host: usize, name: &str) -> String {
-    let (node, label) = (world.host(host).name(), format!("app={name}"));
+    let node = world.host(host).name();
+    let label = format!("app={name}");
     let words = ["skein", "run", "-d", "--stop-timeout=0", "--restart=always", "--node", node, "-l", &label];
     world.run(host, &[&words[..], &["--name", name, "small:1", "sh", "-c", TELL]].concat());
     world.get(host, "pod", name)["status"]["podIP"].as_str().unwrap().into()
@@ -46,7 +47,9 @@ fn own_ranges_and_port_carry_traffic_through_failover_restart_and_restore() {
         sh(world, host, &format!("{link} && ip addr add 10.42.7.{}/15 dev other", host + 1));
     }
     sh(world, 0, "skein init --pod-cidr 172.24.0.0/14 --service-cidr 192.168.128.0/20 --vxlan-port 8472");
-    (1..3).for_each(|host| world.join(0, host));
+    for host in 1..3 {
+        world.join(0, host);
+    }
     world.until("three voters", || world.status(0).is_some_and(|status| status["voters"][2].is_string()));
     world.load_image(0);
     let settings = "Network:   pods 172.24.0.0/14, Services 192.168.128.0/20, VXLAN port 8472\n";
@@ -63,7 +66,8 @@ fn own_ranges_and_port_carry_traffic_through_failover_restart_and_restore() {
     refused(world, 0, "skein init --vxlan-port 9", &["already a member"]);
 
     let first = leader(world, 0).unwrap();
-    let (near, far) = ((first + 1) % 3, (first + 2) % 3);
+    let near = (first + 1) % 3;
+    let far = (first + 2) % 3;
     serve(world, near, "client");
     let address = serve(world, far, "web");
     assert!(address.starts_with(&format!("172.24.{far}.")), "{address}");

@@ -22,7 +22,8 @@ fn response(world: &World, path: &str, headers: &str, end: &[u8]) -> String {
             .unwrap();
     socket.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
     write!(socket, "GET {path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n").unwrap();
-    let (mut bytes, mut chunk) = (Vec::new(), [0; 4096]);
+    let mut bytes = Vec::new();
+    let mut chunk = [0; 4096];
     while !bytes.windows(end.len()).any(|window| window == end) {
         let count = socket.read(&mut chunk).unwrap_or(0);
         assert!(count > 0, "{path}: {}", String::from_utf8_lossy(&bytes));
@@ -111,10 +112,9 @@ pub fn a_volume_is_given_to_the_pods_group(world: &World) {
         run_to_end(world, &user)
     };
     let member = |policy: Value| json!({"runAsUser": 1000, "fsGroup": 2000, "fsGroupChangePolicy": policy});
-    let (write, read) = (
-        "umask 077; busybox rm -rf /v/a; busybox mkdir /v/a; echo x > /v/a/f; busybox chgrp -R 5 /v/a",
-        "cat /v/a/f 2>/dev/null || echo denied",
-    );
+    let write =
+        "umask 077; busybox rm -rf /v/a; busybox mkdir /v/a; echo x > /v/a/f; busybox chgrp -R 5 /v/a";
+    let read = "cat /v/a/f 2>/dev/null || echo denied";
     run("group-1", json!({}), write);
     assert_eq!(run("group-2", member(json!("OnRootMismatch")), read), "x\n");
     run("group-3", json!({}), write);

@@ -23,7 +23,9 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
     let voters = world.status(0).unwrap()["voters"].as_array().unwrap().clone();
     let (voters, observers): (Vec<_>, Vec<_>) =
         (0..5).partition(|index| voters.contains(&json!(world.host(*index).name())));
-    let (voter, reader, writer) = (voters[0], observers[0], observers[1]);
+    let voter = voters[0];
+    let reader = observers[0];
+    let writer = observers[1];
     let mut quiet =
         pod("quiet", "echo first; until [ -e /go ]; do sleep 0.1; done; echo second; sleep 1000", "Never");
     quiet["spec"]["nodeName"] = json!(world.host(writer).name());
@@ -37,7 +39,8 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
     // A node that starts connects to all others. Only some of those connections are needed for long.
     let all = |name| (0..5).map(|index| metric(&world, index, name)).sum::<usize>();
     let followed = testbed::clock::now();
-    let (open, opened) = (all("skein_mesh_connections"), all("skein_mesh_connections_opened_total"));
+    let open = all("skein_mesh_connections");
+    let opened = all("skein_mesh_connections_opened_total");
     world.until("connections close, and the log has been silent for longer than that takes", || {
         followed.elapsed() > Duration::from_secs(28) && all("skein_mesh_connections") < open
     });

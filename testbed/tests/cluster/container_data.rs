@@ -251,7 +251,8 @@ fn while_sending(socket: &UdpSocket, to: &str, test: impl FnOnce()) {
 #[test]
 fn udp_flows_that_began_earlier_reach_a_port_once_it_is_published() {
     let world = &World::of(1, "udp-flows");
-    let (sh, node) = (Shell(world), world.host(0).address());
+    let sh = Shell(world);
+    let node = world.host(0).address();
     let outside = || world.bed.outside().within(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     let inside = || world.host(0).within(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
     let run = |ports: &str| {
@@ -273,7 +274,8 @@ fn udp_flows_that_began_earlier_reach_a_port_once_it_is_published() {
 
     // The previous container sent first, from the published port, as a VPN peer does.
     run("-p 514:514/udp");
-    let (init, pid) = (world.host(0).init_pid().unwrap(), sh.run("busybox pidof sleep"));
+    let init = world.host(0).init_pid().unwrap();
+    let pid = sh.run("busybox pidof sleep");
     let network = File::open(format!("/proc/{init}/root/proc/{pid}/ns/net")).unwrap();
     let bind = || setns(&network, CloneFlags::CLONE_NEWNET).map(|()| UdpSocket::bind("0.0.0.0:514"));
     let own = world.host(0).within(bind).unwrap().unwrap().unwrap();

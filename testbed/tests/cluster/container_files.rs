@@ -111,10 +111,11 @@ fn process_settings(sh: &Shell<'_>) {
         (&format!("skein exec -u 5:5 set sh -c '{show}'"), &shown(5)),
         ("skein logs set", &shown(0)),
         // Recent kernels ignore the soft limit of cgroup v1, which an event reports.
-        match is_v1 {
-            true => ("skein describe pod set | grep -c 'LimitNotApplied.*memory reservation'", "1"),
-            false => ("skein exec set cat /sys/fs/cgroup/memory.low", "33554432"),
-        },
+        if is_v1 {
+("skein describe pod set | grep -c 'LimitNotApplied.*memory reservation'", "1")
+} else {
+("skein exec set cat /sys/fs/cgroup/memory.low", "33554432")
+},
         (&cgroup("memory/memory.memsw.limit_in_bytes", "memory.swap.max"), if is_v1 { "100663296" } else { "33554432" }),
         (&cgroup("cpu/cpu.shares", "cpu.weight"), if is_v1 { "2048" } else { "174" }),
         ("skein exec set sh -c 'for d in /dev/sensor /dev/dri/card /opt/zero; do head -c 3 $d | wc -c; done'", "3 3 3"),
@@ -227,7 +228,8 @@ fn failures(sh: &Shell<'_>) {
     sh.run("skein rm -v fixed");
     assert_fails(upload, "removed during the copy");
 
-    let (upload, agent) = (sh.stalled_upload("rules"), node.agent_pid().unwrap());
+    let upload = sh.stalled_upload("rules");
+    let agent = node.agent_pid().unwrap();
     node.kill_agent(Signal::SIGKILL).unwrap();
     node.agent_after(agent, Duration::from_secs(10)).unwrap();
     assert_fails(upload, "the copy is incomplete");

@@ -140,7 +140,8 @@ pub fn a_paused_container_is_frozen_until_it_is_resumed_or_stopped(world: &World
 #[test]
 fn container_states_survive_a_killed_agent_and_follow_docker_after_a_reboot() {
     let world = &World::of(3, "lifecycle");
-    let (user, host) = (User::new(world, "surviving"), world.host(0));
+    let user = User::new(world, "surviving");
+    let host = world.host(0);
     for (name, flags) in [
         ("always", "--restart always"),
         ("unless", "--restart unless-stopped"),

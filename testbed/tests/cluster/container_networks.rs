@@ -79,7 +79,8 @@ fn a_container_joins_and_leaves_networks_and_keeps_them_through_failures() {
     {
         reaches(world, from, to, server);
     }
-    let (in_front, in_back) = (address(world, "app", "front"), address(world, "app", "back"));
+    let in_front = address(world, "app", "front");
+    let in_back = address(world, "app", "back");
     assert_eq!(fetch(world, "app", "db:8080"), format!("db {in_back}\nexit 0\n"));
     assert_eq!(fetch(world, "db", "app:8080"), format!("app {FIXED}\nexit 0\n"));
     assert!(sh(world, 0, "skein exec db ip link show eth0").contains("02:42:ac:11:00:02"));
@@ -273,7 +274,9 @@ fn own_servers_get_the_other_names(world: &World) {
         netfabric::inside(of_hole.as_ref(), || UdpSocket::bind("127.0.0.1:53")),
     ];
     let sockets = sockets.map(|socket| socket.unwrap());
-    sockets.iter().for_each(|socket| socket.set_nonblocking(true).unwrap());
+    for socket in sockets.iter() {
+        socket.set_nonblocking(true).unwrap();
+    }
     let ask = |line: String| {
         let process = world
             .host(1)
@@ -281,7 +284,9 @@ fn own_servers_get_the_other_names(world: &World) {
             .unwrap();
         let path = world.host(1).srv_path().join("answer");
         world.until(&line, || {
-            sockets.iter().zip(1..).for_each(|(socket, last)| serve_dns(socket, [192, 0, 2, last]));
+            for (socket, last) in sockets.iter().zip(1..) {
+                serve_dns(socket, [192, 0, 2, last]);
+            }
             path.exists()
         });
         process.wait(Duration::from_secs(10)).unwrap();

@@ -73,7 +73,8 @@ fn an_ownership_cycle_is_deleted(world: &World) {
 }
 
 fn a_namespace_deletes_its_pods_first(world: &World) {
-    let (api, namespace) = (world.api(0), "/api/v1/namespaces/leaving");
+    let api = world.api(0);
+    let namespace = "/api/v1/namespaces/leaving";
     let maps = world.own_maps("leaving");
     api.post(&maps, &json!({"metadata": {"name": "settings"}})).unwrap();
     let mut held = pod("held", "sleep 600", "Never");

@@ -31,15 +31,19 @@ fn widget_definition() -> Value {
 
 pub fn commands_handle_custom_kinds(world: &World) {
     let object = |version: &str, kind: &str| json!({"apiVersion": format!("{GROUP}/{version}"), "kind": kind, "metadata": {"name": "a"}});
-    let (mut objects, mut definitions) = (vec![object("v1", "Widget")], vec![widget_definition()]);
-    (objects[0]["spec"], objects[0]["items"]) = (json!({"color": "red", "size": 2}), json!([1]));
+    let mut objects = vec![object("v1", "Widget")];
+    let mut definitions = vec![widget_definition()];
+    objects[0]["spec"] = json!({"color": "red", "size": 2});
+    objects[0]["items"] = json!([1]);
     for (kind, plural) in [("Service", "services"), ("Secret", "secrets"), ("Deployment", "deployments")] {
         let mut namesake = object("v1", kind);
         namesake["data"] = json!({"note": "visible"});
         objects.push(namesake);
         definitions.push(definition(GROUP, "v1", kind, plural));
     }
-    definitions[..3].iter_mut().for_each(|one| one["spec"]["names"]["categories"] = json!(["toys"]));
+    for one in definitions[..3].iter_mut() {
+        one["spec"]["names"]["categories"] = json!(["toys"]);
+    }
     let mut large = definition(GROUP, "v1", "Large", "larges");
     large["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] =
         json!({"spec": {"type": "string", "description": "x".repeat(300_000)}});

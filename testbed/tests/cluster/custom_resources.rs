@@ -32,7 +32,8 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
     let collection =
         |namespace: &str, plural: &str| format!("/apis/a.test/v1/namespaces/{namespace}/{plural}");
     let named = |name: &str| json!({"metadata": {"name": name}, "spec": {"replicas": 3, "type": "NodePort"}});
-    let (follower, maps) = (world.follower(), "/api/v1/namespaces/default/configmaps");
+    let follower = world.follower();
+    let maps = "/api/v1/namespaces/default/configmaps";
 
     // A node that has missed a definition does not deny that the kind exists.
     let names: Vec<&str> = world.bed.hosts().iter().map(|host| host.name()).collect();
@@ -58,7 +59,8 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
         );
     }
     let follower = world.follower();
-    let (api, services) = (world.api(follower), collection("default", "services"));
+    let api = world.api(follower);
+    let services = collection("default", "services");
     let [owner, parent] = ["owner", "parent"].map(|name| api.post(&services, &named(name)).unwrap());
     assert_eq!(owner["spec"], named("")["spec"]);
     let child = api.post(&services, &owned_by("child", &owner)).unwrap();
@@ -113,7 +115,8 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
 fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresses() {
     let world = &World::of(1, "takeover");
     web(world, 1);
-    let (api, issuers) = (world.api(0), "/apis/cert-manager.io/v1/clusterissuers");
+    let api = world.api(0);
+    let issuers = "/apis/cert-manager.io/v1/clusterissuers";
     let acme = json!({"server": "https://127.0.0.1:1/dir", "privateKeySecretRef": {"name": "account"}, "solvers": [{"http01": {}}]});
     let before = api.post(issuers, &json!({"metadata": {"name": "old"}, "spec": {"acme": acme}})).unwrap();
     let vault = json!({"metadata": {"name": "new"}, "spec": {"vault": {}}});
@@ -157,10 +160,8 @@ fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresse
 
     // Certificates go the same way, and the built-in Issuers then sign only for Ingresses.
     api.post(DEFINITIONS, &definition("cert-manager.io", "v1", "Certificate", "certificates")).unwrap();
-    let (base, spec) = (
-        "/apis/cert-manager.io/v1/namespaces/default",
-        json!({"secretName": "c", "commonName": "c", "issuerRef": {"name": "missing"}}),
-    );
+    let base = "/apis/cert-manager.io/v1/namespaces/default";
+    let spec = json!({"secretName": "c", "commonName": "c", "issuerRef": {"name": "missing"}});
     api.post(&format!("{base}/certificates"), &json!({"metadata": {"name": "c"}, "spec": spec})).unwrap();
     api.post(
         &format!("{base}/issuers"),

@@ -75,7 +75,8 @@ fn a_new_namespace_does_not_get_the_old_logs(world: &World, host: usize) {
     logged(world, host, "team", "app", "private");
     delete(world, "team", "app", "private");
     let list = world.api(0).get("/skein/v1/deleted-pods/team").unwrap();
-    let (node, uid) = (world.host(host).name(), list["pods"][0]["uid"].as_str().unwrap());
+    let node = world.host(host).name();
+    let uid = list["pods"][0]["uid"].as_str().unwrap();
     let is_refused = |path: &str| {
         let path = format!("/skein/v1/deleted-pods/{path}/log?node={node}&uid={uid}&container=c");
         world.api(0).get(&path).unwrap_err().to_string().contains("no log of this container was kept")
@@ -196,7 +197,9 @@ fn a_bundle_has_no_secrets_and_is_written_without_a_quorum_or_an_agent() {
         let line = format!("{proxy} exec skein agent --cgroup-parent {}", host.cgroup_parent());
         host.start_program_as_agent(vec!["/bin/sh".into(), "-c".into(), line], false).unwrap();
     }
-    (0..2).for_each(|host| world.until_told_nothing(host));
+    for host in 0..2 {
+        world.until_told_nothing(host);
+    }
     world.unite();
     let secrets = plant_secrets(&world);
     let has = |file: &str, text: &str| {
@@ -231,7 +234,9 @@ fn the_history_records_a_quorum_loss() {
     (1..3).for_each(|host| _ = world.host(host).stop_agent(Signal::SIGKILL).unwrap());
     world.until("there is no leader", || world.status(0).is_some_and(|status| status["leader"].is_null()));
     // Each read waits 3 seconds for a leader, so the outage is longer than an election.
-    (0..2).for_each(|_| drop(world.fails(0, &["skein", "get", "pods"])));
+    for _ in 0..2 {
+        drop(world.fails(0, &["skein", "get", "pods"]));
+    }
     (1..3).for_each(|host| _ = world.host(host).start_agent().unwrap());
     world.until("it is recorded", || {
         let history = attempt(&world, 0, "skein cluster history");

@@ -27,7 +27,9 @@ pub fn with_small_disks(hosts: usize, name: &str) -> World {
         world.until_told_nothing(index);
     }
     world.run(0, &["skein", "init"]);
-    (1..hosts).for_each(|index| world.join(0, index));
+    for index in 1..hosts {
+        world.join(0, index);
+    }
     let voters = raft_store::autopilot::wanted_voters(hosts, None);
     world.until("the voters vote", || {
         (0..hosts).all(|index| {
@@ -124,10 +126,10 @@ fn pods_go_elsewhere_while_a_disk_is_full_and_those_that_wait_there_begin_when_t
     let world = World::untouched(2, "pressure");
     world.run(1, &["mkdir", "-p", data]);
     world.run(1, &["mount", "-t", "tmpfs", "-o", "size=256m,mode=700", "small", data]);
-    (0..2).for_each(|index| {
+    for index in 0..2 {
         world.host(index).start_agent().unwrap();
         world.until_told_nothing(index);
-    });
+    }
     world.run(0, &["skein", "init"]);
     world.join(0, 1);
     world.load_image(0);
@@ -169,10 +171,14 @@ fn two_full_disks_of_three_are_named_to_whoever_writes_and_writes_go_on_when_the
     let world = with_small_disks(3, "full2");
     let leading = leader(&world, 0).unwrap();
     let full: Vec<usize> = (0..3).filter(|index| *index != leading).collect();
-    full.iter().for_each(|index| fill(&world, *index));
-    let (mut written, mut told) = (Vec::new(), String::new());
+    for index in full.iter() {
+        fill(&world, *index);
+    }
+    let mut written = Vec::new();
+    let mut told = String::new();
     while told.is_empty() {
-        let (name, began) = (format!("m{}", written.len()), testbed::clock::now());
+        let name = format!("m{}", written.len());
+        let began = testbed::clock::now();
         match write(&world, leading, &name) {
             Ok(()) => written.push(name),
             Err(why) => told = why,

@@ -62,7 +62,8 @@ fn nodes_behind_nat_use_their_advertised_addresses() {
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     assert_eq!(join[2], format!("{}:7443", public(0)));
     let advertising = |address| [&join[..], &["--advertise-address", address]].concat();
-    let (second, third) = (public(1), public(2));
+    let second = public(1);
+    let third = public(2);
     for wrong in [join.clone(), advertising("203.0.113.99")] {
         let refusal = world.fails(1, &wrong);
         assert!(refusal.contains(&format!("use --advertise-address {second}")), "{refusal}");
@@ -153,8 +154,11 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
     let maps = world.own_maps("distant");
     let write = |index: usize| world.api(index).post(&maps, &json!({"metadata": {"generateName": "a-"}}));
     let count = |text| (0..3).map(|index| logged(&world, index, text)).sum::<usize>();
-    let (term, suspicions) = (world.status(0).unwrap()["term"].clone(), count("suspected nodes changed"));
-    (0..45).for_each(|round| drop(write(round % 3).unwrap()));
+    let term = world.status(0).unwrap()["term"].clone();
+    let suspicions = count("suspected nodes changed");
+    for round in 0..45 {
+        drop(write(round % 3).unwrap());
+    }
     assert_eq!(count("suspected nodes changed"), suspicions);
 
     // At factor 1, this outage would cause an election and a death.
@@ -167,7 +171,9 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
         .unwrap();
     std::thread::sleep(Duration::from_millis(1_400));
     world.bed.heal().unwrap();
-    (0..3).for_each(|index| drop(write(index).unwrap()));
+    for index in 0..3 {
+        drop(write(index).unwrap());
+    }
     assert_eq!(world.status(0).unwrap()["term"], term);
     assert_eq!(count("a majority of the voters had no response"), 0);
 
@@ -184,7 +190,9 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
 fn the_timeout_factor_can_be_raised_after_the_links_have_become_slow() {
     let world = World::bare(3, "slowed");
     world.run(0, &["skein", "init"]);
-    (1..3).for_each(|index| world.join(0, index));
+    for index in 1..3 {
+        world.join(0, index);
+    }
     until_three_voters(&world);
     let distance = Distance::between_hosts(&world.bed).unwrap();
     // One round trip now takes longer than a read waits before its first retry.

@@ -46,7 +46,8 @@ impl Checks<'_> {
     }
 
     fn put(&self, repository: &str, name: &str, kind: &str, manifest: &Value) -> Digest {
-        let (text, target) = (manifest.to_string(), format!("/v2/{repository}/manifests/{name}"));
+        let text = manifest.to_string();
+        let target = format!("/v2/{repository}/manifests/{name}");
         let put = self.ask("PUT", &target, &of_type(kind), text.as_bytes(), (201, ""));
         let digest = Digest::of(text.as_bytes());
         self.holds(&format!("{target}: {put:?}"), put.header("docker-content-digest") == digest.to_string());
@@ -148,7 +149,8 @@ fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
         is_there(bytes);
     }
 
-    let (bytes, digest) = (b"0123456789", Digest::of(b"0123456789"));
+    let bytes = b"0123456789";
+    let digest = Digest::of(b"0123456789");
     let from = |first: usize, last: usize| format!("content-range: {first}-{last}\r\n");
     let upload = checks.begin("spec/a");
     let first = checks.ask("PATCH", &upload, &from(0, 3), &bytes[..4], (202, ""));
@@ -315,17 +317,19 @@ fn what_is_about_a_manifest_is_found(checks: &Checks) {
         let mut manifest = artifact(kind, b"layer");
         manifest["subject"] = descriptor(MANIFEST, subject);
         manifest["annotations"] = json!({"of": kind});
-        let (text, digest) = (manifest.to_string(), Digest::of(manifest.to_string().as_bytes()));
+        let text = manifest.to_string();
+        let digest = Digest::of(manifest.to_string().as_bytes());
         let at = format!("/v2/spec/a/manifests/{digest}");
         let put = checks.ask("PUT", &at, &of_type(MANIFEST), text.as_bytes(), (201, ""));
         let said = put.header("oci-subject") == Digest::of(subject).to_string();
         checks.holds("the subject is understood", said);
         let mut descriptor = descriptor(MANIFEST, text.as_bytes());
-        (descriptor["artifactType"], descriptor["annotations"]) = (json!(kind), json!({"of": kind}));
+        descriptor["artifactType"] = json!(kind);
+        descriptor["annotations"] = json!({"of": kind});
         descriptor
     };
-    let (signature, bill) =
-        (about("text/signature", subject.as_bytes()), about("text/bill", subject.as_bytes()));
+    let signature = about("text/signature", subject.as_bytes());
+    let bill = about("text/bill", subject.as_bytes());
     about("text/early", b"a manifest that comes later");
     let (both, _) = listed("");
     checks.holds(&format!("both: {both:?}"), both.len() == 2 && both.contains(&bill));
@@ -341,7 +345,8 @@ fn what_is_about_a_manifest_is_found(checks: &Checks) {
 
 fn what_is_deleted_is_gone(checks: &Checks) {
     let manifest = artifact("text/x", b"layer").to_string();
-    let (digest, layer) = (Digest::of(manifest.as_bytes()), Digest::of(b"layer"));
+    let digest = Digest::of(manifest.as_bytes());
+    let layer = Digest::of(b"layer");
     let at = |what: &str| format!("/v2/spec/a/{what}");
     let by_digest = at(&format!("manifests/{digest}"));
     checks.ask("DELETE", &at("manifests/one"), "", b"", (202, ""));

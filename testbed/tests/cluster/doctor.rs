@@ -97,7 +97,9 @@ fn apply_advice(world: &World, host: usize, report: &str) {
 
 #[track_caller]
 fn assert_contains(report: &str, parts: &[&str]) {
-    parts.iter().for_each(|part| assert!(report.contains(part), "{part:?} is not in:\n{report}"));
+    for part in parts.iter() {
+        assert!(report.contains(part), "{part:?} is not in:\n{report}");
+    }
 }
 
 #[track_caller]

@@ -133,9 +133,10 @@ fn has_blob(world: &World, host: usize, blob: &[u8]) -> bool {
 
 /// Makes a host refuse new blobs, or accept them again.
 fn refuse_blobs(world: &World, host: usize, refuses: bool) {
-    match refuses {
-        true => world.run(host, &["mount", "-t", "tmpfs", "-o", "ro", "none", STAGING]),
-        false => world.run(host, &["umount", STAGING]),
+    if refuses {
+        world.run(host, &["mount", "-t", "tmpfs", "-o", "ro", "none", STAGING]);
+    } else {
+        world.run(host, &["umount", STAGING]);
     };
 }
 
@@ -162,7 +163,8 @@ fn retiring_two_of_three_nodes_keeps_every_acknowledged_image() {
     testbed::clock::threads(|scope| {
         scope.spawn(|| {
             for (number, client) in clients[1..].iter().cycle().enumerate().take(200) {
-                let (is_last, layer) = (is_drained.load(Ordering::Relaxed), format!("layer {number}"));
+                let is_last = is_drained.load(Ordering::Relaxed);
+                let layer = format!("layer {number}");
                 world.until("a push is acknowledged", || {
                     push(client, &format!("t{}", number % 3), layer.as_bytes())
                 });
@@ -188,7 +190,9 @@ fn retiring_two_of_three_nodes_keeps_every_acknowledged_image() {
         let output = reset(world, host) + &succeeds(world, 0, &format!("node rm host{} --force", host + 1));
         assert!(!output.contains("last copy") && !output.contains("could not"), "{output}");
     }
-    layers.iter().for_each(|layer| assert_pullable(&clients[0], layer.as_bytes()));
+    for layer in layers.iter() {
+        assert_pullable(&clients[0], layer.as_bytes());
+    }
     assert_eq!(clients[0].get("/v2/jane/app/manifests/index").json(), index);
     succeeds(world, 0, "save loaded:1 -o /srv/saved.tar");
     assert!(world.get_list(0, "images").iter().all(|image| image["status"]["holders"] == json!(["host1"])));

@@ -44,7 +44,9 @@ fn until_state(world: &World, witness: usize, node: usize, state: &str) {
 /// Asks every node, because one that has just returned may have an old state.
 fn until_healthy(world: &World) {
     for witness in 0..3 {
-        (0..3).for_each(|node| until_state(world, witness, node, "alive"));
+        for node in 0..3 {
+            until_state(world, witness, node, "alive");
+        }
         world.until("every drill has ended", || {
             let history = sh(world, witness, "skein cluster history");
             history.matches("DrillStarted").count() == history.matches("DrillEnded").count()
@@ -79,7 +81,8 @@ impl Bystanders {
     fn on(world: &World, host: usize) -> Bystanders {
         let connect = |port| {
             let listener = world.host(host).within(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)));
-            let (listener, address) = (listener.unwrap().unwrap(), (world.host(host).address(), port));
+            let listener = listener.unwrap().unwrap();
+            let address = (world.host(host).address(), port);
             let client = world.bed.outside().connect(address.into(), Duration::from_secs(5)).unwrap();
             let server = listener.accept().unwrap().0;
             (listener, client, server)
@@ -130,7 +133,9 @@ fn serve_everything(world: &World) -> (usize, Bystanders) {
 fn an_isolation_blocks_only_skein_protects_the_quorum_and_ends_without_an_agent() {
     let world = &World::of(3, "isolate");
     let (victim, bystanders) = serve_everything(world);
-    let (node, witness, third) = (world.host(victim).name(), (victim + 1) % 3, (victim + 2) % 3);
+    let node = world.host(victim).name();
+    let witness = (victim + 1) % 3;
+    let third = (victim + 2) % 3;
     let isolate = format!("isolate {node} --for 10m --yes");
     world.until("drills are disabled", || refusal(world, witness, &isolate).contains("skein chaos enable"));
     chaos(world, witness, "enable");
@@ -236,7 +241,8 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
     world.until("drills are enabled", || world.host(0).run(["skein", "chaos", "enable"]).unwrap().success());
     let leader = world.status(0).unwrap()["leader"].clone();
     let victim = (0..3).find(|host| leader == world.host(*host).name()).unwrap();
-    let (node, witness) = (world.host(victim).name(), (victim + 1) % 3);
+    let node = world.host(victim).name();
+    let witness = (victim + 1) % 3;
     let bystanders = Bystanders::on(world, victim);
     let beat = "trap 'echo TERM >/srv/term' TERM; while :; do read now _ </proc/uptime; echo $now >>/srv/beats; sleep 0.1; done";
     let mut db = workload("StatefulSet", "db", node, beat);

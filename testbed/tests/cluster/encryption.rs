@@ -65,8 +65,12 @@ fn has_mtu(world: &World, mtu: &str) {
 #[test]
 fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_connection() {
     let world = &World::untouched(3, "encryption");
-    (0..3).for_each(|host| start_agent(world, host));
-    (0..3).for_each(|host| world.until_told_nothing(host));
+    for host in 0..3 {
+        start_agent(world, host);
+    }
+    for host in 0..3 {
+        world.until_told_nothing(host);
+    }
     fails(world, 0, "skein init --encrypt", &[NO_MODULE]);
     sh(world, 0, "skein init");
     sh(

@@ -111,7 +111,8 @@ fn pods_are_held_to_their_storage_and_process_limits() {
 
 #[test]
 fn a_full_disk_evicts_the_writer_and_a_container_above_its_limit_keeps_its_files() {
-    let (world, data) = (World::untouched(1, "pressure"), "/var/lib/skein/pods");
+    let world = World::untouched(1, "pressure");
+    let data = "/var/lib/skein/pods";
     world.run(0, &["mkdir", "-p", data]);
     world.run(0, &["mount", "-t", "tmpfs", "-o", "size=64m,mode=700", "small", data]);
     world.host(0).start_agent().unwrap();

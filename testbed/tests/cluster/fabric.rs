@@ -96,7 +96,9 @@ fn a_kernel_without_vxlan_is_named_and_one_that_has_it_is_taken() {
     let words =
         ["/usr/local/bin/testbed", "without-vxlan", "--", "skein", "agent", "--cgroup-parent", &parent];
     world.host(1).start_program_as_agent(words.map(str::to_owned).to_vec(), false).unwrap();
-    (0..2).for_each(|index| world.until_told_nothing(index));
+    for index in 0..2 {
+        world.until_told_nothing(index);
+    }
     world.run(0, &["skein", "init"]);
     let join = world.join_words(0);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
@@ -255,12 +257,18 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
     // No pod without a grace period may precede these: it would stop before all nodes have dropped it from their rules.
     let world = serving_with(3, "agentless", &probed(0));
     world.until("all are ready", || updated(&world));
-    let (over, asked, lost) = (AtomicBool::new(false), AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let over = AtomicBool::new(false);
+    let asked = AtomicUsize::new(0);
+    let lost = Mutex::new(Vec::new());
     let step = Mutex::new(String::new());
     let begin = |name: String| *step.lock() = name;
     testbed::clock::threads(|scope| {
         for host in 0..3 {
-            let (world, over, asked, lost, step) = (&world, &over, &asked, &lost, &step);
+            let world = &world;
+            let over = &over;
+            let asked = &asked;
+            let lost = &lost;
+            let step = &step;
             scope.spawn(move || {
                 while !over.load(Ordering::Relaxed) {
                     asked.fetch_add(1, Ordering::Relaxed);

@@ -28,7 +28,9 @@ fn on_ext4(hosts: usize, name: &str) -> World {
         world.until_told_nothing(index);
     }
     world.run(0, &["skein", "init"]);
-    (1..hosts).for_each(|index| world.join(0, index));
+    for index in 1..hosts {
+        world.join(0, index);
+    }
     until_all_vote(&world);
     world
 }
@@ -74,7 +76,8 @@ fn until_all_vote(world: &World) {
 fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Vec<String> {
     const MORE: usize = 100;
     let others: Vec<usize> = (0..world.bed.hosts().len()).filter(|index| *index != failing).collect();
-    let (stop, acknowledged) = (AtomicBool::new(false), Mutex::new(Vec::new()));
+    let stop = AtomicBool::new(false);
+    let acknowledged = Mutex::new(Vec::new());
     let write_on = |by: usize| {
         for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
             let body = json!({"metadata": {"name": format!("m{by}-{number}")}, "data": {"v": "x"}});
@@ -91,7 +94,9 @@ fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Ve
         || -> Vec<u64> { others.iter().map(|index| world.host(*index).agent().unwrap().starts).collect() };
     let before = starts();
     testbed::clock::threads(|scope| {
-        others.iter().for_each(|by| drop(scope.spawn(|| write_on(*by))));
+        for by in others.iter() {
+            drop(scope.spawn(|| write_on(*by)));
+        }
         // Writers are told to stop whatever happens, or a failed test would never end.
         let seen = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             until_more("writes succeed");
@@ -144,7 +149,9 @@ fn a_disk_that_fails_to_sync_ends_the_agent_and_nothing_is_answered() {
 fn a_voter_whose_syncs_begin_to_fail_ends_alone_and_comes_back_with_all_that_was_acknowledged() {
     let world = World::bare(3, "eio3");
     world.run(0, &["skein", "init"]);
-    (1..3).for_each(|index| world.join(0, index));
+    for index in 1..3 {
+        world.join(0, index);
+    }
     until_all_vote(&world);
     let failing = world.follower();
     kill(&world, failing);
@@ -210,7 +217,9 @@ fn ends_with_a_segment(of: &str, what: &str) {
 fn a_leader_whose_disk_becomes_slow_hands_over_and_stays_a_voter() {
     let world = World::bare(3, "slow");
     world.run(0, &["skein", "init"]);
-    (1..3).for_each(|index| world.join(0, index));
+    for index in 1..3 {
+        world.join(0, index);
+    }
     until_all_vote(&world);
     // Each has a disk that may become slow; the leader's does.
     for index in 0..3 {

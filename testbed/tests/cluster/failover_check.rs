@@ -64,7 +64,9 @@ fn the_prediction_matches_a_real_failure() {
     assert!(matches!(check(&world, &["host9"]), (Some(1), text) if text.contains("not a node")));
     assert_eq!(check(&world, &["--fail-on", "rain"]).0, Some(2));
 
-    workloads(node).iter().for_each(|workload| world.apply(0, workload));
+    for workload in workloads(node).iter() {
+        world.apply(0, workload);
+    }
     world.run(0, &["skein", "run", "-d", "--name", "kept", "--node", node, "small:1", "sleep", "999"]);
     world.until("all pods are ready", || ready(&world, "").values().sum::<u64>() == 11);
     let (code, text) = check(&world, &[]);

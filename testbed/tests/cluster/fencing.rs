@@ -95,8 +95,8 @@ fn a_fenced_pod_pauses_during_quorum_loss_and_keeps_running_without_its_link_to_
         vec![set]
     });
     let before = uid(&world, "db-0");
-    let (node, leader) =
-        (world.host(victim).name(), world.status(0).unwrap()["leader"].as_str().unwrap().to_string());
+    let node = world.host(victim).name();
+    let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     world.bed.partition(&[&[node], &[&leader]]).unwrap();
     let cut = uptime();
     world.until("it outlives its lease", || last_beat(&world, victim, "db") > cut + BEYOND_LEASE);
@@ -121,7 +121,8 @@ fn a_fenced_pod_pauses_during_quorum_loss_and_keeps_running_without_its_link_to_
 #[test]
 fn a_clean_agent_stop_disarms_the_node_until_an_operator_confirms_its_death() {
     let (world, victim) = cluster("disarmed", |node| vec![beating("StatefulSet", "db", node)]);
-    let (before, node) = (uid(&world, "db-0"), world.host(victim).name());
+    let before = uid(&world, "db-0");
+    let node = world.host(victim).name();
     let record =
         || world.get(0, "node", node)["metadata"]["annotations"]["skein.dev/fenced-pods"].to_string();
     assert!(record().contains(":10}"), "{}", record());

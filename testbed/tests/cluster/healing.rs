@@ -38,7 +38,8 @@ impl Drop for Stop<'_> {
 #[expect(clippy::disallowed_methods, reason = "a client or command runs during the failure")]
 fn replicas_return_to_a_node_without_losing_a_request() {
     let world = World::of(3, "rebalance");
-    let (index, name) = (world.follower(), world.host(world.follower()).name().to_string());
+    let index = world.follower();
+    let name = world.host(world.follower()).name().to_string();
     assert!(
         skein(&world, 0, "cluster rebalancing")
             .contains("is on: pods move to a node once it has been healthy for 5m")

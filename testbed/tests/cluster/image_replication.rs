@@ -91,7 +91,8 @@ fn a_holder_with_a_corrupt_blob_is_skipped(world: &World) {
     let kept = holders(world, 0, "second");
     assert_eq!((kept.len(), kept[0]), (2, 0), "the first is asked first");
     let other = (0..3).find(|index| !kept.contains(index)).unwrap();
-    let (good, bad) = (layer(world, 0, kept[1], "second"), layer(world, 0, 0, "second"));
+    let good = layer(world, 0, kept[1], "second");
+    let bad = layer(world, 0, 0, "second");
     let mut bytes = std::fs::read(&bad).unwrap();
     let whole = bytes.clone();
     bytes[whole.len() / 2] ^= 1;

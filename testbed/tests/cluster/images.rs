@@ -49,9 +49,8 @@ fn add(tar: &mut tar::Builder<Vec<u8>>, path: &str, bytes: &[u8]) {
 
 /// The archive with one file changed, or left out.
 fn changed(archive: &[u8], path: &str, change: impl Fn(Vec<u8>) -> Option<Vec<u8>>) -> Vec<u8> {
-    let files = files(archive).into_iter().filter_map(|(name, bytes)| match name == path {
-        true => Some((name, change(bytes)?)),
-        false => Some((name, bytes)),
+    let files = files(archive).into_iter().filter_map(|(name, bytes)| {
+        if name == path { Some((name, change(bytes)?)) } else { Some((name, bytes)) }
     });
     packed(&files.collect::<Vec<_>>())
 }
@@ -59,7 +58,8 @@ fn changed(archive: &[u8], path: &str, change: impl Fn(Vec<u8>) -> Option<Vec<u8
 fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let all = files(good);
     let largest = all.iter().max_by_key(|(_, bytes)| bytes.len()).unwrap();
-    let (layer, size) = (largest.0.clone(), largest.1.len());
+    let layer = largest.0.clone();
+    let size = largest.1.len();
     let in_layer = good.windows(64).position(|window| window == &largest.1[512 * 20..512 * 20 + 64]).unwrap();
     let mut flipped = good.to_vec();
     flipped[in_layer] ^= 1;
@@ -183,7 +183,10 @@ pub fn a_missing_image_is_a_reason_that_kubernetes_users_know_and_its_arrival_st
 /// the password `secret`.
 pub fn registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use<>, String) {
     let name = format!("{}:{port}", world.host(1).address());
-    let (mut scheme, mut tls, mut auth, mut ca) = ("http", String::new(), String::new(), String::new());
+    let mut scheme = "http";
+    let mut tls = String::new();
+    let mut auth = String::new();
+    let mut ca = String::new();
     if is_private {
         certify(world, port);
         let users = "user:$2b$04$fHLtWcBJ99GVKrB3z3BCiuNQFG5Xbxmqv8QIdFdWEinU5hB4LKup2\n";
@@ -291,7 +294,9 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     let folder = "/etc/skein/certs.d/registry.invalid";
     let line =
         format!("mkdir -p {folder} && echo 'server = \"http://registry.invalid\"' > {folder}/hosts.toml");
-    (0..world.bed.hosts().len()).for_each(|host| drop(world.run(host, &["sh", "-c", &line])));
+    for host in 0..world.bed.hosts().len() {
+        drop(world.run(host, &["sh", "-c", &line]));
+    }
     run("of-nowhere", "registry.invalid/app:1", "IfNotPresent", "none");
     says("of-nowhere", "cannot resolve registry host registry.invalid");
 

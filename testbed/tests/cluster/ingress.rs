@@ -62,7 +62,8 @@ pub fn until_told(world: &World, text: &str) {
 
 /// What goes wrong for a client meanwhile.
 fn failures_while(world: &World, act: impl FnOnce() + Send) -> Vec<String> {
-    let (mut failures, is_done) = (Vec::new(), AtomicBool::new(false));
+    let mut failures = Vec::new();
+    let is_done = AtomicBool::new(false);
     testbed::clock::threads(|scope| {
         let acting = scope.spawn(act);
         while !is_done.swap(acting.is_finished(), Relaxed) {
@@ -184,8 +185,8 @@ fn trusted_proxies_take_effect_at_once_and_survive_the_agent() {
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.until("the next agent reads the header", || {
         let limit = std::time::Duration::from_secs(2);
-        let (stream, mut response) =
-            (world.bed.outside().connect(([10, 77, 0, 11], 80).into(), limit), String::new());
+        let stream = world.bed.outside().connect(([10, 77, 0, 11], 80).into(), limit);
+        let mut response = String::new();
         let _ = stream.and_then(|mut stream| {
             stream.write_all(
                 b"PROXY TCP4 192.0.2.1 10.77.0.100 1 80\r\nGET / HTTP/1.0\r\nHost: web.test\r\n\r\n",

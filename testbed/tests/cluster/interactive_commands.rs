@@ -23,8 +23,8 @@ pub fn cp_port_forward_and_attach_reach_a_pod_on_another_node(world: &World) {
         "reached",
         "httpd -p 127.0.0.1:8080 -h /www; read line; echo got $line; exit 7",
         |document| {
-            (document["spec"]["containers"][0]["stdin"], document["spec"]["containers"][0]["stdinOnce"]) =
-                (json!(true), json!(true));
+            document["spec"]["containers"][0]["stdin"] = json!(true);
+            document["spec"]["containers"][0]["stdinOnce"] = json!(true);
         },
     );
     let script = "set -e; cd $(mktemp -d); mkdir -p a/b; echo one > a/b/c; ln -s c a/b/link; head -c 300000 /dev/urandom > big

@@ -25,7 +25,8 @@ fn cert_manager(kind: &str, namespace: &str, name: &str, spec: Value) -> Value {
 }
 
 fn certificate(namespace: &str, name: &str, issuer: Value, mut spec: Value) -> Value {
-    (spec["secretName"], spec["issuerRef"]) = (json!(name), issuer);
+    spec["secretName"] = json!(name);
+    spec["issuerRef"] = issuer;
     cert_manager("Certificate", namespace, name, spec)
 }
 
@@ -57,7 +58,8 @@ fn resolver<'a>(world: &'a World, name: &str, host: usize) -> impl Fn(&str) -> S
 
 /// The response to a merge patch by a user who is not an administrator, but may patch this resource.
 fn patch_as(world: &World, user: &str, resource: &str, path: &str, patch: &Value) -> String {
-    let (base, metadata) = ("/apis/rbac.authorization.k8s.io/v1", json!({"name": user}));
+    let base = "/apis/rbac.authorization.k8s.io/v1";
+    let metadata = json!({"name": user});
     let rule = json!({"verbs": ["patch"], "apiGroups": ["*"], "resources": [resource]});
     let binding = json!({"metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": user}, "subjects": [{"kind": "User", "name": user}]});
     world
@@ -128,9 +130,10 @@ pub fn dns_has_nodes_custom_records_and_forwarders(world: &World) {
 
 pub fn a_ca_issuer_signs_with_an_existing_key_and_explains_failures(world: &World) {
     sh(world, 0, "skein create namespace signing");
-    let (issuer, until) = (json!({"name": "own"}), |text: &str| {
+    let issuer = json!({"name": "own"});
+    let until = |text: &str| {
         world.until(text, || sh(world, 0, "skein get -n signing certificates -o wide").contains(text))
-    });
+    };
     let spec = json!({"dnsNames": ["db.test"], "ipAddresses": ["192.0.2.1"], "usages": ["digital signature", "client auth"],
         "subject": {"organizations": ["shop"]}, "secretTemplate": {"labels": {"a": "b"}}, "privateKey": {"algorithm": "RSA"}});
     assert!(
@@ -169,7 +172,8 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
     let world = &World::of(3, "k3s");
     web(world, 3);
     let survivor = world.follower();
-    let (address, dig) = (format!("10.77.0.1{}", survivor + 1), resolver(world, "client", survivor));
+    let address = format!("10.77.0.1{}", survivor + 1);
+    let dig = resolver(world, "client", survivor);
     let cluster_issuer = |name: &str| json!({"kind": "ClusterIssuer", "name": name});
     let root = json!({"isCA": true, "commonName": "root", "privateKey": {"algorithm": "ECDSA", "size": 384}});
     let brief = json!({"dnsNames": ["brief.test"], "duration": "1h", "renewBefore": "59m50s"});

@@ -123,7 +123,8 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
     let before = generation(&world, 0);
     // Also a machine that cannot open the keyring takes Secrets, and shows them.
     let observer = (0..4).find(|index| !holders.contains(world.host(*index).name())).unwrap();
-    let (text, encoded) = ("canary-in-a-coal-mine", STANDARD.encode("canary-in-a-coal-mine"));
+    let text = "canary-in-a-coal-mine";
+    let encoded = STANDARD.encode("canary-in-a-coal-mine");
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "canary"}, "stringData": {"bird": text}});
     world.apply(observer, &secret);
     world.run(0, &["skein", "kubeconfig"]);
@@ -220,7 +221,9 @@ fn who_is_to_vote_holds_the_keyring_before_and_who_votes_no_longer_loses_it() {
         assert!(voters.is_subset(&holders), "voters {voters:?}, holders {holders:?}");
         voters.len() == 3 && voters == holders && !voters.contains(name)
     };
-    (1..4).for_each(|index| world.join(0, index));
+    for index in 1..4 {
+        world.join(0, index);
+    }
     world.until("three vote and hold", || three_hold_without(""));
     let before = generation(&world, 0);
     let (voters, _) = voters_and_holders(&world, 0).unwrap();
@@ -235,7 +238,9 @@ fn who_is_to_vote_holds_the_keyring_before_and_who_votes_no_longer_loses_it() {
 fn whoever_leads_signs_and_the_first_machine_is_not_needed() {
     let world = World::bare(4, "signs");
     world.run(0, &["skein", "init"]);
-    (1..3).for_each(|index| world.join(0, index));
+    for index in 1..3 {
+        world.join(0, index);
+    }
     // Half-way through the change the first machine, the only voter before it, is still needed.
     world.until("three vote, and the change is through", || {
         let voters = voters_and_holders(&world, 1).map_or(0, |(voters, _)| voters.len());
@@ -307,7 +312,9 @@ fn a_cluster_that_was_off_until_all_certificates_had_ended_comes_back() {
         world.until_told_nothing(index);
     }
     world.run(0, &["skein", "init"]);
-    (1..3).for_each(|index| world.join(0, index));
+    for index in 1..3 {
+        world.join(0, index);
+    }
     world.until("three vote", || {
         voters_and_holders(&world, 0).is_some_and(|(voters, holders)| voters.len() == 3 && voters == holders)
     });
@@ -341,7 +348,9 @@ fn a_survivor_that_never_voted_opens_the_keyring_with_the_recovery_key() {
     let world = World::bare(5, "unlock");
     let text = world.run(0, &["skein", "init"]);
     let key = text.lines().map(str::trim).find(|line| recovery_key(line).is_some()).unwrap().to_string();
-    (1..4).for_each(|index| world.join(0, index));
+    for index in 1..4 {
+        world.join(0, index);
+    }
     world.until("three of four vote", || {
         voters_and_holders(&world, 0).is_some_and(|(voters, _)| voters.len() == 3)
     });
@@ -350,9 +359,13 @@ fn a_survivor_that_never_voted_opens_the_keyring_with_the_recovery_key() {
     world.until("the survivor has it all", || {
         voters_and_holders(&world, survivor).is_some_and(|(now, _)| now == voters)
     });
-    voters.iter().for_each(|name| world.host(index_of(&world, name)).kill(Kind::Silent).unwrap());
+    for name in voters.iter() {
+        world.host(index_of(&world, name)).kill(Kind::Silent).unwrap();
+    }
     let mut words = vec!["skein", "cluster", "recover", "--yes"];
-    voters.iter().for_each(|name| words.extend(["--lost", name]));
+    for name in voters.iter() {
+        words.extend(["--lost", name]);
+    }
     world.until("it goes on alone", || world.host(survivor).run(words.iter().copied()).unwrap().success());
     let note = || world.run(survivor, &["skein", "cluster", "status"]);
     world.until("it says that it cannot open the keyring", || {
@@ -386,10 +399,8 @@ fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_witho
     world.host(1).command(words).stdin(key.clone()).ok().unwrap();
     let (_, ring, cluster) = backup(&world, 1);
     let (own, id) = own_key(&world, 1);
-    let (secrets, before) = (
-        ring.open(&cluster, id, &own).unwrap(),
-        old_ring.open_by_recovery(&old, &recovery_key(&key).unwrap()).unwrap(),
-    );
+    let secrets = ring.open(&cluster, id, &own).unwrap();
+    let before = old_ring.open_by_recovery(&old, &recovery_key(&key).unwrap()).unwrap();
     assert_ne!(secrets.ca_key, before.ca_key, "the CA is the new cluster's own");
     assert_eq!(secrets.data_key(1), before.data_key(1));
     assert_eq!(secrets.generation(), 2);

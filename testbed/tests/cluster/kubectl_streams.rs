@@ -11,9 +11,10 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs kubectl over WebSocket or SPDY.
 fn kubectl<'a>(websocket: bool, words: &[&'a str]) -> Vec<&'a str> {
-    let switches = match websocket {
-        true => ["KUBECTL_REMOTE_COMMAND_WEBSOCKETS=true", "KUBECTL_PORT_FORWARD_WEBSOCKETS=true"],
-        false => ["KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false", "KUBECTL_PORT_FORWARD_WEBSOCKETS=false"],
+    let switches = if websocket {
+        ["KUBECTL_REMOTE_COMMAND_WEBSOCKETS=true", "KUBECTL_PORT_FORWARD_WEBSOCKETS=true"]
+    } else {
+        ["KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false", "KUBECTL_PORT_FORWARD_WEBSOCKETS=false"]
     };
     let kubectl = ["kubectl", "--kubeconfig", "/srv/kubeconfig", "--cache-dir", "/tmp/kube"];
     [&["env"], &switches[..], &kubectl, words].concat()

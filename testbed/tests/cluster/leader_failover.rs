@@ -54,7 +54,8 @@ fn create(api: &Api, writer: usize, stop: &AtomicBool) -> Vec<(String, Outcome)>
 
 /// Increments a counter by read and replace. Returns the numbers of certain and of possible increments.
 fn count(api: &Api, stop: &AtomicBool) -> (u64, u64) {
-    let (mut sure, mut perhaps) = (0, 0);
+    let mut sure = 0;
+    let mut perhaps = 0;
     let path = format!("{MAPS}/counter");
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut map) = api.get(&path) else { continue };
@@ -106,7 +107,8 @@ fn writes_through_another_agent_apply_once_while_leaders_are_killed() {
         let creators: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 scope.spawn({
-                    let (api, stop) = (&api, &stop);
+                    let api = &api;
+                    let stop = &stop;
                     move || create(api, writer, stop)
                 })
             })
@@ -178,7 +180,8 @@ fn interrupted(
     let old = leader(world, 0).unwrap();
     let other = (0..3).find(|index| *index != old).unwrap();
     let pid = world.host(old).agent_pid().unwrap().unwrap().to_string();
-    let (api, stop) = (world.api(other), AtomicBool::new(false));
+    let api = world.api(other);
+    let stop = AtomicBool::new(false);
     let (highest, midst) = testbed::clock::threads(|scope| {
         let watcher = scope.spawn(|| {
             let mut highest = 0;

@@ -195,7 +195,8 @@ fn machines_with_a_binary_too_old_or_too_new_for_the_cluster_are_not_let_in_and_
     };
     let refused =
         |oldest, newest| ask(oldest, newest).err().map(|error| error.to_string()).unwrap_or_default();
-    let (oldest, newest) = (Supported::OURS.oldest.0, Supported::OURS.newest.0);
+    let oldest = Supported::OURS.oldest.0;
+    let newest = Supported::OURS.newest.0;
     let text = refused(1, newest - 1);
     assert!(text.contains("too old: upgrade skein on this machine"), "{text}");
     let text = refused(newest + 1, newest + 1);

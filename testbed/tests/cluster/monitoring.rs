@@ -20,7 +20,8 @@ fn every_node_reports(world: &World, host: usize, leader: &str, busy: &str) {
     let raw = |node: &str, path: &str| {
         kubectl(world, host, &format!("get --raw /api/v1/nodes/{node}/proxy/{path}"))
     };
-    let (own, leaders) = (kubectl(world, host, "get --raw /metrics"), raw(leader, "metrics"));
+    let own = kubectl(world, host, "get --raw /metrics");
+    let leaders = raw(leader, "metrics");
     assert_eq!([value(&own, "skein_raft_is_leader"), value(&leaders, "skein_raft_is_leader")], [0.0, 1.0]);
     assert_eq!(value(&own, "skein_nodes{state=\"alive\"}"), 3.0);
     assert!(

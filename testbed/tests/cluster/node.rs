@@ -30,7 +30,8 @@ fn rested(world: &World) -> Vec<String> {
     // A pod without grace is gone from the API first, from the node a moment later.
     world.until("nothing of it is left", || {
         let now = traces(world.host(0));
-        let (quiet, kept) = (now == *last.borrow(), now.iter().any(|line| line.contains("/pods/")));
+        let quiet = now == *last.borrow();
+        let kept = now.iter().any(|line| line.contains("/pods/"));
         last.replace(now);
         quiet && !kept
     });
@@ -106,7 +107,8 @@ fn a_killed_shim_is_reported_and_the_restart_policy_acts_with_and_without_an_age
             pod["state"].get("running").is_some() && pod["restartCount"] == restarts
         });
         world.until("both its processes run", || pids(&world, "4711").len() == 2);
-        let (shim, old) = (pids(&world, "shim"), pids(&world, "4711"));
+        let shim = pids(&world, "shim");
+        let old = pids(&world, "4711");
         assert_eq!((shim.len(), old.len()), (1, 2), "{shim:?} {old:?}");
         if !agent_lives {
             world.host(0).stop_agent(Signal::SIGKILL).unwrap();

@@ -35,7 +35,9 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
     world.until("fourteen pods run", || world.running(0, "web").len() == 14);
     // The last three die.
     let dead: BTreeSet<String> = (4..7).map(|index| world.host(index).name().to_string()).collect();
-    (4..7).for_each(|index| world.host(index).kill(Kind::Silent).unwrap());
+    for index in 4..7 {
+        world.host(index).kill(Kind::Silent).unwrap();
+    }
     world.until("all three are dead", || dead.iter().all(|name| state(&world, 0, name) == "dead"));
     let on_dead =
         || bound(&world, "web").into_iter().filter(|(_, node)| dead.contains(node)).collect::<BTreeSet<_>>();

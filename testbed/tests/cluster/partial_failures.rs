@@ -85,7 +85,9 @@ fn arp_replies(world: &World, address: &str) -> usize {
 #[test]
 fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reaches_all() {
     let world = World::of(3, "paths");
-    (0..3).for_each(|node| serve(&world, &format!("web{node}"), "web", node));
+    for node in 0..3 {
+        serve(&world, &format!("web{node}"), "web", node);
+    }
     let service = format!("{}:80", expose(&world, "web", "ClusterIP"));
     route(&world, "web");
     let name = |index: usize| world.host(index).name();
@@ -100,7 +102,8 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
     all_serve("healthy nodes lose no request");
 
     let first = leader(&world, 0).unwrap();
-    let (cut, hub) = ((first + 1) % 3, (first + 2) % 3);
+    let cut = (first + 1) % 3;
+    let hub = (first + 2) % 3;
     world.bed.partition(&[&[name(first)], &[name(cut)]]).unwrap();
     world
         .until("the node that reaches both leads", || (0..3).all(|asked| leader(&world, asked) == Some(hub)));

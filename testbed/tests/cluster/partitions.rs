@@ -81,7 +81,9 @@ fn a_short_partition_restarts_nothing_that_must_stay_and_stops_replaced_pods_gra
     let mut migration = recording("Job", "migration", &node);
     migration["spec"]["backoffLimit"] = json!(0);
     let staying = ["database", "pinned", "tolerant", "migration"];
-    [database, pinned, tolerant, migration].iter().for_each(|workload| world.apply(0, workload));
+    for workload in [database, pinned, tolerant, migration].iter() {
+        world.apply(0, workload);
+    }
 
     // The second time, the agent that has to stop the replaced pod has never seen its object.
     for (web, restarts_agent) in [("web", false), ("api", true)] {

@@ -107,8 +107,12 @@ fn a_container_has_exactly_the_settings_of_its_spec(world: &World) {
         has("Seccomp", "2");
         has("NoNewPrivs", "0");
         // Docker's set without MKNOD.
-        ["CapEff", "CapPrm", "CapBnd"].iter().for_each(|set| has(set, "00000000a00425fb"));
-        ["CapInh", "CapAmb"].iter().for_each(|set| has(set, "0000000000000000"));
+        for set in ["CapEff", "CapPrm", "CapBnd"].iter() {
+            has(set, "00000000a00425fb");
+        }
+        for set in ["CapInh", "CapAmb"].iter() {
+            has(set, "0000000000000000");
+        }
         assert_eq!(inside(world, &["busybox", "readlink", &format!("/proc/{process}/cwd")]), "/www\n");
     }
     assert_eq!(inside(world, &["cat", "index.html"]), "hello\n");

@@ -135,7 +135,8 @@ fn pods_have_the_connections_that_their_policies_allow() {
         ),
     );
     let mut knocking = pod("new", &format!("while :; do nc -w 1 {} 9 & sleep 0.05; done", c.2), "Always");
-    (knocking["metadata"]["labels"], knocking["spec"]["nodeName"]) = (json!({"pod": "a"}), json!("host1"));
+    knocking["metadata"]["labels"] = json!({"pod": "a"});
+    knocking["spec"]["nodeName"] = json!("host1");
     world.apply(0, &knocking);
     world.until("it runs", || world.phase(0, "new") == "Running");
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();

@@ -70,7 +70,8 @@ fn no_acknowledged_commit_or_image_is_lost() {
     let check = |after: &str| {
         let before = acknowledged().len();
         world.until(&format!("commits succeed after {after}"), || acknowledged().len() >= before + 20);
-        let (expected, stored) = (acknowledged(), lines(query("select n from rows")));
+        let expected = acknowledged();
+        let stored = lines(query("select n from rows"));
         assert!(expected.is_subset(&stored), "lost after {after}: {:?}", expected.difference(&stored));
         example_serves();
         println!("after {after}: all {} acknowledged commits are stored", expected.len());

@@ -26,7 +26,8 @@ use crate::world::{World, app, pod};
 
 /// Copies an installed program to a node's /srv.
 fn copy(world: &World, name: &str, index: usize) {
-    let (from, to) = (images::cache().join("programs").join(name), world.host(index).srv_path());
+    let from = images::cache().join("programs").join(name);
+    let to = world.host(index).srv_path();
     let copied = std::process::Command::new("cp").arg("-rL").args([from, to]).status();
     assert!(copied.unwrap().success(), "run 'scripts/setup.sh programs' first");
 }
@@ -63,7 +64,8 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
     install(&world);
     // On failure, the programs' logs say why.
     let until = |what: &str, test: &dyn Fn() -> bool| {
-        let (limit, interval) = (std::time::Duration::from_secs(180), std::time::Duration::from_millis(500));
+        let limit = std::time::Duration::from_secs(180);
+        let interval = std::time::Duration::from_millis(500);
         if testbed::clock::poll(limit, interval, || test().then_some(())).is_none() {
             let script = "skein get pods -o wide; for p in traefik prometheus db-0 db-1; do skein logs --tail 25 $p; done";
             panic!(
@@ -144,7 +146,8 @@ fn prometheus_scrapes_every_node_and_alerts_when_one_is_killed() {
     world.run(0, &["sh", "-ec", setup]);
     let mut pod = pod("prometheus", "exec /srv/prometheus --config.file=/srv/prometheus.yml", "Always");
     let spec = &mut pod["spec"];
-    (spec["nodeName"], spec["serviceAccountName"]) = (json!("host1"), json!("prometheus"));
+    spec["nodeName"] = json!("host1");
+    spec["serviceAccountName"] = json!("prometheus");
     spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
     spec["containers"][0]["ports"] = json!([{"containerPort": 9090, "hostPort": 9090}]);

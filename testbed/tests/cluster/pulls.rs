@@ -64,7 +64,9 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
     let mut registry = Counting { listener, files, asked: Vec::new() };
     let folder = format!("/etc/skein/certs.d/{at}");
     let line = format!("mkdir -p {folder} && echo 'server = \"http://{at}\"' > {folder}/hosts.toml");
-    (0..3).for_each(|host| drop(world.run(host, &["sh", "-c", &line])));
+    for host in 0..3 {
+        drop(world.run(host, &["sh", "-c", &line]));
+    }
     let pods = world.own_maps("counted").replace("configmaps", "pods");
     let mut run = |tag: &str, hosts: &[usize], words: &str| {
         for host in hosts {
@@ -80,7 +82,9 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
         });
     };
     run("huge", &[0], "not enough disk space: the image is");
-    (0..3).for_each(|host| run("busy", &[host], "retry after 600 s"));
+    for host in 0..3 {
+        run("busy", &[host], "retry after 600 s");
+    }
     run("1", &[0, 1, 2], "Succeeded");
     let layer = registry.times(registry.manifest()["layers"][0]["digest"].as_str().unwrap());
     assert_eq!((registry.times("busy"), registry.times("1"), layer), (1, 2, 1), "{:?}", registry.asked);

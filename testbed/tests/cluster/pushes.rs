@@ -19,7 +19,8 @@ const EMPTY: &str = "application/vnd.oci.empty.v1+json";
 /// The manifest of an artifact with this layer.
 fn manifest(layer: &[u8]) -> Vec<u8> {
     let of = |kind: &str, bytes: &[u8]| json!({"mediaType": kind, "digest": Digest::of(bytes), "size": bytes.len()});
-    let (config, layer) = (of(EMPTY, b"{}"), of("application/octet-stream", layer));
+    let config = of(EMPTY, b"{}");
+    let layer = of("application/octet-stream", layer);
     json!({"schemaVersion": 2, "artifactType": "text/x", "config": config, "layers": [layer]})
         .to_string()
         .into()
@@ -89,7 +90,8 @@ fn while_dying(
 }
 
 fn the_machine_that_takes_it_dies(world: &World, clients: &[Client]) {
-    let (layer, first) = (vec![1; LAYER], world.follower());
+    let layer = vec![1; LAYER];
+    let first = world.follower();
     let upload =
         clients[first].ask("POST", "/v2/jane/app/blobs/uploads/", "", b"").header("location").to_string();
     let mut half = clients[first].begin("PATCH", &upload, "", LAYER).unwrap();
@@ -100,11 +102,14 @@ fn the_machine_that_takes_it_dies(world: &World, clients: &[Client]) {
     push(&clients[other], "taker", &layer);
     returns(world, first);
     assert_eq!(staged(world, first), 0, "half a blob is of no use");
-    clients.iter().for_each(|client| is_whole(client, "taker", &layer));
+    for client in clients.iter() {
+        is_whole(client, "taker", &layer);
+    }
 }
 
 fn the_machine_that_copies_it_dies(world: &World, clients: &[Client]) {
-    let (layer, taker) = (vec![2; LAYER], world.follower());
+    let layer = vec![2; LAYER];
+    let taker = world.follower();
     let copying = || (0..3).find(|host| *host != taker && staged(world, *host) > 0);
     let killed = while_dying(world, || push(&clients[taker], "copier", &layer), copying);
     let killed = killed.expect("a second machine copies it before it is acknowledged");
@@ -115,7 +120,8 @@ fn the_machine_that_copies_it_dies(world: &World, clients: &[Client]) {
 }
 
 fn the_leader_dies(world: &World, clients: &[Client]) {
-    let (layer, taker) = (vec![3; LAYER], world.follower());
+    let layer = vec![3; LAYER];
+    let taker = world.follower();
     let leader = world.status(0).unwrap()["leader"].clone();
     let leader = (0..3).find(|host| leader == world.host(*host).name()).unwrap();
     let is_copied = || (0..3).any(|host| host != taker && staged(world, host) > 0).then_some(leader);
@@ -127,7 +133,8 @@ fn the_leader_dies(world: &World, clients: &[Client]) {
 }
 
 fn a_machine_that_sends_it_dies(world: &World, clients: &[Client]) {
-    let (layer, taker) = (vec![4; LAYER], world.follower());
+    let layer = vec![4; LAYER];
+    let taker = world.follower();
     push(&clients[taker], "sender", &layer);
     let hex = Digest::of(&layer).hex();
     let has = |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&hex).exists();
@@ -140,7 +147,9 @@ fn a_machine_that_sends_it_dies(world: &World, clients: &[Client]) {
 fn most_machines_are_dead(world: &World, clients: &[Client]) {
     let layer = vec![9; MIB];
     push(&clients[0], "last", &layer);
-    (1..3).for_each(|host| world.host(host).kill(Kind::Silent).unwrap());
+    for host in 1..3 {
+        world.host(host).kill(Kind::Silent).unwrap();
+    }
     is_whole(&clients[0], "last", &layer);
     let refused = put(&clients[0], "later", &layer).unwrap();
     assert_eq!((refused.status, refused.code().as_str()), (503, "UNAVAILABLE"), "nothing new is promised");
@@ -174,17 +183,21 @@ fn a_disk_is_full(world: &World, clients: &[Client]) {
 }
 
 fn many_push_the_same_at_once(world: &World, clients: &[Client]) {
-    let (layer, others) = (vec![6; 8 * MIB], [vec![7; MIB], vec![8; MIB]]);
+    let layer = vec![6; 8 * MIB];
+    let others = [vec![7; MIB], vec![8; MIB]];
     testbed::clock::threads(|scope| {
         for number in 0..5 {
-            let (client, layer) = (&clients[number % 3], &layer);
+            let client = &clients[number % 3];
+            let layer = &layer;
             scope.spawn(move || push(client, &format!("same-{number}"), layer));
         }
         for (client, other) in clients.iter().zip(&others) {
             scope.spawn(|| (0..5).for_each(|_| push(client, "contended", other)));
         }
     });
-    (0..5).for_each(|number| is_whole(&clients[number % 3], &format!("same-{number}"), &layer));
+    for number in 0..5 {
+        is_whole(&clients[number % 3], &format!("same-{number}"), &layer);
+    }
     let named = clients[2].get("/v2/jane/app/manifests/contended").body;
     let last = others.iter().find(|other| manifest(other) == named).expect("one of both is the last");
     is_whole(&clients[2], "contended", last);

@@ -113,7 +113,8 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
         let mut add = |path: &str, is_open: bool, needs| {
             routes.push((method, path.to_string(), if is_open { needs } else { Needs::More }));
         };
-        let (is_get, is_post) = (method == "GET", method == "POST");
+        let is_get = method == "GET";
+        let is_post = method == "POST";
         for kind in KINDS.iter().chain(&OLDER).chain(&REVIEWS) {
             // Only lists span namespaces.
             let is_cluster_wide = !kind.namespaced || kind.verbs.contains(&"list");
@@ -161,11 +162,15 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
                 _ => add(&path, is_allowed && format!("{path}/").contains("/team/"), Needs::NamespaceAdmin),
             }
         }
-        ["/healthz", "/livez", "/readyz"].iter().for_each(|path| add(path, true, Needs::Nothing));
+        for path in ["/healthz", "/livez", "/readyz"].iter() {
+            add(path, true, Needs::Nothing);
+        }
         let discovery = "/version /api /api/v1 /apis /apis/apps /apis/apps/v1 /openapi/v2 /openapi/v3 /openapi/v3/api/v1 \
             /.well-known/openid-configuration /openid/v1/jwks";
-        discovery.split_whitespace().for_each(|path| add(path, is_get, Needs::Login));
-        [
+        for path in discovery.split_whitespace() {
+            add(path, is_get, Needs::Login);
+        }
+        for path in [
             "/",
             "/metrics",
             "/metrics/cadvisor",
@@ -176,7 +181,9 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
             "/skein/v1/unknown",
         ]
         .iter()
-        .for_each(|path| add(path, false, Needs::More));
+        {
+            add(path, false, Needs::More);
+        }
     }
     routes
 }
@@ -184,7 +191,8 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
 #[test]
 fn every_route_is_denied_unless_a_role_allows_it() {
     let world = World::of(1, "routes");
-    let (lead, nobody) = (team(&world), account(&world, "default", "nobody"));
+    let lead = team(&world);
+    let nobody = account(&world, "default", "nobody");
     let mut wrong = Vec::new();
     for (has, token) in
         [(Needs::Nothing, None), (Needs::Login, Some(&*nobody)), (Needs::NamespaceAdmin, Some(&*lead))]
@@ -226,8 +234,8 @@ fn until_logged(world: &World, host: usize, file: &str, expected: &[&str]) {
 }
 
 fn a_namespace_admin_cannot_gain_more_rights(world: &World, lead: &str) {
-    let (mut client, bindings) =
-        (ApiClient::new(world, 1, Some(lead)), format!("{RBAC}/namespaces/team/rolebindings"));
+    let mut client = ApiClient::new(world, 1, Some(lead));
+    let bindings = format!("{RBAC}/namespaces/team/rolebindings");
     let mut create = |path: &str, object: Value| client.send("POST", path, &object).0;
     assert_eq!(create(&bindings, binding("up", "cluster-admin", "lead")), 403);
     assert_eq!(create(&bindings, binding("reader", "view", "reader")), 201);
@@ -255,7 +263,8 @@ fn a_namespace_admin_cannot_gain_more_rights(world: &World, lead: &str) {
 }
 
 fn the_audit_log_records_who_did_what_and_no_secret(world: &World, lead: &str) {
-    let (mut client, secrets) = (ApiClient::new(world, 0, Some(lead)), "/api/v1/namespaces/team/secrets");
+    let mut client = ApiClient::new(world, 0, Some(lead));
+    let secrets = "/api/v1/namespaces/team/secrets";
     let secret = json!({"metadata": {"name": "s"}, "stringData": {"password": "hunter2"}});
     assert_eq!(client.send("POST", secrets, &secret).0, 201);
     assert_eq!(
@@ -297,15 +306,18 @@ fn the_audit_log_records_who_did_what_and_no_secret(world: &World, lead: &str) {
 #[test]
 fn roles_hold_on_every_node_through_failures_and_are_audited() {
     let world = World::of(3, "rbac");
-    let (lead, reader) = (team(&world), account(&world, "team", "reader"));
+    let lead = team(&world);
+    let reader = account(&world, "team", "reader");
     a_namespace_admin_cannot_gain_more_rights(&world, &lead);
     the_audit_log_records_who_did_what_and_no_secret(&world, &lead);
 
     let leader = world.status(0).unwrap()["leader"].clone();
     let leader = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
-    let (near, far) = ((leader + 1) % 3, (leader + 2) % 3);
+    let near = (leader + 1) % 3;
+    let far = (leader + 2) % 3;
     let mut client = ApiClient::new(&world, far, Some(&reader));
-    let (pods, nodes) = ("/api/v1/namespaces/team/pods?resourceVersion=0", "/api/v1/nodes?resourceVersion=0");
+    let pods = "/api/v1/namespaces/team/pods?resourceVersion=0";
+    let nodes = "/api/v1/nodes?resourceVersion=0";
     assert_eq!([client.status("GET", pods), client.status("GET", nodes)], [200, 403]);
 
     // The next leader aggregates roles, and restores default ones.

@@ -18,7 +18,9 @@ fn restart_with(world: &World, addresses: [u8; 3]) {
     for host in world.bed.hosts() {
         host.stop_agent(Signal::SIGKILL).unwrap();
     }
-    addresses.iter().enumerate().for_each(|(index, last)| give(world, index, *last));
+    for (index, last) in addresses.iter().enumerate() {
+        give(world, index, *last);
+    }
     for host in world.bed.hosts() {
         host.start_agent().unwrap();
     }
@@ -44,7 +46,9 @@ fn until_healed(world: &World, addresses: [u8; 3]) {
 #[test]
 fn a_cluster_heals_after_its_nodes_exchange_addresses_and_doctor_helps_when_all_are_new() {
     let world = World::of(3, "addresses");
-    (0..3).for_each(|node| serve(&world, &format!("web{node}"), "web", node));
+    for node in 0..3 {
+        serve(&world, &format!("web{node}"), "web", node);
+    }
     for addresses in [[11, 13, 12], [13, 12, 11]] {
         restart_with(&world, addresses);
         until_healed(&world, addresses);

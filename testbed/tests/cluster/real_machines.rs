@@ -57,7 +57,8 @@ fn pulls_and_pods_resolve_names_despite_nss_modules_a_dead_server_and_a_local_st
             mkdir /etc/skein/certs.d/r.test && echo 'server = \"http://mirror.lan:5004\"' >/etc/skein/certs.d/r.test/hosts.toml";
         sh(world, host, settings);
         let bind = |address| world.host(host).within(|| UdpSocket::bind((address, 53))).unwrap().unwrap();
-        let (dead, stub) = (bind("127.0.0.54"), bind("127.0.0.53"));
+        let dead = bind("127.0.0.54");
+let stub = bind("127.0.0.53");
         stub.set_nonblocking(true).unwrap();
         (dead, stub)
     });
@@ -70,7 +71,9 @@ fn pulls_and_pods_resolve_names_despite_nss_modules_a_dead_server_and_a_local_st
         world.apply(0, &pod);
     }
     world.until("both pods have reached a LAN host by its short name", || {
-        sockets.iter().for_each(|(_, stub)| serve_dns(stub, world.host(1).address().octets()));
+        for (_, stub) in sockets.iter() {
+            serve_dns(stub, world.host(1).address().octets());
+        }
         policies.iter().all(|policy| world.phase(0, &policy.to_lowercase()) == "Succeeded")
     });
 }
@@ -79,7 +82,8 @@ fn pulls_and_pods_resolve_names_despite_nss_modules_a_dead_server_and_a_local_st
 fn archive(architectures: &[&str], is_indexed: bool) -> Vec<u8> {
     let mut all = vec![("oci-layout".to_string(), br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec())];
     let mut add = |kind: &str, bytes: Vec<u8>| {
-        let (hex, size) = (format!("{:x}", Sha256::digest(&bytes)), bytes.len());
+        let hex = format!("{:x}", Sha256::digest(&bytes));
+        let size = bytes.len();
         all.push((format!("blobs/sha256/{hex}"), bytes));
         json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{hex}"), "size": size})
     };

@@ -64,9 +64,12 @@ fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
     sleeper["spec"]["nodeName"] = json!(name);
     world.apply(0, &sleeper);
     world.until("the pod runs", || world.phase(witness, "s") == "Running");
-    (0..5).for_each(|n| write(&world, witness, &format!("before-{n}")));
+    for n in 0..5 {
+        write(&world, witness, &format!("before-{n}"));
+    }
     let container = |world: &World| world.get(witness, "pod", "s")["status"]["containerStatuses"][0].clone();
-    let (started, old) = (container(&world), member(&world, witness, &name));
+    let started = container(&world);
+    let old = member(&world, witness, &name);
     world.host(rotten).stop_agent(Signal::SIGTERM).unwrap();
     rot(&world, rotten);
     world.host(rotten).start_agent().unwrap();
@@ -115,7 +118,8 @@ fn a_store_put_back_from_an_older_copy_does_not_vote_and_comes_back_under_a_new_
     let world = World::of(3, "older");
     let older = world.follower();
     let others: Vec<usize> = (0..3).filter(|index| *index != older).collect();
-    let (host, last) = (world.host(older), others[1]);
+    let host = world.host(older);
+    let last = others[1];
     let store = host.data_path().join("store");
     let copied = |from: &str, to: &str| {
         let [from, to] = [from, to].map(|name| store.join(name));
@@ -156,7 +160,9 @@ fn a_rotten_store_on_a_disk_of_its_own_is_put_aside_there() {
     let rotten = world.follower();
     let name = world.host(rotten).name().to_owned();
     let witness = (0..3).find(|index| *index != rotten).unwrap();
-    (0..5).for_each(|n| write(&world, witness, &format!("before-{n}")));
+    for n in 0..5 {
+        write(&world, witness, &format!("before-{n}"));
+    }
     let old = member(&world, witness, &name);
     world.host(rotten).stop_agent(Signal::SIGTERM).unwrap();
     rot(&world, rotten);
@@ -175,7 +181,9 @@ fn a_rotten_store_on_a_disk_of_its_own_is_put_aside_there() {
 fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_back() {
     let world = World::bare(1, "rot-alone");
     world.run(0, &["skein", "init"]);
-    (0..5).for_each(|n| write(&world, 0, &format!("m{n}")));
+    for n in 0..5 {
+        write(&world, 0, &format!("m{n}"));
+    }
     // The scheduled backup of the first seconds, made anew with what was written since.
     let backups = || {
         let mut files = files_of(&world.host(0).data_path().join("backups"), "");
@@ -188,7 +196,9 @@ fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_ba
     world.host(0).start_agent().unwrap();
     world.until("another backup", || backups().len() == 1);
     let file = backups().remove(0).file_name().unwrap().to_string_lossy().into_owned();
-    (5..10).for_each(|n| write(&world, 0, &format!("m{n}")));
+    for n in 5..10 {
+        write(&world, 0, &format!("m{n}"));
+    }
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     rot(&world, 0);
     let kept: Vec<Vec<u8>> =
@@ -216,11 +226,14 @@ fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
     let voters = world.status(0).unwrap()["voters"].clone();
     assert_eq!(voters.as_array().map_or(0, Vec::len), 1, "{voters}");
     let rotten = (0..2).find(|index| voters[0] == world.host(*index).name()).unwrap();
-    let (other, name) = (1 - rotten, world.host(rotten).name().to_owned());
+    let other = 1 - rotten;
+    let name = world.host(rotten).name().to_owned();
     let key = world.run(rotten, &["skein", "cluster", "recovery-key"]);
     let is_key = |line: &&str| agent::keyring::recovery_key(line).is_some();
     let key = key.lines().map(str::trim).find(is_key).unwrap().to_string();
-    (0..5).for_each(|n| write(&world, rotten, &format!("m{n}")));
+    for n in 0..5 {
+        write(&world, rotten, &format!("m{n}"));
+    }
     world.until("the other has it", || {
         let path = "/api/v1/namespaces/default/configmaps/m4?resourceVersion=0";
         world.api(other).get(path).is_ok()

@@ -21,7 +21,8 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     // The leader goes with another one; who is left of the voters lacks the last write, which an observer has.
     voters.sort_by_key(|name| status["leader"] == name.as_str());
     let index = |name: &str| (0..4).find(|index| world.host(*index).name() == name).unwrap();
-    let (survivor, lost) = (index(&voters[0]), [index(&voters[1]), index(&voters[2])]);
+    let survivor = index(&voters[0]);
+    let lost = [index(&voters[1]), index(&voters[2])];
     let other = (0..4).find(|index| *index != survivor && !lost.contains(index)).unwrap();
     world.apply(survivor, &config_map("before"));
     // One where the new epoch begins, and one where the old store is put aside.
@@ -45,7 +46,9 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     world.bed.partition(&[&[name(survivor)], &[name(lost[0]), name(lost[1]), name(other)]]).unwrap();
     world.apply(lost[1], &config_map("late"));
     world.until("the observer has it", || world.get(other, "configmap", "late")["data"]["k"] == "late");
-    lost.iter().for_each(|index| world.host(*index).kill(Kind::Silent).unwrap());
+    for index in lost.iter() {
+        world.host(*index).kill(Kind::Silent).unwrap();
+    }
     world.bed.heal().unwrap();
     world.until("the majority is gone", || {
         world.fails(survivor, &["skein", "cluster", "recover"]).contains("cannot be reached")
@@ -152,7 +155,9 @@ fn the_newest_log_wins_wherever_the_order_is_given_and_what_nobody_confirmed_is_
     world.bed.partition(&[&[name(stale)], &[name(leader)], &[name(lost[0]), name(lost[1])]]).unwrap();
     let maps = "/api/v1/namespaces/default/configmaps";
     assert!(world.api(leader).post(maps, &config_map("tail")).is_err());
-    lost.iter().for_each(|index| world.host(*index).kill(Kind::Silent).unwrap());
+    for index in lost.iter() {
+        world.host(*index).kill(Kind::Silent).unwrap();
+    }
     assert!(world.fails(stale, &["skein", "get", "configmap", "late"]).contains("no leader"));
     world.bed.heal().unwrap();
     let recover = ["skein", "cluster", "recover", "--lost", name(lost[0]), "--lost", name(lost[1])];
@@ -192,10 +197,14 @@ fn stores_on_disks_of_their_own_are_recovered_and_the_machines_can_be_reset() {
     world.until("the survivors have it", || {
         [survivor, other].iter().all(|index| world.api(*index).get(map).is_ok())
     });
-    lost.iter().for_each(|index| world.host(*index).kill(Kind::Silent).unwrap());
+    for index in lost.iter() {
+        world.host(*index).kill(Kind::Silent).unwrap();
+    }
     disk::fill(&world, other);
     let mut words = vec!["skein", "cluster", "recover", "--yes"];
-    lost.iter().for_each(|index| words.extend(["--lost", world.host(*index).name()]));
+    for index in lost.iter() {
+        words.extend(["--lost", world.host(*index).name()]);
+    }
     world.until("it is recovered", || world.host(survivor).run(words.iter().copied()).unwrap().success());
     world.until("the other says why it stays behind", || {
         let text = disk::log(&world, other);
@@ -295,7 +304,8 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
     std::fs::write(world.host(1).srv_path().join("state"), &bytes).unwrap();
     let text = world.run(1, &["skein", "snapshot", "restore", "/srv/state"]);
     assert!(text.contains("restored") && text.contains("skein join"), "{text}");
-    let (old, new) = (world.status(0).unwrap(), world.status(1).unwrap());
+    let old = world.status(0).unwrap();
+    let new = world.status(1).unwrap();
     assert_ne!(old["cluster"], new["cluster"], "another cluster, which never takes the old one for its own");
     assert_eq!(new["members"].as_array().unwrap().len(), 1);
     assert_eq!(world.get(1, "configmap", "kept")["data"]["k"], "kept");
@@ -313,7 +323,9 @@ fn while_one_survivor_begins_no_other_can_be_told_to() {
     world.run(0, &["skein", "init"]);
     let text = world.run(0, &["skein", "token", "create", "--no-voter"]);
     let join = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap();
-    (1..3).for_each(|index| drop(world.run(index, &join.split_whitespace().collect::<Vec<_>>())));
+    for index in 1..3 {
+        drop(world.run(index, &join.split_whitespace().collect::<Vec<_>>()));
+    }
     let knows_all = |index: usize| {
         world.status(index).is_some_and(|status| status["members"].as_array().map_or(0, Vec::len) == 3)
     };

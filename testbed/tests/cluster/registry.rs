@@ -37,7 +37,8 @@ fn a_pod_takes_its_own_platform_of_an_image(world: &World, push: &str) {
         sh(world, 1, &format!("{push} --dest-creds jane:secret"));
         let manifest = client.get("/v2/jane/platforms/manifests/1");
         let layer = manifest.json()["layers"][0]["digest"].as_str().unwrap().replace("sha256:", "");
-        let (kind, digest) = (manifest.header("content-type"), manifest.header("docker-content-digest"));
+        let kind = manifest.header("content-type");
+        let digest = manifest.header("docker-content-digest");
         let descriptor = json!({"mediaType": kind, "digest": digest, "size": manifest.body.len(),
             "platform": {"os": "linux", "architecture": architecture}});
         (descriptor, layer)
@@ -68,10 +69,13 @@ pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
     for user in ["jane", "eve"] {
         sh(world, 0, &format!("echo secret | skein user add {user} --password-stdin"));
     }
-    (0..3).for_each(|host| drop(sh(world, host, "skein registry trust")));
+    for host in 0..3 {
+        drop(sh(world, host, "skein registry trust"));
+    }
     let archive = image_with("www/pushed", b"pushed\n", "pushed:1");
     std::fs::write(world.host(1).srv_path().join("pushed.tar"), archive).unwrap();
-    let (skopeo, app) = ("skopeo --insecure-policy", format!("{REGISTRY}/jane/app:1"));
+    let skopeo = "skopeo --insecure-policy";
+    let app = format!("{REGISTRY}/jane/app:1");
     let push = format!("{skopeo} copy oci-archive:/srv/pushed.tar docker://{app}");
     fails(world, 1, &push, "unauthorized");
     fails(world, 1, &format!("{push} --dest-creds jane:wrong"), "unauthorized");

@@ -50,7 +50,8 @@ fn shows_all(world: &World, release: &str) {
 fn open_stores(release: &str) -> World {
     let world = World::untouched(3, &format!("released-{release}"));
     for host in world.bed.hosts() {
-        let (inside, place) = (format!("{}/data", host.name()), host.data_path());
+        let inside = format!("{}/data", host.name());
+        let place = host.data_path();
         let args = ["--strip-components=2", "-C", place.to_str().unwrap(), "-x", &inside, "-Jf"];
         unpack("tar", &args, &files(release).join("stores.tar.xz"));
         host.start_agent().unwrap();

@@ -24,15 +24,17 @@ fn a_restarted_node_with_an_uncommitted_log_tail_serves_committed_state() {
         let pid = world.host(index).agent_pid().unwrap().unwrap().to_string();
         world.run(index, &["kill", signal, &pid]);
     };
-    others().for_each(|index| signal(index, "-STOP"));
+    for index in others() {
+        signal(index, "-STOP");
+    }
     // Each thread stops only when it is next scheduled, which takes a while under load.
-    others().for_each(|index| {
+    for index in others() {
         let pid = world.host(index).agent_pid().unwrap().unwrap();
         let line = format!("grep -h ^State /proc/{pid}/task/*/status");
         world.until("it has stopped", || {
             world.run(index, &["sh", "-c", &line]).lines().all(|state| state.contains("T (stopped)"))
         });
-    });
+    }
     // It is still the leader for a moment, and appends an entry that no other node receives.
     assert!(!write(30), "nobody can confirm it");
     let before = world.host(left).agent_pid().unwrap().unwrap();
@@ -55,7 +57,9 @@ fn a_restarted_node_with_an_uncommitted_log_tail_serves_committed_state() {
     let local = ask("?resourceVersion=0");
     assert!(local.contains("200 OK") && local.contains("no quorum has confirmed"), "it says so: {local}");
     assert!(ask("").contains(" 503 "), "who asks for the newest is not served");
-    others().for_each(|index| signal(index, "-CONT"));
+    for index in others() {
+        signal(index, "-CONT");
+    }
     world.until("with the others it is sure again", || !ask("?resourceVersion=0").contains("no quorum"));
 }
 

@@ -60,7 +60,9 @@ fn extended_resources_survive_an_agent_restart(world: &World, host: usize) {
     };
     advertise(host, json!("5"));
     advertise(host, Value::Null);
-    (0..3).for_each(|index| advertise(index, json!("2")));
+    for index in 0..3 {
+        advertise(index, json!("2"));
+    }
     world.host(host).stop_agent(Signal::SIGKILL).unwrap();
     // The new agent finds a systemctl that reports a shutdown, which it asks only when it is terminated.
     let script =
@@ -141,7 +143,8 @@ fn critical_pods_stop_last(world: &World, host: usize) {
         );
         let mut pod = pod(name, &line, "Always");
         let spec = &mut pod["spec"];
-        (spec["nodeName"], spec["priorityClassName"]) = (json!(world.host(host).name()), json!(class));
+        spec["nodeName"] = json!(world.host(host).name());
+        spec["priorityClassName"] = json!(class);
         spec["terminationGracePeriodSeconds"] = json!(20);
         spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
         spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);

@@ -30,8 +30,8 @@ pub fn apply_client_side(world: &World, name: &str, program: &str) {
 
 /// Server-side applies change and remove the fields of a client-side apply without force, and keep those of others.
 pub fn assert_migrates(world: &World, name: &str, program: &str) {
-    let (apply, data) =
-        (format!("{program} apply --server-side"), || world.get(0, "configmap", name)["data"].clone());
+    let apply = format!("{program} apply --server-side");
+    let data = || world.get(0, "configmap", name)["data"].clone();
     run(world, &map(name, json!({"changed": "2", "later": "1"})), &apply);
     assert_eq!(data(), json!({"changed": "2", "later": "1"}), "{program}");
     world.api(0).merge(&format!("{MAPS}/{name}"), &json!({"data": {"other": "1"}})).unwrap();
@@ -54,7 +54,8 @@ pub fn kubectl_and_skein_migrate_from_client_side_apply(world: &World) {
 
 pub fn skein_reports_conflicts_and_hides_managed_fields(world: &World) {
     let apply = |flags: &str| format!("skein apply --server-side {flags}");
-    let (mut web, path) = (app("ssa", 0), "/apis/apps/v1/namespaces/default/deployments/ssa");
+    let mut web = app("ssa", 0);
+    let path = "/apis/apps/v1/namespaces/default/deployments/ssa";
     assert!(run(world, &web, &apply("--field-manager ci")).ends_with(" created\n"));
     world.run(0, &["skein", "rollout", "status", "ssa"]);
     assert!(run(world, &web, &apply("--field-manager ci")).ends_with(" unchanged\n"));

@@ -86,7 +86,8 @@ pub fn kubectl_in_a_pod_needs_only_its_token(world: &World) {
     for (name, host_network) in pods {
         let mut pod = pod(name, &line, "Never");
         let spec = &mut pod["spec"];
-        (spec["serviceAccount"], spec["hostNetwork"]) = (json!("inside"), json!(host_network));
+        spec["serviceAccount"] = json!("inside");
+        spec["hostNetwork"] = json!(host_network);
         spec["dnsPolicy"] = json!("ClusterFirstWithHostNet");
         spec["volumes"] = json!([{"name": "k", "hostPath": {"path": program.trim(), "type": "File"}}]);
         let container = &mut spec["containers"][0];
@@ -116,7 +117,8 @@ pub fn a_token_is_bound_to_its_audience_and_its_pod(world: &World) {
     let run = |line: &str| run(world, line, &bound);
     // kubectl sends protobuf.
     let line = "create token default --duration=20m --bound-object-kind=Pod --bound-object-name=bound";
-    let (requested, foreign) = (run(line), run("create token default --audience=a --audience=b"));
+    let requested = run(line);
+    let foreign = run("create token default --audience=a --audience=b");
     let found = claims(&requested);
     assert_eq!(found["exp"].as_i64().unwrap() - found["iat"].as_i64().unwrap(), 1200);
     assert_eq!([0, 1, 2].map(|index| status_with(world, index, &requested)), [200; 3]);
@@ -167,7 +169,8 @@ pub fn a_pod_starts_without_its_account_and_gets_the_token_later(world: &World) 
     bare["spec"]["serviceAccountName"] = json!("late");
     assert!(run(world, "create --dry-run=server -f -", &bare).contains("\"late\" does not exist"));
     world.until("the pod runs", || world.running(0, "early").len() == 1);
-    let (run, name) = (|line: &str| run(world, line, &Value::Null), &world.pods(0, "early")[0]);
+    let run = |line: &str| run(world, line, &Value::Null);
+    let name = &world.pods(0, "early")[0];
     assert_eq!(run(&format!("exec {name} -- ls {DIRECTORY}")), "ca.crt\nnamespace");
     world
         .until("an event says why", || run(&format!("events --for=pod/{name}")).contains("TokenUnavailable"));
@@ -224,7 +227,9 @@ fn tokens_outlast_the_leader_the_agent_a_reboot_and_the_quorum() {
     const OBSERVER: usize = 3;
     let world = World::bare(4, "tokens");
     world.run(0, &["skein", "init"]);
-    (1..3).for_each(|index| world.join(0, index));
+    for index in 1..3 {
+        world.join(0, index);
+    }
     world.run(OBSERVER, &["sh", "-c", join_as_observer(&world).trim()]);
     world.until("three nodes vote", || {
         world.status(0).is_some_and(|status| status["voters"].as_array().is_some_and(|all| all.len() == 3))
@@ -292,7 +297,9 @@ fn tokens_outlast_the_leader_the_agent_a_reboot_and_the_quorum() {
     world.api(other).post(MAPS, &json!({"metadata": {"name": "still-watched"}})).unwrap();
     world.until("the watch shows the change", || watch.stdout().contains("still-watched"));
 
-    [watched, other].into_iter().for_each(|index| world.host(index).kill(Kind::Silent).unwrap());
+    for index in [watched, other] {
+        world.host(index).kill(Kind::Silent).unwrap();
+    }
     std::fs::write(observer.srv_path().join("exit"), "").unwrap();
     assert_eq!(token_of_start(3), after_reboot);
     assert_eq!(status_with(&world, OBSERVER, &after_reboot), 200);

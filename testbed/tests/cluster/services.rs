@@ -19,7 +19,8 @@ pub fn sh(world: &World, host: usize, line: &str) -> String {
 
 pub fn telling(name: &str, app: &str, node: &str) -> Value {
     let mut pod = pod(name, TELL, "Always");
-    (pod["metadata"]["labels"], pod["spec"]["nodeName"]) = (json!({"app": app}), json!(node));
+    pod["metadata"]["labels"] = json!({"app": app});
+    pod["spec"]["nodeName"] = json!(node);
     pod
 }
 
@@ -72,7 +73,8 @@ pub fn clients_keep_their_endpoints_or_stay_on_their_machine(world: &World) {
 
 pub fn pods_that_are_not_ready_have_names_where_their_service_says_so(world: &World) {
     let mut pod = telling("unready", "unready", "host1");
-    (pod["spec"]["hostname"], pod["spec"]["subdomain"]) = (json!("one"), json!("unready"));
+    pod["spec"]["hostname"] = json!("one");
+    pod["spec"]["subdomain"] = json!("unready");
     pod["spec"]["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"port": 1}});
     world.apply(0, &pod);
     let dig = || sh(world, 1, "dig @10.43.0.10 SRV unready.default.svc.cluster.local");
@@ -120,8 +122,11 @@ fn the_holder(world: &World) -> usize {
 #[test]
 fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() {
     let world = &World::of(3, "balancer");
-    let (names, at) = (["host1", "host2", "host3"], &format!("{ADDRESS}:80"));
-    names.iter().for_each(|name| world.apply(0, &telling(name, "web", name)));
+    let names = ["host1", "host2", "host3"];
+    let at = &format!("{ADDRESS}:80");
+    for name in names.iter() {
+        world.apply(0, &telling(name, "web", name));
+    }
     let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"});
     service(world, "web", local);
     world.until("an event says what to do", || {

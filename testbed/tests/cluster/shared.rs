@@ -139,7 +139,8 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
     assert!(!cases.is_empty(), "no case has {wanted:?} in its name");
     let world = &World::of(3, "shared");
     world.write_kubeconfig();
-    let (left, failed) = (Mutex::new(cases.into_iter()), Mutex::new(Vec::new()));
+    let left = Mutex::new(cases.into_iter());
+    let failed = Mutex::new(Vec::new());
     let next = || left.lock().next();
     testbed::clock::threads(|scope| {
         for _ in 0..AT_ONCE {

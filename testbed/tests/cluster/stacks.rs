@@ -73,7 +73,8 @@ fn inside(world: &World, service: &str, line: &str) -> String {
 
 #[test]
 fn a_stack_starts_in_order_changes_only_what_differs_and_survives_a_node() {
-    let (world, mut project) = (&World::of(3, "stacks"), project());
+    let world = &World::of(3, "stacks");
+    let mut project = project();
     let stand_in = r"printf '#!/bin/sh\ncat /srv/project.json\n' > /srv/bin/docker; chmod +x /srv/bin/docker";
     sh(world, 0, &format!("mkdir /srv/bin; {stand_in}; printf one > /srv/token"));
     write(world, &project);

@@ -44,7 +44,8 @@ pub fn every_agent_serves_the_store_stream_for_stream_keys_only(world: &World) {
             let again = client.ask(Ask::Transact(put(&key, "value"))).await.unwrap();
             assert!(matches!(again, Answer::CompareFailed { index: 0, .. }), "{again:?}");
         }
-        let (start, end) = (Key::from("stream/"), Key::from("stream0"));
+        let start = Key::from("stream/");
+        let end = Key::from("stream0");
         let answer =
             clients[1].ask(Ask::Range { start: start.clone(), end, limit: 2, read: Read::Local }).await;
         assert!(matches!(answer, Ok(Answer::Refused(_))), "the end lies outside: {answer:?}");
@@ -81,10 +82,8 @@ fn a_stream_waits_for_a_future_revision_with_a_timeout() {
     let access = ours::access(&world.api(0)).unwrap();
     let address = |index: usize| SocketAddr::new(world.host(index).address().into(), access.port);
     let steps = async {
-        let (near, far) = (
-            Client::connect(&access, address(0)).await.unwrap(),
-            Client::connect(&access, address(2)).await.unwrap(),
-        );
+        let near = Client::connect(&access, address(0)).await.unwrap();
+        let far = Client::connect(&access, address(2)).await.unwrap();
         let now = match near.ask(Ask::Transact(put("stream/first", "1"))).await.unwrap() {
             Answer::Done { revision } => revision,
             answer => panic!("{answer:?}"),

@@ -57,7 +57,8 @@ impl Ann<'_> {
     }
 
     fn grant(self, verb: &str, resource: &str, name: &str) {
-        let (group, role) = ("rbac.authorization.k8s.io", format!("{verb}-{resource}"));
+        let group = "rbac.authorization.k8s.io";
+        let role = format!("{verb}-{resource}");
         let rule = json!({"verbs": [verb], "apiGroups": ["skein.dev"], "resources": [resource], "resourceNames": [name]});
         let api = self.world.api(self.host);
         api.post(
@@ -127,7 +128,8 @@ fn a_namespace_admin_stays_within_the_namespace_also_after_the_leader_dies() {
 }
 
 fn pod_security_applies_to_new_pods_only(ann: Ann<'_>) {
-    let (mut early, path) = (pod("early", "sleep 1000", "Always"), format!("{PODS}/early"));
+    let mut early = pod("early", "sleep 1000", "Always");
+    let path = format!("{PODS}/early");
     early["spec"]["hostPID"] = json!(true);
     ann.may("POST", PODS, &early);
     ann.until_shown(&path, "Running");
@@ -179,7 +181,8 @@ fn pod_security_applies_to_new_pods_only(ann: Ann<'_>) {
 }
 
 fn other_networks_need_a_grant(ann: Ann<'_>) {
-    let (why, dry_run) = ("cannot use network \"other\"", &format!("{PODS}?dryRun=All"));
+    let why = "cannot use network \"other\"";
+    let dry_run = &format!("{PODS}?dryRun=All");
     let in_network = |name| annotated(pod("p", "true", "Never"), "network", name);
     ann.may("POST", dry_run, &annotated(in_network("own"), "network-aliases", "db.example"));
     ann.may_not("POST", PODS, &in_network("other"), why);
@@ -246,7 +249,8 @@ fn with_secret(mut pod: Value, name: &str) -> Value {
 
 fn private_images_need_access(ann: Ann<'_>) {
     ann.sh("for user in jane ann; do echo secret | skein user add $user --password-stdin; done");
-    let (digest, why) = (publish(ann, "app"), "cannot run image");
+    let digest = publish(ann, "app");
+    let why = "cannot run image";
     let pinned = annotated(of_image("p", "small:1"), "image", &format!("small:1={digest}"));
     let mut init = of_image("p", "small:1");
     init["spec"]["initContainers"] = json!([{"name": "i", "image": PRIVATE}]);
@@ -274,13 +278,16 @@ fn private_images_need_access(ann: Ann<'_>) {
 
 /// The built-in registry stands in for another one that requires a password.
 fn images_pulled_by_others_need_credentials(ann: Ann<'_>) {
-    let (world, image) = (ann.world, "corp.test/jane/corp:1");
+    let world = ann.world;
+    let image = "corp.test/jane/corp:1";
     let digest = publish(ann, "corp");
     let hosts = "server = \"https://127.0.0.1:5000\"\\nskip_verify = true\\n";
     let line = format!(
         "mkdir -p /etc/skein/certs.d/corp.test && printf '{hosts}' > /etc/skein/certs.d/corp.test/hosts.toml"
     );
-    (0..3).for_each(|host| drop(world.run(host, &["sh", "-c", &line])));
+    for host in 0..3 {
+        drop(world.run(host, &["sh", "-c", &line]));
+    }
     add_pull_secret(ann, "default", "corp", "corp.test", "secret");
     world.apply(ann.host, &with_secret(of_image("first", image), "corp"));
     world.until("the owner's pod has run", || world.phase(ann.host, "first") == "Succeeded");
@@ -314,7 +321,8 @@ fn ingresses_stay_within_the_namespace(ann: Ann<'_>) {
     ann.may("POST", INGRESSES, &ingress("a", "ann.example", "later"));
     let alias =
         |name, to| json!({"metadata": {"name": name}, "spec": {"type": "ExternalName", "externalName": to}});
-    let (why, foreign) = ("cannot direct an Ingress", "shop.default.svc.cluster.local");
+    let why = "cannot direct an Ingress";
+    let foreign = "shop.default.svc.cluster.local";
     ann.may_not("POST", SERVICES, &alias("later", foreign), why);
     ann.may("POST", SERVICES, &alias("later", "web.ann.svc.cluster.local"));
     ann.may("POST", SERVICES, &alias("earlier", foreign));

@@ -53,7 +53,9 @@ fn released(release: Release) -> World {
         install(&world, index, OLD);
         start(&world, index);
     }
-    (0..HOSTS).for_each(|index| world.until_told_nothing(index));
+    for index in 0..HOSTS {
+        world.until_told_nothing(index);
+    }
     world.unite();
     assert_eq!(world.status(0).unwrap()["version"]["cluster"], release.cluster_version);
     world
@@ -152,12 +154,14 @@ fn serves(world: &World, index: usize) -> bool {
 
 /// Asks every machine's node port in turn until the other end of `stop` is gone. How many were answered, and who did not when.
 fn ask(world: &World, stop: &Receiver<()>) -> (usize, Vec<String>) {
-    let (mut answered, mut failed) = (0, Vec::new());
+    let mut answered = 0;
+    let mut failed = Vec::new();
     let began = testbed::clock::now();
     for index in (0..HOSTS).cycle() {
-        match serves(world, index) {
-            true => answered += 1,
-            false => failed.push(format!("{} after {:.1?}", world.host(index).name(), began.elapsed())),
+        if serves(world, index) {
+            answered += 1;
+        } else {
+            failed.push(format!("{} after {:.1?}", world.host(index).name(), began.elapsed()));
         }
         if stop.recv_timeout(PAUSE) != Err(RecvTimeoutError::Timeout) {
             break;
@@ -202,7 +206,9 @@ fn start_pods(world: &World) {
         "spec": {"type": "NodePort", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080, "nodePort": 30080}]},
     }));
     world.until("six pods run", || world.running(0, "web").len() == 6);
-    (0..HOSTS).for_each(|index| world.until("the node port answers", || serves(world, index)));
+    for index in 0..HOSTS {
+        world.until("the node port answers", || serves(world, index));
+    }
     let service = world.get(0, "service", "web")["spec"]["clusterIP"].as_str().unwrap().to_owned();
     for index in 0..HOSTS {
         world.apply(0, &client(world, index, &service));
@@ -281,7 +287,8 @@ fn write_through_all(world: &World, round: usize) {
 fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
     let pids_before = pids(world);
     let version = |index: usize| world.status(index).map(|status| status["version"]["cluster"].clone());
-    let (old, newest) = (version(0), Some(json!(raft_store::Supported::OURS.newest.0)));
+    let old = version(0);
+    let newest = Some(json!(raft_store::Supported::OURS.newest.0));
     assert_ne!(old, newest, "there is something to raise");
     let first = leader(world);
     for (round, index) in (first..first + HOSTS).map(|index| index % HOSTS).enumerate() {
@@ -312,8 +319,8 @@ fn store_a_binding_and_a_label(world: &World) {
         .api(0)
         .post("/api/v1/namespaces", &json!({"metadata": {"name": "strict", "labels": labels}}))
         .unwrap();
-    let (role, subject) =
-        (json!({"kind": "ClusterRole", "name": "view"}), json!({"kind": "User", "name": "ann"}));
+    let role = json!({"kind": "ClusterRole", "name": "view"});
+    let subject = json!({"kind": "User", "name": "ann"});
     let binding = json!({"metadata": {"name": "ann"}, "roleRef": role, "subjects": [subject]});
     world.api(0).post("/apis/rbac.authorization.k8s.io/v1/namespaces/strict/rolebindings", &binding).unwrap();
     // The upgrade notes' commands.
@@ -355,7 +362,9 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
         store_a_binding_and_a_label(&world);
     }
     let stateful_pods = if release == FIRST { 0 } else { stateful::start(&world) };
-    let (pods_before, pids_before, objects_before) = (pods(&world, 0), pids(&world), objects(&world, 0));
+    let pods_before = pods(&world, 0);
+    let pids_before = pids(&world);
+    let objects_before = objects(&world, 0);
     assert_eq!(pods_before.len(), 6 + HOSTS + stateful_pods, "{pods_before:?}");
     let (answered, failed) = testbed::clock::threads(|scope| {
         let (going, stop) = channel::<()>();
@@ -385,7 +394,9 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     for object in objects_before {
         assert!(objects_now.iter().any(|now| holds(now, &object)), "{object} is lost or changed");
     }
-    (0..HOSTS).for_each(|index| old_pod_ends_and_new_one_starts(&world, index, &pods_before));
+    for index in 0..HOSTS {
+        old_pod_ends_and_new_one_starts(&world, index, &pods_before);
+    }
     if release != FIRST {
         stateful::assert_nothing_is_lost(&world);
         assert_they_are_enforced(&world);
@@ -440,7 +451,9 @@ fn from_ab0409d_logs_and_cp_work_with_older_nodes_and_shims() {
     );
     assert!(world.fails(0, &["skein", "logs", "--split-streams", "old"]).contains("upgraded"));
     assert!(world.fails(0, &["skein", "cp", "old:/data/f", "-"]).contains("upgraded"));
-    (1..HOSTS).for_each(|index| upgrade(world, index, false));
+    for index in 1..HOSTS {
+        upgrade(world, index, false);
+    }
     until_version_is_raised(world);
     assert_eq!(
         sh("skein cp ended:/own .; for c in old ended; do skein cp $c:/data/f - | tar xO; done"),
@@ -471,7 +484,9 @@ fn from_ab0409d_objects_are_applied_server_side_after_the_upgrade() {
         )
     };
     assert!(apply().unwrap_err().to_string().contains("until every node is upgraded"));
-    (1..HOSTS).for_each(|index| upgrade(&world, index, false));
+    for index in 1..HOSTS {
+        upgrade(&world, index, false);
+    }
     until_version_is_raised(&world);
     assert!(apply().unwrap_err().to_string().contains("before-first-apply"));
     world.write_kubeconfig();
@@ -497,7 +512,8 @@ fn from_ab0409d_a_node_is_upgraded_and_rolled_back() {
 fn upgrades_one_node_and_rolls_back(release: Release) {
     let world = released(release);
     start_pods(&world);
-    let (before, index) = (pods(&world, 0), (leader(&world) + 1) % HOSTS);
+    let before = pods(&world, 0);
+    let index = (leader(&world) + 1) % HOSTS;
     let _stand_in =
         (release == FIRST).then(|| world.host(index).spawn([NEW, "agent", "--stand-in"]).unwrap());
     upgrade(&world, index, true);

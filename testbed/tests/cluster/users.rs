@@ -89,7 +89,8 @@ impl<'a> Account<'a> {
 
     /// The CA certificate, the client certificate and its key.
     fn pems(&self) -> [String; 3] {
-        let (cluster, user) = (&self.config["clusters"][0]["cluster"], &self.config["users"][0]["user"]);
+        let cluster = &self.config["clusters"][0]["cluster"];
+        let user = &self.config["users"][0]["user"];
         [&cluster["certificate-authority-data"], &user["client-certificate-data"], &user["client-key-data"]]
             .map(|data| {
                 let bytes = base64::engine::general_purpose::STANDARD.decode(data.as_str().unwrap());
@@ -123,10 +124,9 @@ fn root(world: &World, node: usize, line: &str) -> String {
 /// Gives a user one rule in the whole cluster.
 fn grant(world: &World, user: &str, verb: &str, group: &str, resource: &str, names: &[&str]) {
     let metadata = json!({"name": format!("{user}-{}", resource.replace('/', "-"))});
-    let (version, rule) = (
-        "rbac.authorization.k8s.io/v1",
-        json!({"verbs": [verb], "apiGroups": [group], "resources": [resource], "resourceNames": names}),
-    );
+    let version = "rbac.authorization.k8s.io/v1";
+    let rule =
+        json!({"verbs": [verb], "apiGroups": [group], "resources": [resource], "resourceNames": names});
     world.apply(
         0,
         &json!({"apiVersion": version, "kind": "ClusterRole", "metadata": metadata, "rules": [rule]}),
@@ -145,7 +145,9 @@ fn a_user_works_from_a_laptop_through_node_failures_until_revoked() {
         world.until_told_nothing(node);
     }
     root(world, 0, "skein init");
-    (1..NODES).for_each(|node| world.join(0, node));
+    for node in 1..NODES {
+        world.join(0, node);
+    }
     world.until("three nodes vote", || world.status(0).is_some_and(|status| status["voters"][2].is_string()));
     world.load_image(0);
     root(world, 0, "skein create namespace shop; skein user add ann --no-password");
@@ -290,7 +292,8 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
 
     let [ca, certificate, key] = admin.pems();
     let tls = ours::client_tls(&ca, &certificate, &key, protocol::ALPN).unwrap();
-    let (access, address) = (Access { tls, server_name: Some("skein"), port: 6443 }, world.host(2).address());
+    let access = Access { tls, server_name: Some("skein"), port: 6443 };
+    let address = world.host(2).address();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let connect = || runtime.block_on(Client::connect(&access, SocketAddr::new(address.into(), access.port)));
     let store = world.bed.outside().within(connect).unwrap().unwrap();
@@ -303,7 +306,9 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
         assert!(!output.timed_out, "{} is still open", output.command);
     }
     world.until("the store stream is closed", || runtime.block_on(store.put(b"stream/a", b"")).is_err());
-    nodes.iter().for_each(|node| node.fails("skein get pods", REJECTED));
+    for node in nodes.iter() {
+        node.fails("skein get pods", REJECTED);
+    }
     assert_eq!(admin.registry_status("GET", "/v2/"), "401");
 
     let short = Account::issued(world, 2, "--ttl 6s");

@@ -87,7 +87,8 @@ impl Database {
 
     /// Waits until the database writes on the node of its volumes and no other copy is left, and checks its log.
     fn check(&self, case: &str) -> usize {
-        let (world, node) = (&self.0, self.node());
+        let world = &self.0;
+        let node = self.node();
         assert_eq!(self.place("wal-db-0").0, node, "{case}");
         let before = self.acknowledged(node).len();
         world.until(&format!("{case}: the database writes"), || {
@@ -125,7 +126,8 @@ impl Database {
 
     /// Starts a move to the other node, and returns the path of its status.
     fn begin(&self, respects_budgets: bool) -> String {
-        let (world, node) = (&self.0, self.0.host(1 - self.node()).name());
+        let world = &self.0;
+        let node = self.0.host(1 - self.node()).name();
         let request = json!({"namespace": "default", "claims": ["data-db-0"], "node": node, "respectsBudgets": respects_budgets});
         let mut started = None;
         // A node that has just returned may not be ready yet.
@@ -198,8 +200,10 @@ impl Database {
 #[test]
 fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
     let db = Database::start("move");
-    let (world, source) = (&db.0, db.node());
-    let (from, to) = (world.host(source).name(), world.host(1 - source).name());
+    let world = &db.0;
+    let source = db.node();
+    let from = world.host(source).name();
+    let to = world.host(1 - source).name();
     db.shell(TREE);
     xattr::set(db.directory().join("d/file"), "user.note", b"\0kept").unwrap();
     let before = db.shell(LISTING);
@@ -256,8 +260,10 @@ fn no_acknowledged_write_is_lost_when_either_node_is_killed_in_any_phase() {
     db.shell("head -c 4M /dev/urandom > ballast");
     for phase in ["Copying", "Stopping", "Finishing"] {
         for kills_source in [true, false] {
-            let (source, case) = (db.node(), format!("{phase}, source killed: {kills_source}"));
-            let (victim, path) = (if kills_source { source } else { 1 - source }, db.begin_until(phase));
+            let source = db.node();
+            let case = format!("{phase}, source killed: {kills_source}");
+            let victim = if kills_source { source } else { 1 - source };
+            let path = db.begin_until(phase);
             db.0.host(victim).kill(Kind::Silent).unwrap();
             match (phase, kills_source) {
                 ("Stopping", _) => db.hold(source, false),
@@ -283,8 +289,10 @@ fn no_acknowledged_write_is_lost_when_either_node_is_killed_in_any_phase() {
 #[test]
 fn a_partition_a_cancellation_and_a_full_disk_leave_the_volume_on_its_node() {
     let db = Database::start("move-faults");
-    let (world, source) = (&db.0, db.node());
-    let (from, to) = (world.host(source).name(), world.host(1 - source).name());
+    let world = &db.0;
+    let source = db.node();
+    let from = world.host(source).name();
+    let to = world.host(1 - source).name();
     let path = db.begin_until("Stopping");
     world.bed.partition(&[&[from], &[to, "host3"]]).unwrap();
     assert_eq!(db.until_ended(&path)["reason"], format!("node {from} is unreachable"));
@@ -321,7 +329,8 @@ fn a_write_through_a_mapping_that_is_dirty_already_is_not_missed() {
     let changed = fs::metadata(&path).unwrap().modified().unwrap();
     // Only then may a pass record the file as sent.
     db.0.until("the file has settled", || changed.elapsed().is_ok_and(|age| age.as_millis() > 2_100));
-    let (source, status) = (db.node(), db.begin_until("Stopping"));
+    let source = db.node();
+    let status = db.begin_until("Stopping");
     page.write(2);
     drop(page);
     db.hold(source, false);

@@ -114,7 +114,9 @@ struct End<'a, 'b>(&'a Load<'b>);
 
 impl Drop for End<'_, '_> {
     fn drop(&mut self) {
-        (0..self.0.over.len()).for_each(|index| self.0.end(index));
+        for index in 0..self.0.over.len() {
+            self.0.end(index);
+        }
     }
 }
 
@@ -130,8 +132,12 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
     testbed::clock::threads(|scope| {
         let end = End(&load);
         let load = &load;
-        left.iter().copied().for_each(|index| drop(scope.spawn(move || load.read(index))));
-        left.iter().copied().for_each(|index| drop(scope.spawn(move || load.write(index))));
+        for index in left.iter().copied() {
+            drop(scope.spawn(move || load.read(index)));
+        }
+        for index in left.iter().copied() {
+            drop(scope.spawn(move || load.write(index)));
+        }
         let mut elections = 0;
         // The leader dies each time, the hardest case; nobody waits until the voters are whole again.
         let mut since = testbed::clock::now();

@@ -118,7 +118,8 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
     eprintln!("resident {before} KB before, {after} KB after");
     assert!(after < before + COST, "{before} KB before, {after} KB after");
     let last = WATCHERS * CHANGES;
-    let (mut whole, mut cut) = (0, 0);
+    let mut whole = 0;
+    let mut cut = 0;
     for (first, events) in watchers {
         let (next, end) = read(events, first, last);
         if next > last {
@@ -128,7 +129,8 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
         cut += 1;
         assert_eq!(end.len(), 2, "a bookmark, then the error: {end:?}");
         assert_eq!(end[0]["type"], "BOOKMARK");
-        let (bookmark, error) = (&end[0]["object"], &end[1]["object"]);
+        let bookmark = &end[0]["object"];
+        let error = &end[1]["object"];
         assert_eq!(
             (&end[1]["type"], &error["code"], &error["reason"]),
             (&json!("ERROR"), &json!(410), &json!("Expired"))
@@ -148,7 +150,8 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
 }
 
 pub fn a_watch_begins_with_what_there_is_page_by_page_and_no_change_is_lost_between(world: &World) {
-    let (api, maps) = (world.api(0), world.own_maps("watched"));
+    let api = world.api(0);
+    let maps = world.own_maps("watched");
     // With the one that every namespace has.
     let count = 151;
     for n in 0..count - 1 {

@@ -138,7 +138,9 @@ pub fn a_service_without_selector_leads_where_somebody_says(world: &World) {
     let address = world.get(0, "service", "said")["spec"]["clusterIP"].as_str().unwrap().to_owned();
     let url = format!("https://{address}/livez");
     let ask = |index: usize| world.host(index).run(["curl", "-sk", "-m", "2", &url]).unwrap().stdout;
-    (0..3).for_each(|index| world.until("it leads there", || ask(index) == "ok"));
+    for index in 0..3 {
+        world.until("it leads there", || ask(index) == "ok");
+    }
     let (_, text) = kubectl(world, &["get", "endpoints", "said", "kubernetes"], "");
     assert!(text.matches(":6443").count() == 4, "{text}");
     world.run(0, &["skein", "delete", "service/said", "endpoints/said"]);

@@ -61,7 +61,9 @@ impl World {
     pub fn unite(&self) {
         let hosts = self.bed.hosts().len();
         self.run(0, &testbed::cluster::init_command());
-        (1..hosts).for_each(|index| self.join(0, index));
+        for index in 1..hosts {
+            self.join(0, index);
+        }
         let voters = raft_store::autopilot::wanted_voters(hosts, None);
         self.until("the voters vote", || {
             self.status(0).is_some_and(|status| status["voters"].as_array().map_or(0, Vec::len) == voters)

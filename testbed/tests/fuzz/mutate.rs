@@ -78,7 +78,8 @@ fn edge(rng: &mut SmallRng, length: usize) -> u64 {
 
 /// A number of fixed width, either end first.
 fn fixed(bytes: &mut [u8], at: usize, rng: &mut SmallRng) {
-    let (number, width) = (edge(rng, bytes.len()), [2, 4, 8][rng.random_range(0..3)]);
+    let number = edge(rng, bytes.len());
+    let width = [2, 4, 8][rng.random_range(0..3)];
     let raw =
         if rng.random_bool(0.7) { number.to_le_bytes() } else { (number << (64 - 8 * width)).to_be_bytes() };
     let end = (at + width as usize).min(bytes.len());

@@ -66,14 +66,17 @@ impl TokenSpec {
     pub fn claims(&self, view: &View, now: Timestamp, id: String) -> Result<Claims, ApiError> {
         let account = self.find(view, ServiceAccount::KIND, &self.account)?;
         self.check_lifetime()?;
-        let (namespace, serviceaccount) = (self.namespace.clone(), reference(&account));
+        let namespace = self.namespace.clone();
+        let serviceaccount = reference(&account);
         let mut subject = Subject { namespace, serviceaccount, ..Subject::default() };
         if let Some((kind, wanted)) = &self.bound_to {
             self.bind(view, *kind, wanted, &mut subject)?;
         }
-        let (now_s, mut lifetime_s) = (now.as_second(), self.lifetime_s);
+        let now_s = now.as_second();
+        let mut lifetime_s = self.lifetime_s;
         if subject.pod.is_some() && lifetime_s == AUTOMOUNT_LIFETIME_S && self.audiences == [ISSUER] {
-            (subject.warnafter, lifetime_s) = (Some(now_s + lifetime_s), EXTENDED_LIFETIME_S);
+            subject.warnafter = Some(now_s + lifetime_s);
+            lifetime_s = EXTENDED_LIFETIME_S;
         }
         Ok(Claims::Bound(BoundClaims {
             aud: self.audiences.clone(),
@@ -110,7 +113,8 @@ impl TokenSpec {
         let object = self.find(view, kind.kind(), &wanted.name)?;
         match kind {
             BoundKind::Pod if service_accounts::name_of(&object) != self.account => {
-                let (pod, own) = (object.name(), service_accounts::name_of(&object));
+                let pod = object.name();
+                let own = service_accounts::name_of(&object);
                 return Err(ApiError::BadRequest(format!(
                     "cannot bind a token of the service account {:?} to the pod {pod:?}, which runs as {own:?}",
                     self.account
@@ -121,7 +125,8 @@ impl TokenSpec {
                 let unknown = || Reference { name: name.into(), uid: String::new() };
                 let node =
                     self.find(view, Node::KIND, name).map_or_else(|_| unknown(), |node| reference(&node));
-                (subject.pod, subject.node) = (Some(reference(&object)), (!name.is_empty()).then_some(node));
+                subject.pod = Some(reference(&object));
+                subject.node = (!name.is_empty()).then_some(node);
             }
             BoundKind::Secret => subject.secret = Some(reference(&object)),
             BoundKind::Node => subject.node = Some(reference(&object)),
@@ -158,7 +163,8 @@ pub async fn issue(keyring: &KeyAccess, view: &View, spec: &TokenSpec) -> Result
     }
     let request = SignRequest { spec: spec.clone(), revision: view.revision().0 };
     let request = Request::SignToken(serde_json::to_vec(&request).unwrap_or_default());
-    let (suspects, leader) = (keyring.cluster.suspects(), keyring.cluster.store.leader());
+    let suspects = keyring.cluster.suspects();
+    let leader = keyring.cluster.store.leader();
     let mut holders: Vec<NodeId> = ring.held().into_keys().collect();
     holders.sort_by_key(|holder| (suspects.contains(holder), Some(*holder) != leader));
     let mut failure = unavailable(&"no node that can open the keyring is reachable");

@@ -166,7 +166,8 @@ async fn a_node_that_may_lag_does_not_call_a_token_invalid() {
     assert_eq!(Tokens::new(lagging.store.clone()).verify(&token).await.err(), Some(Rejection::Unconfirmed));
 
     let current = crate::store::testing::alone("tokens-current").await;
-    let (tokens, view) = (Tokens::new(current.store.clone()), fixture.bed.view());
+    let tokens = Tokens::new(current.store.clone());
+    let view = fixture.bed.view();
     assert_eq!(tokens.verify(&token).await.err(), Some(Rejection::NoKey));
     let copy = |plan: TransactionBuilder, entry: &raft_store::Entry| {
         plan.put(str::from_utf8(entry.key()).unwrap(), entry.value())

@@ -200,7 +200,8 @@ impl Cache {
 
 impl Verifier {
     pub fn verify(&self, token: &str, view: &View, now: Timestamp) -> Result<Arc<Verified>, Rejection> {
-        let (verified, now_s) = (self.signed(token, view)?, now.as_second());
+        let verified = self.signed(token, view)?;
+        let now_s = now.as_second();
         if now_s - LEEWAY_S > verified.expires_s {
             return Err(Rejection::Expired);
         }
@@ -237,7 +238,8 @@ mod tests {
 
     #[test]
     fn the_cache_is_bounded_and_keeps_the_tokens_in_use() {
-        let (user, mut cache) = (User::default(), Cache::default());
+        let user = User::default();
+        let mut cache = Cache::default();
         let verified = Arc::new(Verified { user, audiences: Vec::new(), expires_s: 0, bindings: Vec::new() });
         cache.insert("used", &verified);
         for number in 0..5 * CACHED_TOKENS {

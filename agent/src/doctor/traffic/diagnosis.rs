@@ -97,9 +97,10 @@ pub fn diagnose(
             Remote::TooOld => findings.push(unchecked("it runs an older version of skein".into())),
             Remote::NoServer(why) => findings.push(unchecked(why)),
             Remote::Tested(Err(how)) => {
-                let advice = match *has_fault || local.is_err() {
-                    true => "fix the faults above first".into(),
-                    false => remote_advice(&name, how, layout, || firewall(Hook::Forward)),
+                let advice = if *has_fault || local.is_err() {
+                    "fix the faults above first".into()
+                } else {
+                    remote_advice(&name, how, layout, || firewall(Hook::Forward))
                 };
                 let text = format!("pods cannot reach pods on {name} ({how}): {advice}");
                 findings.push(Finding::of(TOPIC, Err(text)));

@@ -203,9 +203,10 @@ pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
     }
     let confirmed = inventory.confirmed(&holders, blobs);
     let has_sources = blobs.iter().all(|(digest, _)| inventory.sources(digest).next().is_some());
-    let targets = match has_sources && nodes.missing(&confirmed) > 0 {
-        true => nodes.candidates(&confirmed, blobs),
-        false => Vec::new(),
+    let targets = if has_sources && nodes.missing(&confirmed) > 0 {
+        nodes.candidates(&confirmed, blobs)
+    } else {
+        Vec::new()
     };
     Plan { holders, confirmed, targets }
 }

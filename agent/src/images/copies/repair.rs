@@ -123,7 +123,8 @@ async fn copy_blob(images: &Images, target: NodeId, source: NodeId, blob: Blob) 
 async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, Vec<String>) {
     // Copying takes long: a node may have been cordoned since the survey.
     let nodes = nodes_now(&images.cluster);
-    let (mut plan, mut failures) = (plan(&nodes, &survey.inventory, record), Vec::new());
+    let mut plan = plan(&nodes, &survey.inventory, record);
+    let mut failures = Vec::new();
     let mut sourced = Vec::new();
     for blob in &record.blobs {
         let sources = survey.inventory.sources(&blob.0).filter_map(|name| nodes.0.get(name));
@@ -133,7 +134,8 @@ async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, 
         if nodes.missing(&plan.confirmed) == 0 {
             break;
         }
-        let (id, mut suspects) = (nodes.id(&target), images.cluster.suspects.clone());
+        let id = nodes.id(&target);
+        let mut suspects = images.cluster.suspects.clone();
         let copied = tokio::select! {
             copied = copy(images, id, &sourced) => copied,
             _ = suspects.wait_for(|suspects| suspects.contains(&id)) => Err("it is unreachable".into()),
@@ -229,7 +231,8 @@ async fn repair(images: &Images) -> bool {
 /// Repairs whenever nodes or images change in a way that matters. Runs while this node leads.
 pub async fn keep(images: &Images) {
     let cluster = &images.cluster;
-    let (mut suspects, node_prefix) = (cluster.suspects.clone(), keys::prefix(Node::KIND, None));
+    let mut suspects = cluster.suspects.clone();
+    let node_prefix = keys::prefix(Node::KIND, None);
     let mut changes = cluster
         .store
         .subscribe()
@@ -238,10 +241,12 @@ pub async fn keep(images: &Images) {
         .prefix(RESET_PREFIX);
     let mut node_changes = PrefixChanges::below([roster::PREFIX, &node_prefix, RESET_PREFIX]);
     let mut records = ObjectCache::of(Image::KIND, |image| Record::deserialize(&image.0).ok());
-    let (mut failures, mut delay) = (0, SUSPICION_DELAY);
+    let mut failures = 0;
+    let mut delay = SUSPICION_DELAY;
     loop {
         tokio::time::sleep(delay).await;
-        let (view, down) = (cluster.store.view(), suspects.borrow_and_update().clone());
+        let view = cluster.store.view();
+        let down = suspects.borrow_and_update().clone();
         let known = nodes(&view, &down);
         records.follow(&view, |_, _, _| {});
         failures = if repair(images).await { 0 } else { failures + 1 };
@@ -265,7 +270,8 @@ pub async fn keep(images: &Images) {
 
 /// Whether an image was written with too few copies, or may have brought the blobs of a lost one.
 fn images_need_pass(records: &mut ObjectCache<Record>, view: &View, nodes: &Nodes) -> bool {
-    let (mut is_written, mut is_short) = (false, false);
+    let mut is_written = false;
+    let mut is_short = false;
     records.follow(view, |_, _, now| {
         is_written |= now.is_some();
         is_short |= now.is_some_and(|record| nodes.missing(&record.holders) > 0);
@@ -290,7 +296,8 @@ pub async fn drain(images: &Images, view: View, node: &str) -> DrainProgress {
             ..DrainProgress::default()
         };
     }
-    let (mut progress, end) = (DrainProgress::default(), clock::millis() + DRAIN_ROUND_MS);
+    let mut progress = DrainProgress::default();
+    let end = clock::millis() + DRAIN_ROUND_MS;
     for (key, record) in &survey.records {
         let is_here = plan(&survey.nodes, &survey.inventory, record).holders.iter().any(|name| name == node);
         if !is_here || survey.nodes.missing(&survey.inventory.confirmed(&record.holders, &record.blobs)) == 0
@@ -326,10 +333,12 @@ async fn drain_image(
     if nodes.missing(&plan.confirmed) == 0 {
         return Ok(is_written);
     }
-    let reason = match () {
-        () if !failures.is_empty() => failures.join("; "),
-        () if plan.confirmed.is_empty() => "no node that has it is reachable".into(),
-        () => "no schedulable node is reachable".into(),
+    let reason = if !failures.is_empty() {
+        failures.join("; ")
+    } else if plan.confirmed.is_empty() {
+        "no node that has it is reachable".into()
+    } else {
+        "no schedulable node is reachable".into()
     };
     Err(CopyFailure {
         image: record.reference.clone(),

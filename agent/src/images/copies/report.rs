@@ -27,7 +27,8 @@ pub struct ImageHealth {
 
 impl ImageHealth {
     pub(crate) fn of(view: &View, suspects: &BTreeSet<NodeId>) -> ImageHealth {
-        let (nodes, mut health) = (nodes(view, suspects), ImageHealth::default());
+        let nodes = nodes(view, suspects);
+        let mut health = ImageHealth::default();
         for (_, record) in records(view) {
             match nodes.state(&record.holders) {
                 State::Replicated => {}

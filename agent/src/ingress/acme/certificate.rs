@@ -94,7 +94,8 @@ impl Leader {
     /// The outer error means that the check could not run.
     async fn self_check(&self, names: &BTreeSet<String>) -> Result<Result<(), SelfCheckError>, Failure> {
         let _permit = self.lookups.acquire().await?;
-        let (token, proof) = (&self.self_check_token, self.self_check_proof.as_bytes());
+        let token = &self.self_check_token;
+        let proof = self.self_check_proof.as_bytes();
         let key = format!("{PROOFS}{token}");
         if self.cluster.store.view().get(key.as_bytes()).is_none() {
             self.put(&key, proof, SELF_CHECK_PROOF_LIFETIME).await?;
@@ -150,12 +151,14 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
 impl Task<'_> {
     /// Does what is due, and returns the time of the next step.
     async fn step(&mut self) -> Result<i64, Failure> {
-        let (leader, desired) = (self.leader, self.desired);
+        let leader = self.leader;
+        let desired = self.desired;
         if desired.names.is_empty() || desired.secret.is_empty() {
             return Err("spec.tls must specify hosts and a secretName".into());
         }
         let issuer = desired.issuer.as_ref().map_err(String::clone)?;
-        let (server, revision) = (Acme::new(&issuer.acme).server(), self.secret_revision());
+        let server = Acme::new(&issuer.acme).server();
+        let revision = self.secret_revision();
         let current = read(&leader.objects, self.place).await?;
         let current = current.and_then(|secret| Certificate::of(&secret, &desired.names, server));
         if let Some(current) = &current
@@ -247,7 +250,8 @@ impl Task<'_> {
     }
 
     async fn account(&self, issuer: &IssuerSettings, session: Session) -> Result<Account, Failure> {
-        let (objects, acme) = (&self.leader.objects, Acme::new(&issuer.acme));
+        let objects = &self.leader.objects;
+        let acme = Acme::new(&issuer.acme);
         let place = secret(&issuer.namespace, acme.private_key_secret_ref().name());
         let (account, new) = Account::open(session, acme, read(objects, place).await?.as_ref()).await?;
         if let Some(data) = new {
@@ -262,7 +266,9 @@ impl Task<'_> {
         account: &Account,
         current: Option<&Certificate>,
     ) -> Result<Certificate, Failure> {
-        let (leader, names, server) = (self.leader, &self.desired.names, Acme::new(&issuer.acme).server());
+        let leader = self.leader;
+        let names = &self.desired.names;
+        let server = Acme::new(&issuer.acme).server();
         let publish = |token, proof: String| async move {
             leader.put(&format!("{PROOFS}{token}"), proof, LONGEST_ORDER).await
         };
@@ -316,7 +322,8 @@ impl Task<'_> {
         } else {
             format!("; to retry now, set the annotation {ACME_RETRY} to a new value")
         };
-        let (secret, reason) = (self.place.name, &history.reason);
+        let secret = self.place.name;
+        let reason = &history.reason;
         let message = format!(
             "Failed to obtain a certificate for Secret {secret:?}: {reason}. Retrying at {time}{advice}"
         );

@@ -50,7 +50,9 @@ pub async fn write(
     let data = Map::<Opaque<'_>>::read(data);
     let filled = |mut secret: Object| {
         describe(&mut secret);
-        data.iter().for_each(|(key, value)| Secret::edit(&mut secret).data().key(key).set_json(value));
+        for (key, value) in data.iter() {
+            Secret::edit(&mut secret).data().key(key).set_json(value);
+        }
         secret
     };
     match objects.change(place, options, |old| Ok(filled(old.clone()))).await {

@@ -84,7 +84,8 @@ fn issuer_in(view: &View, kind: &Kind, namespace: &str, name: &str) -> Option<Ar
 /// By the UID of the subject and the name of the Secret. Certificates precede Ingresses, and the oldest gets a Secret.
 pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String), Desired> {
     let built_in = |kind| if is_taken_over(kind, view) { Vec::new() } else { all(view, kind, None) };
-    let (mut tasks, mut owners) = (Vec::new(), BTreeMap::<Place, usize>::new());
+    let mut tasks = Vec::new();
+    let mut owners = BTreeMap::<Place, usize>::new();
     for kind in super::ISSUERS {
         let issuers = built_in(kind).into_iter();
         tasks.extend(issuers.filter_map(|one| Some(Desired::new(kind, &one, None, Ok(authority_of(&one)?)))));
@@ -93,7 +94,8 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
     certificates.sort_by_key(|one| one.meta().creation_timestamp().timestamp());
     for one in certificates {
         let spec = Certificate::of(&one).spec();
-        let (kind, name) = (issuer_kind(spec.issuer_ref().kind()), spec.issuer_ref().name());
+        let kind = issuer_kind(spec.issuer_ref().kind());
+        let name = spec.issuer_ref().name();
         let place: Place = (one.namespace().into(), spec.secret_name().into());
         let authority = match (issuer_in(view, kind, one.namespace(), name), owners.get(&place)) {
             _ if is_taken_over(kind, view) => Err(format!("cert-manager has taken over {}: complete its installation", kind.plural)),
@@ -131,7 +133,9 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
             if let Desired { kind, spec: Some(spec), .. } = &mut tasks[index]
                 && *kind == Ingress::KIND
             {
-                tls.hosts().for_each(|host| CertificateSpec::edit_json(spec).dns_names().push(host));
+                for host in tls.hosts() {
+                    CertificateSpec::edit_json(spec).dns_names().push(host);
+                }
             }
         }
     }
@@ -152,7 +156,8 @@ pub async fn maintain(leader: Arc<Leader>, desired: Desired) {
     let mut changes = leader.cluster.store.subscribe();
     let places = desired.place().into_iter().chain(desired.authority.clone().unwrap_or_default());
     changes.set_keys(places.map(|(namespace, name)| keys::object(Secret::KIND, &namespace, &name)));
-    let (mut reported, mut issued_at) = ((String::new(), 0), 0);
+    let mut reported = (String::new(), 0);
+    let mut issued_at = 0;
     loop {
         drop(changes.view());
         let outcome = step(&leader, &desired, &mut issued_at).await.map_err(|why| match desired.place() {
@@ -223,8 +228,12 @@ async fn step(
 
 /// With cert-manager's annotations, it keeps the certificate when it takes over.
 fn describe(secret: &mut Object, spec: CertificateSpec<'_>, desired: &Desired) {
-    spec.secret_template().labels().iter().for_each(|(key, value)| secret.set_label(key, value));
-    spec.secret_template().annotations().iter().for_each(|(key, value)| secret.set_annotation(key, value));
+    for (key, value) in spec.secret_template().labels().iter() {
+        secret.set_label(key, value);
+    }
+    for (key, value) in spec.secret_template().annotations().iter() {
+        secret.set_annotation(key, value);
+    }
     let name = if desired.kind == Certificate::KIND { desired.subject.name() } else { spec.secret_name() };
     secret.set_annotation("cert-manager.io/certificate-name", name);
     secret.set_annotation("cert-manager.io/issuer-name", spec.issuer_ref().name());

@@ -86,17 +86,25 @@ fn whole(groups: &Groups, view: &View) -> Proxy {
 #[test]
 fn incremental_routes_equal_a_full_rebuild_after_any_changes() {
     for seed in 0..8 {
-        let (mut bed, mut rng) = (Bed::new(&["host1", "host2", "host3"]), Rng(seed));
-        let (mut groups, proxy, mut suspected) = (Groups::new(), proxy(), BTreeSet::new());
+        let mut bed = Bed::new(&["host1", "host2", "host3"]);
+        let mut rng = Rng(seed);
+        let mut groups = Groups::new();
+        let proxy = proxy();
+        let mut suspected = BTreeSet::new();
         for round in 0..80 {
-            (0..rng.below(4)).for_each(|_| random_change(&mut bed, &mut rng));
-            (0..rng.below(3)).for_each(|_| random_ingress_change(&mut bed, &mut rng));
+            for _ in 0..rng.below(4) {
+                random_change(&mut bed, &mut rng);
+            }
+            for _ in 0..rng.below(3) {
+                random_ingress_change(&mut bed, &mut rng);
+            }
             match rng.below(20) {
                 0 => bed.forget_history(),
                 1 => suspected = &suspected ^ &BTreeSet::from(["host2".into()]),
                 _ => {}
             }
-            let (view, mut fresh) = (bed.view(), Groups::new());
+            let view = bed.view();
+            let mut fresh = Groups::new();
             let update = advance(&mut groups, &view, &suspected);
             proxy.update(&update.removed, update.added);
             advance(&mut fresh, &view, &suspected);
@@ -119,7 +127,8 @@ fn incremental_routes_equal_a_full_rebuild_after_any_changes() {
 
 #[test]
 fn a_change_replaces_only_its_group() {
-    let (mut bed, mut groups) = (Bed::new(&[]), Groups::new());
+    let mut bed = Bed::new(&[]);
+    let mut groups = Groups::new();
     let ingress = |name: &str| {
         let path = json!({"path": "/", "backend": {"service": {"name": name, "port": {"number": 80}}}});
         json!({"metadata": {"name": name}, "spec": {"rules": [{"host": name, "http": {"paths": [path]}}]}})

@@ -201,7 +201,8 @@ mod tests {
     }
 
     fn play(event: &Event, log: &mut Vec<Setting>, nodes: &mut Vec<Node>) {
-        let (last, count) = (log.len() - 1, nodes.len());
+        let last = log.len() - 1;
+        let count = nodes.len();
         let now = log[last];
         match *event {
             Event::Request(action) => log.extend(now.request(action, None).ok().filter(|new| *new != now)),
@@ -265,7 +266,8 @@ mod tests {
 
     #[test]
     fn requests_that_cannot_be_met_are_refused() {
-        let (off, on) = (Setting::default(), Setting::encrypted());
+        let off = Setting::default();
+        let on = Setting::encrypted();
         let rotating = on.request(Rotate, None).unwrap();
         assert_eq!(off.request(Rotate, None), Err(Refusal::Off));
         assert_eq!(on.request(Cancel, None), Err(Refusal::NothingToCancel));

@@ -153,14 +153,22 @@ fn all_members_reconnect_after_a_total_network_outage() {
         let second = |world: &mut World| {
             let end = world.now + 1_000;
             world.run_until(end);
-            (0..count).for_each(|at| world.deliver(at, Input::Members(ids.clone())));
+            for at in 0..count {
+                world.deliver(at, Input::Members(ids.clone()));
+            }
         };
-        (0..3).for_each(|_| second(&mut world));
+        for _ in 0..3 {
+            second(&mut world);
+        }
         world.partitioned = true;
-        (0..20).for_each(|_| second(&mut world));
+        for _ in 0..20 {
+            second(&mut world);
+        }
         assert!((0..count).all(|at| world.suspects(at).len() == count - 1), "each node is isolated");
         world.partitioned = false;
-        (0..10).for_each(|_| second(&mut world));
+        for _ in 0..10 {
+            second(&mut world);
+        }
         assert!((0..count).all(|at| world.suspects(at).is_empty()), "{count} nodes");
     }
 }
@@ -169,9 +177,12 @@ fn all_members_reconnect_after_a_total_network_outage() {
 fn the_timeout_factor_prevents_suspicions_on_slow_links_that_lose_packets() {
     let suspicions_in_an_hour = |factor| {
         let mut world = World::new(3);
-        world.cores.iter_mut().flatten().for_each(|core| core.set_timeout_factor(factor));
+        for core in world.cores.iter_mut().flatten() {
+            core.set_timeout_factor(factor);
+        }
         world.run_until(3_000);
-        (world.delay_ms, world.loss_percent) = (50, 1);
+        world.delay_ms = 50;
+        world.loss_percent = 1;
         world.run_until(3_600_000);
         world.suspicions
     };

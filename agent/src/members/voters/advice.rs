@@ -95,7 +95,8 @@ mod tests {
     }
 
     fn advice_for(voters: &[u64], outgoing: &[u64], alive: &[u64], eligible: usize) -> String {
-        let (voters, outgoing) = (ids(voters), ids(outgoing));
+        let voters = ids(voters);
+        let outgoing = ids(outgoing);
         let alive = ids(alive).into_iter().collect();
         let votes = Votes { voters: &voters, outgoing: &outgoing, alive: &alive };
         votes.advice(eligible, true, |id| format!("host{}", id.0)).unwrap_or_default()

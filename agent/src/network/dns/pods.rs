@@ -26,11 +26,14 @@ fn rank(pod: &Object) -> Rank {
     let has_aliases = [network::ALIASES, sandbox::SANDBOX].iter().any(|name| pod.annotation(name).is_some());
     let is_ready =
         |one: typed::PodCondition<'_>| one.type_() == "Ready" && one.status() == typed::ConditionStatus::True;
-    match () {
-        () if !has_aliases || containers::is(pod, containers::CONTAINER) => Rank::ReadyPod,
-        () if pod.is_deleting() => Rank::TerminatingPod,
-        () if typed::Pod::of(pod).status().conditions().any(is_ready) => Rank::ReadyPod,
-        () => Rank::UnreadyPod,
+    if !has_aliases || containers::is(pod, containers::CONTAINER) {
+        Rank::ReadyPod
+    } else if pod.is_deleting() {
+        Rank::TerminatingPod
+    } else if typed::Pod::of(pod).status().conditions().any(is_ready) {
+        Rank::ReadyPod
+    } else {
+        Rank::UnreadyPod
     }
 }
 
@@ -53,12 +56,15 @@ pub struct Server<'a> {
 }
 
 pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
-    let (fields, addresses) = (typed::Pod::of(pod), sandbox::addresses(pod));
+    let fields = typed::Pod::of(pod);
+    let addresses = sandbox::addresses(pod);
     if addresses.is_empty() || fields.has_ended() {
         return None;
     }
-    let (sandbox, report) = (Sandbox::of(pod).unwrap_or_default(), Report::of(pod).unwrap_or_default());
-    let (is_container, is_hosts) = (containers::is(pod, containers::CONTAINER), fields.spec().host_network());
+    let sandbox = Sandbox::of(pod).unwrap_or_default();
+    let report = Report::of(pod).unwrap_or_default();
+    let is_container = containers::is(pod, containers::CONTAINER);
+    let is_hosts = fields.spec().host_network();
     let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(fields.spec().hostname());
     let named = addresses.iter().map(|address| {
         // In the default network pods have the names that Kubernetes gives them, and no more.
@@ -76,12 +82,13 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
     });
     let resolver =
         (!is_hosts && (is_container || addresses.len() > 1 || !sandbox.links.is_empty())).then(|| {
-            let (own, cluster) = (fields.spec().dns_config(), settings.dns_addresses().map(IpAddr::V4));
+            let own = fields.spec().dns_config();
+            let cluster = settings.dns_addresses().map(IpAddr::V4);
             let servers = own.nameservers().filter_map(|text| text.parse().ok());
             let links =
                 sandbox.links.iter().map(|link| (link.alias.to_lowercase(), link.container.to_lowercase()));
-            let (namespace, search) =
-                (is_container.then(|| pod.namespace().into()), resolv_conf::own_search(own));
+            let namespace = is_container.then(|| pod.namespace().into());
+            let search = resolv_conf::own_search(own);
             Box::new(Resolver {
                 client: Client { namespace, search, links: links.collect(), ..Client::default() },
                 servers: servers.filter(|server| is_container && !cluster.contains(server)).collect(),
@@ -95,7 +102,9 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
 impl Pod {
     /// Adds or removes its names. Pods on the host's network belong to the default network.
     pub fn set_names(&self, records: &mut Records, is_present: bool) {
-        self.named.iter().for_each(|one| records.of_address(one.address).set_pod(one, self.rank, is_present));
+        for one in self.named.iter() {
+            records.of_address(one.address).set_pod(one, self.rank, is_present);
+        }
     }
 
     /// Adds or removes the pod as a client, under each of its addresses.
@@ -106,7 +115,9 @@ impl Pod {
         let upstream = resolver.upstream(server, &first.namespace);
         let client =
             is_present.then(|| Client { networks: networks.collect(), upstream, ..resolver.client.clone() });
-        self.named.iter().for_each(|one| records.set_client(one.address, &resolver.uid, client.clone()));
+        for one in self.named.iter() {
+            records.set_client(one.address, &resolver.uid, client.clone());
+        }
     }
 }
 

@@ -43,11 +43,17 @@ fn random_naming_change(bed: &mut Bed, rng: &mut Rng) {
 #[test]
 fn incremental_names_equal_a_full_rebuild_after_any_changes() {
     for seed in 0..8 {
-        let (mut bed, mut rng) = (Bed::new(&["host1", "host2", "host3"]), Rng(seed));
-        let (mut names, published) = (Names::new(Default::default()), watch::Sender::default());
+        let mut bed = Bed::new(&["host1", "host2", "host3"]);
+        let mut rng = Rng(seed);
+        let mut names = Names::new(Default::default());
+        let published = watch::Sender::default();
         for round in 0..60 {
-            (0..rng.below(3)).for_each(|_| random_change(&mut bed, &mut rng));
-            (0..rng.below(3)).for_each(|_| random_naming_change(&mut bed, &mut rng));
+            for _ in 0..rng.below(3) {
+                random_change(&mut bed, &mut rng);
+            }
+            for _ in 0..rng.below(3) {
+                random_naming_change(&mut bed, &mut rng);
+            }
             if rng.below(20) == 0 {
                 bed.forget_history();
             }

@@ -56,14 +56,18 @@ impl Tracker {
         for probe in probes {
             let mut path = before.remove(&probe.node).unwrap_or_default();
             if probe.fault.is_some() {
-                (path.failures, path.successes) = (path.failures.saturating_add(1), 0);
+                path.failures = path.failures.saturating_add(1);
+                path.successes = 0;
                 path.unexplained = path.unexplained.saturating_add((!probe.is_suspected).into());
             } else {
-                (path.failures, path.unexplained, path.has_worked) = (0, 0, true);
+                path.failures = 0;
+                path.unexplained = 0;
+                path.has_worked = true;
                 path.successes = path.successes.saturating_add(1);
             }
             if !probe.is_healthy || path.successes >= REPORT_AFTER {
-                (path.reported, path.unexplained) = (None, 0);
+                path.reported = None;
+                path.unexplained = 0;
             } else if path.unexplained >= REPORT_AFTER {
                 path.reported = probe.fault;
                 path.was_blocked |= probe.fault == Some(Cause::Overlay);
@@ -120,7 +124,8 @@ mod tests {
         let mut tracker = Tracker::default();
         let round = |round| {
             let fault = (round != '.').then_some(Cause::Overlay);
-            let (is_healthy, is_suspected) = (round != 'd', round == 's');
+            let is_healthy = round != 'd';
+            let is_suspected = round == 's';
             tracker.round(
                 [Probe { node: NodeId(2), name: "b".into(), fault, is_healthy, is_suspected }].into_iter(),
             );

@@ -77,8 +77,8 @@ impl Peers {
         port_name: Option<PortName>,
     ) -> Arc<Peers> {
         let identity = json!([namespace, list.json(), port_name]).to_string();
-        let (mut blocks, mut selectors) =
-            (Vec::from_iter(list.is_empty().then_some(ANY_ADDRESS)), Vec::new());
+        let mut blocks = Vec::from_iter(list.is_empty().then_some(ANY_ADDRESS));
+        let mut selectors = Vec::new();
         for peer in list {
             let namespaces = Some(peer.namespace_selector()).filter(|one| one.exists()).map(Selector::of);
             if namespaces.is_some() || peer.pod_selector().exists() {
@@ -195,7 +195,8 @@ impl Policy {
         let spec = typed::NetworkPolicy::of(policy).spec();
         let mut spec = if spec.exists() { spec.into() } else { json!({}) };
         api::defaults::apply("networking.v1.NetworkPolicySpec", &mut spec);
-        let (spec, namespace) = (NetworkPolicySpec::new(&spec), policy.namespace());
+        let spec = NetworkPolicySpec::new(&spec);
+        let namespace = policy.namespace();
         let has = |wanted| spec.policy_types().any(|one| one == wanted);
         let ingress = spec.ingress().flat_map(|one| rule(one.from(), one.ports(), namespace, false));
         let egress = spec.egress().flat_map(|one| rule(one.to(), one.ports(), namespace, true));

@@ -26,7 +26,8 @@ fn selector(rng: &mut Rng) -> Value {
 
 fn rules(rng: &mut Rng, side: &str) -> Value {
     let peer = |rng: &mut Rng| {
-        let (pods, namespaces) = (selector(rng), selector(rng));
+        let pods = selector(rng);
+        let namespaces = selector(rng);
         let both = json!({"podSelector": pods, "namespaceSelector": namespaces});
         pick(
             rng,
@@ -44,7 +45,9 @@ fn rules(rng: &mut Rng, side: &str) -> Value {
 }
 
 fn random_change(bed: &mut Bed, rng: &mut Rng) {
-    let (space, index, labels) = (rng.below(2), rng.below(3), pick(rng, json!([{}, {"k": "a"}, {"k": "b"}])));
+    let space = rng.below(2);
+    let index = rng.below(3);
+    let labels = pick(rng, json!([{}, {"k": "a"}, {"k": "b"}]));
     let namespace = format!("n{space}");
     let (kind, name, mut object) = match rng.below(7) {
         0 => (typed::Namespace::KIND, namespace.clone(), json!({})),
@@ -128,14 +131,20 @@ fn local(uid: String, address: Ipv4Addr) -> LocalPod {
 #[test]
 fn incremental_filters_equal_a_full_rebuild_and_follow_the_policies() {
     for seed in 0..12 {
-        let (mut bed, mut rng) = (Bed::new(&[]), Rng(seed));
-        let (mut policies, mut pods, mut filters) = (Policies::default(), Vec::new(), Vec::new());
+        let mut bed = Bed::new(&[]);
+        let mut rng = Rng(seed);
+        let mut policies = Policies::default();
+        let mut pods = Vec::new();
+        let mut filters = Vec::new();
         for round in 0..80 {
-            (0..=rng.below(2)).for_each(|_| random_change(&mut bed, &mut rng));
+            for _ in 0..=rng.below(2) {
+                random_change(&mut bed, &mut rng);
+            }
             if rng.below(20) == 0 {
                 bed.forget_history();
             }
-            let (view, moves) = (bed.view(), rng.below(8) == 0);
+            let view = bed.view();
+            let moves = rng.below(8) == 0;
             if moves {
                 let all = [(0, 0), (0, 1), (1, 0), (1, 2)].into_iter().filter(|_| rng.below(3) > 0);
                 pods = all

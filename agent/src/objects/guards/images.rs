@@ -39,7 +39,8 @@ enum Wanted<'a> {
 impl Objects {
     pub(super) async fn check_images(&self, caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
         let Some((old, new)) = write.templates() else { return Ok(()) };
-        let (mut added, mut known) = (wanted(new), old.map(wanted).unwrap_or_default());
+        let mut added = wanted(new);
+        let mut known = old.map(wanted).unwrap_or_default();
         if write.kind == Pod::KIND {
             added.extend(pins(write.new).map(Wanted::Pin));
             known.extend(write.old.into_iter().flat_map(pins).map(Wanted::Pin));

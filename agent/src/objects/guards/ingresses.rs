@@ -82,8 +82,8 @@ fn check_service(caller: &Caller, write: Write<'_>) -> Result<bool, ApiError> {
     if name.is_empty() || write.old.map(external_name) == Some(name) {
         return Ok(false);
     }
-    let (is_served, ingresses) =
-        (is_served(write), all(write.view, Ingress::KIND, Some(write.new.namespace())));
+    let is_served = is_served(write);
+    let ingresses = all(write.view, Ingress::KIND, Some(write.new.namespace()));
     if ingresses.iter().any(|one| is_served(one) && backends(one).contains(write.new.name())) {
         check_backend(caller, write, write.new)?;
     }
@@ -92,7 +92,8 @@ fn check_service(caller: &Caller, write: Write<'_>) -> Result<bool, ApiError> {
 
 /// Directing traffic to any address takes the same permission as it does with an Endpoints object.
 fn check_backend(caller: &Caller, write: Write<'_>, service: &Object) -> Result<(), ApiError> {
-    let (name, namespace) = (external_name(service), service.namespace());
+    let name = external_name(service);
+    let namespace = service.namespace();
     if !ingress_hosts::leaves_namespace(service)
         || caller.may(&Attributes::kind("create", Endpoints::KIND).named(namespace, ""))
     {

@@ -28,7 +28,8 @@ fn request<'a>(write: Write<'_>, object: &'a Object) -> Option<(&'a str, &'a Val
 }
 
 pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
-    let (old, new) = (write.old.and_then(|old| request(write, old)), request(write, write.new));
+    let old = write.old.and_then(|old| request(write, old));
+    let new = request(write, write.new);
     let Some((name, _)) = new.filter(|new| Some(new) != old.as_ref()) else { return Ok(()) };
     let issuer =
         write.view.get(keys::object(ClusterIssuer::KIND, "", name).as_bytes()).and_then(shared_object);

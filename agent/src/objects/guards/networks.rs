@@ -19,13 +19,16 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     if templates.is_none() && !matches!(write.kind.id(), Namespace::ID | Service::ID) {
         return Ok(());
     }
-    let require = |network: &str, purpose: &str| match may_use(caller, Network::KIND, network) {
-        true => Ok(()),
-        false => Err(write.denied(format!(
-            "User {:?} cannot use network {network:?}{purpose}: that needs the verb \"use\" on \
+    let require = |network: &str, purpose: &str| {
+        if may_use(caller, Network::KIND, network) {
+            Ok(())
+        } else {
+            Err(write.denied(format!(
+                "User {:?} cannot use network {network:?}{purpose}: that needs the verb \"use\" on \
              networks.skein.dev, granted by a ClusterRoleBinding",
-            caller.user.name
-        ))),
+                caller.user.name
+            )))
+        }
     };
     if write.kind == Namespace::KIND {
         let [old, new] = [write.old, Some(write.new)]
@@ -46,7 +49,8 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     }
     let Some((old_pod, new_pod)) = templates else { return Ok(()) };
     let pod = |template: PodTemplateSpec<'_>| Object(template.json().clone());
-    let (old_pod, new_pod) = (old_pod.map(pod), pod(new_pod));
+    let old_pod = old_pod.map(pod);
+    let new_pod = pod(new_pod);
     let known = old_pod.as_ref().map(|old| networks(write, old, own)).unwrap_or_default();
     let names = dns_names(&new_pod, &networks(write, &new_pod, own));
     // A pod can use the networks of those whose namespaces it joins.
@@ -85,7 +89,8 @@ fn networks(write: Write<'_>, pod: &Object, own: &str) -> BTreeSet<String> {
 
 /// The names that a pod asks for, each with one of these networks.
 fn dns_names(pod: &Object, networks: &BTreeSet<String>) -> BTreeSet<(String, String)> {
-    let (metadata, sandbox) = (pod.meta(), Sandbox::of(pod).unwrap_or_default());
+    let metadata = pod.meta();
+    let sandbox = Sandbox::of(pod).unwrap_or_default();
     let own = (named(metadata, CONTAINER) == Some("true")).then(|| metadata.name());
     let everywhere = [named(metadata, NAME).or(own), named(metadata, HOSTNAME)].into_iter().flatten();
     let all = networks.iter().flat_map(|network| {

@@ -57,7 +57,8 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 
 /// A workload is only warned about and audited. Its controller enforces the policy.
 fn check_pod(caller: &Caller, write: Write<'_>, pod: PodTemplateSpec<'_>) -> Result<(), ApiError> {
-    let (policy, is_pod) = (policy(write.view, write.new.namespace()), write.kind == Pod::KIND);
+    let policy = policy(write.view, write.new.namespace());
+    let is_pod = write.kind == Pod::KIND;
     if policy == Policy::default() {
         return Ok(());
     }
@@ -93,10 +94,12 @@ fn check_namespace(caller: &Caller, Write { view, kind, old, new, .. }: Write<'_
         caller,
         changed.filter(|key| !pod_security::is_label(key)).map(|key| format!("the label {key} {why}")),
     );
-    let (mut causes, known) = (pod_security::invalid_labels(new), old.map(pod_security::invalid_labels));
+    let mut causes = pod_security::invalid_labels(new);
+    let known = old.map(pod_security::invalid_labels);
     causes.retain(|cause| known.as_ref().is_none_or(|known| !known.contains(cause)));
     if !causes.is_empty() {
-        let (group, name) = (kind.group.into(), new.name().into());
+        let group = kind.group.into();
+        let name = new.name().into();
         return Err(ApiError::Invalid { kind: kind.kind.into(), group, name, causes });
     }
     if old.is_some_and(|old| Policy::of(new).enforce.may_be_stricter_than(Policy::of(old).enforce)) {

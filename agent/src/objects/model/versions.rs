@@ -54,7 +54,8 @@ impl Model {
         if version == self.kind.version {
             return Ok(Cow::Borrowed(object));
         }
-        let (mut object, wanted) = (object.clone(), format!("{}/{version}", self.kind.group));
+        let mut object = object.clone();
+        let wanted = format!("{}/{version}", self.kind.group);
         match custom.webhook() {
             Some(_) => custom.call(vec![&mut object], &wanted).await?,
             None => custom.relabel(&mut object, &wanted),
@@ -103,7 +104,9 @@ impl Custom {
                 self.definition.summary.name()
             ))
         })?;
-        objects.into_iter().for_each(|object| self.conform(object, false));
+        for object in objects {
+            self.conform(object, false);
+        }
         Ok(())
     }
 }

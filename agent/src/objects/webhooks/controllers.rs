@@ -21,9 +21,12 @@ impl Objects {
         options: WriteOptions,
     ) -> Result<Object, String> {
         let Request { owner, kind, object: original, .. } = request;
-        let (model, view, user) = (Model::builtin(kind), self.store.view(), user_of(owner.kind));
+        let model = Model::builtin(kind);
+        let view = self.store.view();
+        let user = user_of(owner.kind);
         let admission = self.admission(&model, Operation::Create, original.namespace(), options);
-        let (admission, mut new) = (Admission { user: Some(&user), ..admission }, original.clone());
+        let admission = Admission { user: Some(&user), ..admission };
+        let mut new = original.clone();
         let admitted = async {
             admission.mutate(&view, None, &mut new).await?;
             if new != original {

@@ -85,7 +85,8 @@ impl Review {
                 request[field] = value.into();
             }
         }
-        (request["object"], request["oldObject"]) = (object, old);
+        request["object"] = object;
+        request["oldObject"] = old;
         let version = webhook.admission_review_versions().find(|version| REVIEW_VERSIONS.contains(version));
         let mut body = json!({"apiVersion": format!("admission.k8s.io/{}", version.unwrap_or("v1")), "kind": "AdmissionReview"});
         body["request"] = request;
@@ -161,9 +162,10 @@ impl Review {
         let bytes = STANDARD
             .decode(self.response["patch"].as_str().unwrap_or(""))
             .map_err(|error| invalid(&error))?;
-        let operations: Value = match bytes.is_empty() {
-            true => Value::Null,
-            false => serde_json::from_slice(&bytes).map_err(|error| invalid(&error))?,
+        let operations: Value = if bytes.is_empty() {
+            Value::Null
+        } else {
+            serde_json::from_slice(&bytes).map_err(|error| invalid(&error))?
         };
         if operations.is_null() || operations.as_array().is_some_and(Vec::is_empty) {
             return Ok(None);

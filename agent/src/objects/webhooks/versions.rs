@@ -28,10 +28,12 @@ impl Admission<'_> {
         object: Option<&Object>,
     ) -> Result<Value, ApiError> {
         let Some(object) = object.cloned() else { return Ok(Value::Null) };
-        Ok(match () {
-            () if self.payload != Payload::Whole || version == self.model.kind => object.0,
-            () if version.is_custom() => self.objects.model(version).await?.present(object).await?.0,
-            () => older::in_version_of(version, object).0,
+        Ok(if self.payload != Payload::Whole || version == self.model.kind {
+            object.0
+        } else if version.is_custom() {
+            self.objects.model(version).await?.present(object).await?.0
+        } else {
+            older::in_version_of(version, object).0
         })
     }
 
@@ -42,11 +44,14 @@ impl Admission<'_> {
         patched: Object,
         current: &Object,
     ) -> Result<Object, ApiError> {
-        let value = match () {
-            () if self.payload != Payload::Whole => return Ok(patched),
-            () if version == self.model.kind => patched.0,
-            () if version.is_custom() => self.model.present(patched).await?.0,
-            () => older::renewed(version, patched.0, Some(&current.0))?,
+        let value = if self.payload != Payload::Whole {
+            return Ok(patched);
+        } else if version == self.model.kind {
+            patched.0
+        } else if version.is_custom() {
+            self.model.present(patched).await?.0
+        } else {
+            older::renewed(version, patched.0, Some(&current.0))?
         };
         let (mut object, _) = self.model.decode(Document::from(value), FieldValidation::Ignore)?;
         self.model.default(&mut object);

@@ -193,7 +193,8 @@ fn sidecars_of_a_deleted_pod_stop_last_within_the_remaining_grace_period() {
     );
     pod.set(&["spec", "initContainers"], json!([{"name": "s", "restartPolicy": "Always"}]));
     let stop = |name: &str, grace_seconds| Step::Stop { containers: vec![name.into()], grace_seconds };
-    let (both, last) = (vec![fact("s", 0, UP), fact("a", 0, UP)], vec![fact("s", 0, UP)]);
+    let both = vec![fact("s", 0, UP), fact("a", 0, UP)];
+    let last = vec![fact("s", 0, UP)];
     assert_eq!(next(Some(&pod), &facts(both, 70_000)), stop("a", 30));
     assert_eq!(next(Some(&pod), &facts(last.clone(), 90_000)), stop("s", 10));
     assert_eq!(next(Some(&pod), &facts(last, 100_000)), stop("s", 2));

@@ -90,7 +90,8 @@ impl PodTask {
 
     /// `None` if the pod with the UID `owner` is about to release its host ports.
     fn port_conflict(&self, owner: &str) -> Option<Rejection> {
-        let (view, prefix) = (self.cluster.store.view(), keys::prefix(Pod::KIND, None));
+        let view = self.cluster.store.view();
+        let prefix = keys::prefix(Pod::KIND, None);
         let mentions = |value: &[u8]| std::str::from_utf8(value).is_ok_and(|text| text.contains(owner));
         let entries = view.prefix(prefix.as_bytes(), None).filter(|entry| mentions(entry.value()));
         let holder =

@@ -62,7 +62,8 @@ impl PodTask {
 
     /// Starts a stopped container with the policy `always`, once per boot of the node.
     pub(super) async fn start_after_boot(&mut self, pod: &Object, state: Option<&PodState>) {
-        let (runtime, is_always) = (&self.host.runtime, containers::said(pod, RESTART) == Some("always"));
+        let runtime = &self.host.runtime;
+        let is_always = containers::said(pod, RESTART) == Some("always");
         let Some(known) = state.filter(|_| is_always && !runtime.is_boot_marked(&self.uid)) else { return };
         // A stop that was requested while the node was down has not been reported yet, and remains in effect.
         let was_stopped = containers::stopped(pod).is_some() && has_ended(pod) && !pod.is_deleting();

@@ -42,7 +42,8 @@ pub(super) fn watch(
     let has_storage_limit =
         config.evicts_for_storage && pod.borrow().as_ref().is_some_and(|pod| limits::storage_limit(pod) > 0);
     if has_storage_limit || !limits.is_empty() {
-        let (runtime, uid) = (runtime.clone(), uid.clone());
+        let runtime = runtime.clone();
+        let uid = uid.clone();
         clock::spawn(async move {
             while tokio::time::timeout(PAUSE, sender.closed()).await.is_err() {
                 let current = pod.borrow().clone().filter(|_| has_storage_limit);
@@ -85,7 +86,8 @@ impl PodTask {
         let Some(pod) = pod.filter(|pod| containers::is(pod, containers::CONTAINER)) else {
             return Some(message);
         };
-        let (key, view) = (keys::object(Pod::KIND, pod.namespace(), pod.name()), self.cluster.store.view());
+        let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
+        let view = self.cluster.store.view();
         let entry = view.get(key.as_bytes())?;
         let mut current = decode_object(entry).ok()?.without_resource_version();
         if current.uid() == pod.uid() && containers::stopped(&current).is_none() {

@@ -45,7 +45,8 @@ impl PodTask {
             return;
         };
         let ContainerStatus::Running(started) = container.status else { return };
-        let (key, now) = ((container.attempt, self.thaws), clock::millis());
+        let key = (container.attempt, self.thaws);
+        let now = clock::millis();
         let mut checking = before.filter(|before| before.key == key).unwrap_or_else(|| {
             let known = status::of_attempt(pod, container).and_then(|_| lifecycle::health(pod));
             let ran_for = u64::try_from(clock::wall().as_millisecond() - millis(started.started_at));
@@ -69,8 +70,11 @@ impl PodTask {
         name: ContainerName,
         timeout: Duration,
     ) -> oneshot::Receiver<HealthResult> {
-        let (runtime, uid, wake) = (self.host.runtime.clone(), self.uid.clone(), self.wake.clone());
-        let ((mut sender, receiver), args) = (oneshot::channel(), command(pod));
+        let runtime = self.host.runtime.clone();
+        let uid = self.uid.clone();
+        let wake = self.wake.clone();
+        let (mut sender, receiver) = oneshot::channel();
+        let args = command(pod);
         clock::spawn(async move {
             let start = clock::wall().to_string();
             let outcome = tokio::select! {

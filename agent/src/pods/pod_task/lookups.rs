@@ -92,7 +92,8 @@ impl PodTask {
     /// Subscribes to the objects that the pod now depends on. A new one counts as changed, so no write is missed.
     pub(super) fn subscribe(&mut self) {
         let obstacles = Obstacles { is_held: self.is_held, has_failed: !self.waiting.is_empty() };
-        let (pod, store) = (self.pod.borrow().clone(), &self.cluster.store);
+        let pod = self.pod.borrow().clone();
+        let store = &self.cluster.store;
         let wanted = pod.map(|pod| dependencies::of(&pod, &store.view(), obstacles)).unwrap_or_default();
         if std::mem::replace(&mut self.follows_all_images, wanted.all_images) != wanted.all_images {
             self.changes = store.subscribe().kinds(wanted.all_images.then_some(Image::KIND).as_slice());

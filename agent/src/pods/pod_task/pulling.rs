@@ -107,8 +107,8 @@ impl Puller {
         last_reason: Option<Reason>,
     ) -> Result<Digest, ActError> {
         let name = container.name();
-        let (reference, policy) =
-            (container.image(), container.image_pull_policy().or(PullPolicy::IfNotPresent));
+        let reference = container.image();
+        let policy = container.image_pull_policy().or(PullPolicy::IfNotPresent);
         let again = matches!(last_reason, Some(Reason::ErrImagePull | Reason::ImagePullBackOff));
         let chosen = match self.pin(pod, name, reference).await {
             Some(digest) => match self.pinned(pod, digest, reference, policy).await {
@@ -315,8 +315,8 @@ impl Puller {
         reference: &str,
         known: Option<&Object>,
     ) -> Result<Pull, ImageError> {
-        let (refresh, before) =
-            (known.is_some(), known.map(|known| Image::of(known).spec().digest().to_string()));
+        let refresh = known.is_some();
+        let before = known.map(|known| Image::of(known).spec().digest().to_string());
         named(reference)?;
         let (keys, useless) = self.pull_keys(pod).await;
         let namespace = (!keys.is_empty()).then(|| pod.namespace().into());
@@ -332,14 +332,16 @@ impl Puller {
             let message = format!("Pulling image \"{reference}\"");
             Report::normal(Pod::KIND, pod, "Pulling", &message).send_later(&self.cluster);
         }
-        let (images, wanted) = (self.host.images.clone(), request.clone());
+        let images = self.host.images.clone();
+        let wanted = request.clone();
         let task = clock::spawn(async move { images.pull(&wanted).await });
         Ok(Pull { request, began: clock::millis(), before, task })
     }
 
     /// The credentials in the pod's pull secrets, and a warning for each unusable secret.
     async fn pull_keys(&mut self, pod: &Object) -> (Vec<Key>, Vec<String>) {
-        let (mut keys, mut useless) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut useless = Vec::new();
         let secrets = pull_secrets(pod, &self.cluster.store.view());
         if secrets.is_empty() {
             return (keys, useless);

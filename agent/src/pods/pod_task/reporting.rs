@@ -42,9 +42,10 @@ impl PodTask {
         let is_due =
             self.reported_at.get(name).is_none_or(|reported| clock::millis() - reported >= REPEAT_MS);
         if let Some(pod) = self.last.as_ref().filter(|_| is_due || self.waiting.get(name) != Some(&waiting)) {
-            let report = match *reason == Reason::ImagePullBackOff {
-                true => Report::normal(Pod::KIND, pod, "BackOff", message),
-                false => Report::warning(Pod::KIND, pod, "Failed", message),
+            let report = if *reason == Reason::ImagePullBackOff {
+                Report::normal(Pod::KIND, pod, "BackOff", message)
+            } else {
+                Report::warning(Pod::KIND, pod, "Failed", message)
             };
             report.send(&self.cluster).await;
             self.reported_at.insert(name.clone(), clock::millis());

@@ -47,7 +47,8 @@ impl PodTask {
         self.join(pod, &sandbox, &mut spec).await.map_err(ActError::Sandbox)?;
         spec.shm_size = sandbox.shm_size;
         spec.namespace_uid = crate::disks::deleted_logs::namespace_uid_of(&self.cluster.store.view(), pod);
-        let (mesh, vxlan) = (self.cluster.identity.member.address.port(), self.cluster.network().vxlan_port);
+        let mesh = self.cluster.identity.member.address.port();
+        let vxlan = self.cluster.network().vxlan_port;
         let taken = OwnPorts { api: self.cluster.config.api_port, mesh, vxlan };
         spec.port_mappings = host_ports::mappings(pod, taken).map_err(|error| refused(&error))?;
         self.set_limits(pod, &mut spec).await.map_err(|error| refused(&error))?;
@@ -72,7 +73,8 @@ impl PodTask {
     fn named_spec(&self, pod: &Object, sandbox: &Sandbox) -> Result<PodSpec, String> {
         let leases = self.host.addresses.leases(pod.uid());
         let first = leases.first().map(|lease| lease.address.to_string()).unwrap_or_default();
-        let (host_name, of_node) = (nix::unistd::gethostname().unwrap_or_default(), resolv_conf::read());
+        let host_name = nix::unistd::gethostname().unwrap_or_default();
+        let of_node = resolv_conf::read();
         let made = spec::sandbox(pod, &first, &host_name.to_string_lossy(), &of_node, self.cluster.network());
         let mut spec = made.map_err(|error| error.to_string())?;
         spec.hosts
@@ -141,9 +143,10 @@ fn not_created(error: runtime::SandboxError) -> ActError {
 fn refusal(port: ContainerPort<'_>, address: Ipv4Addr, is_registry: bool) -> Option<String> {
     let number = u16::try_from(port.host_port()).ok().filter(|number| *number > 0)?;
     let is_udp = port.protocol() == Protocol::UDP;
-    let error = match is_udp {
-        true => UdpSocket::bind((address, number)).err()?,
-        false => TcpListener::bind((address, number)).err()?,
+    let error = if is_udp {
+        UdpSocket::bind((address, number)).err()?
+    } else {
+        TcpListener::bind((address, number)).err()?
     };
     match error.kind() {
         ErrorKind::AddrInUse if number == REGISTRY_PORT && is_registry && !is_udp => Some(format!(

@@ -62,7 +62,8 @@ impl Monitor {
     pub fn ended(&mut self, now: u64, result: HealthResult) {
         let retries = if self.check.retries == 0 { DEFAULT_RETRIES } else { self.check.retries };
         if result.exit_code == 0 {
-            (self.current.status, self.current.failing_streak) = (HEALTHY.into(), 0);
+            self.current.status = HEALTHY.into();
+            self.current.failing_streak = 0;
         } else if !self.is_in_start_period(self.began) {
             self.current.failing_streak = self.current.failing_streak.saturating_add(1);
             if self.current.failing_streak >= retries {
@@ -83,9 +84,10 @@ impl Monitor {
     }
 
     fn schedule(&mut self, now: u64) {
-        let interval = match self.is_in_start_period(now) {
-            true => millis(self.check.start_interval, DEFAULT_START_INTERVAL_MS),
-            false => millis(self.check.interval, DEFAULT_INTERVAL_MS),
+        let interval = if self.is_in_start_period(now) {
+            millis(self.check.start_interval, DEFAULT_START_INTERVAL_MS)
+        } else {
+            millis(self.check.interval, DEFAULT_INTERVAL_MS)
         };
         self.due = Some(now + interval.max(SHORTEST_INTERVAL_MS));
     }

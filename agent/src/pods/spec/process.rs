@@ -47,7 +47,8 @@ pub(super) fn apply(
         }
     }
     spec.stop_signal = process.stop_signal.as_deref().and_then(signal_number);
-    (spec.log_max_bytes, spec.log_max_files) = (process.log_size, process.log_file_count());
+    spec.log_max_bytes = process.log_size;
+    spec.log_max_files = process.log_file_count();
     spec.security.added_groups = process.groups;
     // Images for VPNs create /dev/net/tun themselves.
     spec.security.may_create_devices = containers::is(pod, containers::CONTAINER);

@@ -27,8 +27,9 @@ pub fn sandbox(
     let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(wanted.hostname());
     let name = non_empty(hostname).unwrap_or(pod.name());
     spec.hostname = name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).to_string();
-    (spec.host_network, spec.host_pid, spec.host_ipc) =
-        (wanted.host_network(), wanted.host_pid(), wanted.host_ipc());
+    spec.host_network = wanted.host_network();
+    spec.host_pid = wanted.host_pid();
+    spec.host_ipc = wanted.host_ipc();
     spec.shared_pid = wanted.share_process_namespace() == Some(true);
     spec.sysctls = sysctls(pod)?;
     spec.cpu_shares = Some(weights(pod).iter().map(|(_, shares)| shares).sum());
@@ -59,28 +60,31 @@ pub fn sandbox(
 /// Whether a sysctl belongs to one of the pod's own namespaces. The list is Docker's.
 fn is_namespaced(sysctl: &str, pod: Pod<'_>) -> bool {
     let of_ipc = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
-    match sysctl.starts_with("net.") {
-        true => !pod.spec().host_network(),
-        false => !pod.spec().host_ipc() && of_ipc.iter().any(|prefix| sysctl.starts_with(prefix)),
+    if sysctl.starts_with("net.") {
+        !pod.spec().host_network()
+    } else {
+        !pod.spec().host_ipc() && of_ipc.iter().any(|prefix| sysctl.starts_with(prefix))
     }
 }
 
 pub fn sysctls(pod: &Object) -> Result<BTreeMap<String, String>, SpecError> {
     let sysctls = Pod::of(pod).spec().security_context().sysctls().map(|sysctl| {
         let name = sysctl.name().replace('/', ".");
-        match is_namespaced(&name, Pod::of(pod)) {
-            true => Ok((name, sysctl.value().to_string())),
-            false => Err(SpecError::Invalid(format!(
+        if is_namespaced(&name, Pod::of(pod)) {
+Ok((name, sysctl.value().to_string()))
+} else {
+Err(SpecError::Invalid(format!(
                 "the sysctl {name} affects the whole node: set it on the node. A pod may set only namespaced sysctls, such as net.* and kernel.shm*"
-            ))),
-        }
+            )))
+}
     });
     sysctls.collect()
 }
 
 /// `host` is the node's resolv.conf.
 fn dns(pod: &Object, host_network: bool, host: &str, network: &ClusterNetwork) -> DnsConfig {
-    let (own, mut node) = (Pod::of(pod).spec().dns_config(), resolv_conf::parse(host));
+    let own = Pod::of(pod).spec().dns_config();
+    let mut node = resolv_conf::parse(host);
     let cluster: Vec<IpAddr> = network.dns_addresses().map(IpAddr::V4).into();
     let mut config = match (Pod::of(pod).spec().dns_policy(), host_network) {
         (DnsPolicy::None, _) => DnsConfig::default(),

@@ -147,7 +147,8 @@ fn with_new_key(
     let authority = signing::authority(keyring)?;
     let certificate = signing::sign_for_cluster(&authority, &request, &keyring.cluster)?;
     let hash = pki::key_hash(&pki::certificate_der(&certificate)?)?;
-    let (id, key) = (id_of_key(&hash), pki::hex(&hash));
+    let id = id_of_key(&hash);
+    let key = pki::hex(&hash);
     // The node publishes its sealing key again once it runs. Until then it is not promoted, and its old ID
     // stays a voter.
     let seal_key = if key == old.key { old.seal_key.clone() } else { String::new() };

@@ -55,10 +55,12 @@ fn next(waited_ms: u64, replies: &[Reply]) -> Next {
             Reply::Unreachable | Reply::NotLeader => {}
         }
     }
-    match () {
-        () if waited_ms >= timing::REJOIN_TIMEOUT.as_millis() as u64 => Next::GiveUp,
-        () if replies.iter().all(|reply| *reply == Reply::Unreachable) => Next::SwitchKey,
-        () => Next::Retry,
+    if waited_ms >= timing::REJOIN_TIMEOUT.as_millis() as u64 {
+        Next::GiveUp
+    } else if replies.iter().all(|reply| *reply == Reply::Unreachable) {
+        Next::SwitchKey
+    } else {
+        Next::Retry
     }
 }
 
@@ -166,7 +168,9 @@ async fn open(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildErr
 async fn round(mesh: &Mesh, others: &[Member], request: &Request) -> Vec<Reply> {
     let mut tasks = tokio::task::JoinSet::new();
     for other in others {
-        let (mesh, to, request) = (mesh.clone(), other.node_id(), request.clone());
+        let mesh = mesh.clone();
+        let to = other.node_id();
+        let request = request.clone();
         tasks.spawn(async move { (to, mesh.request_for(to, request, timing::LEADER_REQUEST).await) });
     }
     let mut replies = Vec::new();

@@ -72,7 +72,9 @@ pub fn add_groups(objects: &Objects, mut list: Value) -> Value {
             "/name",
             json!({"name": spec.group(), "versions": [], "preferredVersion": version}),
         );
-        group["versions"].as_array_mut().into_iter().for_each(|versions| versions.push(version.clone()));
+        for versions in group["versions"].as_array_mut() {
+            versions.push(version.clone());
+        }
     }
     list
 }
@@ -80,13 +82,15 @@ pub fn add_groups(objects: &Objects, mut list: Value) -> Value {
 /// One `APIGroup` of a list.
 pub fn group(list: &Value, name: &str) -> Option<Value> {
     let mut group = list["groups"].as_array()?.iter().find(|group| group["name"] == name)?.clone();
-    (group["kind"], group["apiVersion"]) = ("APIGroup".into(), "v1".into());
+    group["kind"] = "APIGroup".into();
+    group["apiVersion"] = "v1".into();
     Some(group)
 }
 
 /// Completes an `APIGroupDiscoveryList`. The version of an unavailable server is marked as stale.
 pub async fn add_resources(objects: &Objects, credential: &Credential, mut list: Value) -> Value {
-    let (services, mut calls) = (forwarded(objects, &objects.store.view()), Vec::new());
+    let services = forwarded(objects, &objects.store.view());
+    let mut calls = Vec::new();
     for service in &services {
         calls.push(resources(&objects.store, credential, service));
     }
@@ -102,7 +106,9 @@ pub async fn add_resources(objects: &Objects, credential: &Credential, mut list:
         };
         let group =
             group_in(groups, "/metadata/name", json!({"metadata": {"name": spec.group()}, "versions": []}));
-        group["versions"].as_array_mut().into_iter().for_each(|versions| versions.push(version.clone()));
+        for versions in group["versions"].as_array_mut() {
+            versions.push(version.clone());
+        }
     }
     list
 }
@@ -112,7 +118,8 @@ async fn resources(store: &Store, credential: &Credential, service: &Object) -> 
     type Cache = BTreeMap<String, (u64, Option<Vec<Value>>)>;
     static CACHE: Mutex<Cache> = Mutex::new(BTreeMap::new());
     let cache = || CACHE.lock();
-    let (key, now) = (format!("{}/{}", service.name(), service.resource_version()?), clock::millis());
+    let key = format!("{}/{}", service.name(), service.resource_version()?);
+    let now = clock::millis();
     APIService::of(service)
         .status()
         .conditions()
@@ -128,7 +135,8 @@ async fn resources(store: &Store, credential: &Credential, service: &Object) -> 
 
 /// Converts an `APIResourceList` to the aggregated form.
 fn aggregated(service: &Object, list: &Value) -> Vec<Value> {
-    let (spec, mut resources) = (APIService::of(service).spec(), Vec::new());
+    let spec = APIService::of(service).spec();
+    let mut resources = Vec::new();
     for entry in list["resources"].as_array().into_iter().flatten() {
         let text = |field: &str, default: &str| {
             entry[field].as_str().filter(|text| !text.is_empty()).unwrap_or(default).to_string()
@@ -143,11 +151,11 @@ fn aggregated(service: &Object, list: &Value) -> Vec<Value> {
         let empty = json!({"resource": plural, "scope": scope, "singularResource": "", "verbs": [], "subresources": []});
         let resource = group_in(&mut resources, "/resource", empty);
         if subresource.is_empty() {
-            (resource["responseKind"], resource["singularResource"]) =
-                (kind, text("singularName", "").into());
-            ["verbs", "shortNames", "categories"]
-                .into_iter()
-                .for_each(|field| resource[field] = strings(field).into());
+            resource["responseKind"] = kind;
+            resource["singularResource"] = text("singularName", "").into();
+            for field in ["verbs", "shortNames", "categories"] {
+                resource[field] = strings(field).into();
+            }
         } else if let Some(all) = resource["subresources"].as_array_mut() {
             all.push(json!({"subresource": subresource, "responseKind": kind, "verbs": strings("verbs")}));
         }

@@ -31,7 +31,8 @@ pub async fn run(objects: &Objects, credential: &Credential) {
     let subscription = objects.store.subscribe().kinds(&[APIService::KIND]).prefix(MEMBERS).membership();
     let mut changes = subscription.key(&key).key(&namespace);
     loop {
-        let (view, mut waits) = (changes.view(), Vec::new());
+        let view = changes.view();
+        let mut waits = Vec::new();
         if view.version() >= features::EXTENSIONS && view.get(namespace.as_bytes()).is_some() {
             waits.push(publish(objects, &view, &key).await);
             let prefix = keys::prefix(APIService::KIND, None);
@@ -52,7 +53,8 @@ pub async fn run(objects: &Objects, credential: &Credential) {
 
 /// Writes an object unless it is stored already. Returns when to try again.
 async fn write(objects: &Objects, view: &View, key: &str, object: Object) -> Option<Duration> {
-    let (entry, value) = (view.get(key.as_bytes()), object.without_resource_version().to_vec());
+    let entry = view.get(key.as_bytes());
+    let value = object.without_resource_version().to_vec();
     if entry.is_some_and(|entry| entry.value() == value) {
         return None;
     }

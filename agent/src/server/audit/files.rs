@@ -45,7 +45,8 @@ impl AuditLog {
     pub fn open(directory: &Path) -> AuditLog {
         let (lines, queue) = mpsc::channel();
         let log = AuditLog { lines, backlogs: Arc::default() };
-        let (directory, backlogs) = (directory.to_path_buf(), log.backlogs.clone());
+        let directory = directory.to_path_buf();
+        let backlogs = log.backlogs.clone();
         let thread = std::thread::Builder::new().name("audit".into());
         let started = thread.spawn(move || {
             let mut files =
@@ -115,7 +116,9 @@ impl LogFile {
     fn append(&self, text: &str) -> io::Result<()> {
         if self.path.metadata().is_ok_and(|file| file.len() + text.len() as u64 > self.limit) {
             let numbered = |number: u32| self.path.with_extension(format!("log.{number}"));
-            (1..KEPT).rev().for_each(|number| drop(std::fs::rename(numbered(number), numbered(number + 1))));
+            for number in (1..KEPT).rev() {
+                drop(std::fs::rename(numbered(number), numbered(number + 1)));
+            }
             std::fs::rename(&self.path, numbered(1))?;
         }
         let open = || File::options().append(true).create(true).mode(0o600).open(&self.path);
@@ -138,7 +141,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit/audit.log");
         let file = LogFile::new(path.clone(), 6);
-        (10..24).for_each(|number| file.append(&format!("{number}\n")).unwrap());
+        for number in 10..24 {
+            file.append(&format!("{number}\n")).unwrap();
+        }
         let read = |extension| std::fs::read_to_string(path.with_extension(extension)).ok();
         let found = ["log", "log.1", "log.4", "log.5"].map(read);
         assert_eq!(

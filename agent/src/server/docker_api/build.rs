@@ -60,9 +60,10 @@ async fn context(call: &Call, request: Request<Incoming>) -> Outcome<tempfile::T
     receive(&upload.0, request).await?;
     let unpacked = clock::blocking(move || {
         let directory = tempfile::tempdir_in(uploads)?;
-        match ::images::build::unpack_context(File::open(&upload.0)?, directory.path())? {
-            true => Ok(directory),
-            false => Err(io::Error::other("it is not a tar archive")),
+        if ::images::build::unpack_context(File::open(&upload.0)?, directory.path())? {
+            Ok(directory)
+        } else {
+            Err(io::Error::other("it is not a tar archive"))
         }
     });
     unpacked
@@ -80,7 +81,8 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     }
     images::check_platform(call)?;
     let keys = images::keys(&images::header(&request, "x-registry-config"));
-    let (directory, name) = (context(call, request).await?, call.text("dockerfile").unwrap_or("Dockerfile"));
+    let directory = context(call, request).await?;
+    let name = call.text("dockerfile").unwrap_or("Dockerfile");
     let options = BuildOptions {
         dockerfile: text(directory.path(), name)
             .map_err(|error| invalid(format!("cannot read {name}: {error}")))?,
@@ -113,7 +115,8 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     let mut warnings: Vec<Value> = ignored
         .map(|name| json!({"stream": format!("Warning: {name} is not supported and has no effect\n")}))
         .collect();
-    let (is_quiet, name) = (call.is_set("q"), name.to_string());
+    let is_quiet = call.is_set("q");
+    let name = name.to_string();
     let progress = own::start(
         &call.server.builder,
         BuildRequest { options, tags: tags.clone(), network, hosts },

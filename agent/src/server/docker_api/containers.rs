@@ -23,7 +23,8 @@ pub(super) async fn inspect(call: &Call, view: &View, pod: &Object) -> Value {
 
 /// The newest first.
 pub(super) async fn summaries(call: &Call, view: &View) -> Vec<(Value, Value)> {
-    let (mut pods, mut all) = (call.containers(view), Vec::new());
+    let mut pods = call.containers(view);
+    let mut all = Vec::new();
     pods.sort_by(|a, b| b.text("/metadata/creationTimestamp").cmp(a.text("/metadata/creationTimestamp")));
     for pod in pods {
         let (_, status) = state::state(&pod, &pod.0["status"]["containerStatuses"][0], clock::wall());
@@ -76,12 +77,15 @@ pub(super) async fn top(call: &Call, pod: &Object) -> Outcome {
 pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
     let is_stream = call.text("stream").is_none() || call.is_set("stream");
     let mut skipped = usize::from(!is_stream && !call.is_set("one-shot"));
-    let ((sender, body), call, pod) = (http::chunks(1), call.clone(), pod.clone());
+    let (sender, body) = http::chunks(1);
+    let call = call.clone();
+    let pod = pod.clone();
     clock::spawn(async move {
-        let ((cpus, memory), mut last) =
-            (system::capacity(), json!({"read": "0001-01-01T00:00:00Z", "cpu_stats": {}}));
+        let (cpus, memory) = system::capacity();
+        let mut last = json!({"read": "0001-01-01T00:00:00Z", "cpu_stats": {}});
         while call.containers(&call.server.cluster.store.view()).iter().any(|now| now.uid() == pod.uid()) {
-            let (used, now) = (usage(&call.server.access.runtime, &pod).await, clock::wall());
+            let used = usage(&call.server.access.runtime, &pod).await;
+            let now = clock::wall();
             // Clients use only its difference between samples.
             let elapsed = (now.as_nanosecond() as u64).wrapping_mul(cpus);
             last = json!({

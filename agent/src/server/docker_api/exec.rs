@@ -109,8 +109,9 @@ pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
 }
 
 pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>) -> Outcome {
-    let (upgrade, execs, access) =
-        (streams::upgrade(&mut request), &call.sessions.execs, &call.server.access);
+    let upgrade = streams::upgrade(&mut request);
+    let execs = &call.sessions.execs;
+    let access = &call.server.access;
     let options = body(request).await?;
     let pod = call.container(&execs.change(id, |state| state)?.container).await?;
     check_running(&pod)?;
@@ -120,8 +121,9 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     if state != State::Created {
         return Err(Failure(409, format!("exec {id} has already been started")));
     }
-    let (args, stdin, tty) =
-        (config.cmd.unwrap_or_default(), config.attach_stdin && upgrade.is_some(), config.tty);
+    let args = config.cmd.unwrap_or_default();
+    let stdin = config.attach_stdin && upgrade.is_some();
+    let tty = config.tty;
     let pairs = config.env.iter().flatten().filter_map(|line| line.split_once('='));
     let env = pairs.map(|(name, value)| (name.into(), value.into())).collect();
     let [cwd, user] = [config.working_dir, config.user].map(|text| text.filter(|text| !text.is_empty()));
@@ -151,7 +153,9 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
         tty: options["Tty"].as_bool().unwrap_or(tty),
     };
     let on_disconnect = if tty { OnDisconnect::Close } else { OnDisconnect::AwaitExit };
-    let ((answer, mut client), call, id) = (streams::connect(upgrade, streams), call.clone(), id.to_string());
+    let (answer, mut client) = streams::connect(upgrade, streams);
+    let call = call.clone();
+    let id = id.to_string();
     clock::spawn(async move {
         // As in Docker, the headers come first. Python's SDK loses output that arrives together with them.
         let code = match sessions::begin(&call.server.access, place, mode).await {

@@ -82,7 +82,8 @@ pub(super) fn with_tag(call: &Call, name: &str) -> String {
 }
 
 pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Request<Incoming>) -> Outcome {
-    let (images, objects) = (&call.server.images, &call.server.images.objects);
+    let images = &call.server.images;
+    let objects = &call.server.images.objects;
     let details = async |name: &[&str]| {
         docker::images::details(images, &call.view().await?, &name.join("/")).await.map_err(failure)
     };
@@ -182,7 +183,9 @@ async fn list(call: &Call) -> Outcome {
                 .any(|value| image::matches(&json!({"RepoTags": [name]}), "reference", value))
         };
         for field in ["RepoTags", "RepoDigests"] {
-            row[field].as_array_mut().into_iter().for_each(|names| names.retain(matches));
+            for names in row[field].as_array_mut() {
+                names.retain(matches);
+            }
         }
     }
     rows.retain(|row| wanted.hold(|field, value| image::matches(row, field, value)));

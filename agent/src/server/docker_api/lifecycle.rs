@@ -32,7 +32,8 @@ pub(super) async fn until<T>(
     pod: &Object,
     decide: impl Fn(&Object, Status) -> Option<T>,
 ) -> Outcome<Option<T>> {
-    let (key, objects) = (target(Pod::KIND, pod).key(), &call.server.objects);
+    let key = target(Pod::KIND, pod).key();
+    let objects = &call.server.objects;
     let mut changes = objects.store.subscribe().key(key.clone());
     objects
         .view(Freshness::AtLeast(pod.resource_version().and_then(|text| text.parse().ok()).unwrap_or(0)))
@@ -60,7 +61,9 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
             request["Image"] = json!(docker_compat::image::pinned_name(&images::one(&view, name)?.0));
         }
     }
-    let (name, platform, node) = (call.text("name"), call.text("platform"), Some(call.node()));
+    let name = call.text("name");
+    let platform = call.text("platform");
+    let node = Some(call.node());
     let options = Options { name, platform, node, is_from_socket: true, ..Options::default() };
     let written = call.container_api().create(request, &options).await?;
     let pod = &written.object;

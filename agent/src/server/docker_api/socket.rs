@@ -18,7 +18,8 @@ pub const DOCKERS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
 
 /// Links Docker's path to skein's socket, or removes that link. A daemon that listens there is left alone.
 pub fn link(config: &Config, is_wanted: bool) -> io::Result<()> {
-    let (path, own) = (Path::new(DOCKERS[0]), config.docker_socket());
+    let path = Path::new(DOCKERS[0]);
+    let own = config.docker_socket();
     match (path.read_link().is_ok_and(|target| target == own), is_wanted) {
         (true, false) => std::fs::remove_file(path),
         (false, true) if UnixStream::connect(path).is_ok() => Err(io::Error::other(
@@ -35,7 +36,8 @@ pub fn link(config: &Config, is_wanted: bool) -> io::Result<()> {
 
 /// A mount of a socket refers to one listener. This replaces the mounts of the previous agent's.
 pub async fn remount(server: Arc<ApiServer>) {
-    let (cluster, socket) = (&server.cluster, server.cluster.config.docker_socket());
+    let cluster = &server.cluster;
+    let socket = server.cluster.config.docker_socket();
     let view = loop {
         if let Some(view) = cluster.store.local().await {
             break view;

@@ -324,9 +324,11 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
     if containers::lifecycle::is_paused(pod) {
         return Err(Failure(409, "the container is paused: unpause it before you attach".into()));
     }
-    let (terminal, began) = (call.sessions.terminals.open(&containers::id(&pod.0)), clock::wall());
+    let terminal = call.sessions.terminals.open(&containers::id(&pod.0));
+    let began = clock::wall();
     let (answer, mut client) = connect(upgrade(&mut request), streams(call, pod));
-    let (call, pod) = (call.clone(), pod.clone());
+    let call = call.clone();
+    let pod = pod.clone();
     clock::spawn(async move {
         let access = &call.server.access;
         let log = async |since| {

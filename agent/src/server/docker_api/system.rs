@@ -34,12 +34,15 @@ pub(super) fn version() -> Value {
     let oldest = format!("1.{}", VERSIONS.start());
     let mut version = json!({"ApiVersion": VERSION, "MinAPIVersion": oldest, "Os": "linux", "Arch": api::ARCHITECTURE, "KernelVersion": kernel()});
     version["Components"] = json!([{"Name": "Engine", "Version": RELEASE, "Details": version}]);
-    (version["Version"], version["Platform"]) = (json!(RELEASE), json!({"Name": "skein"}));
+    version["Version"] = json!(RELEASE);
+    version["Platform"] = json!({"Name": "skein"});
     version
 }
 
 pub(super) async fn info(call: &Call) -> Outcome {
-    let (view, cluster, (cpus, memory)) = (call.view().await?, &call.server.cluster, capacity());
+    let view = call.view().await?;
+    let cluster = &call.server.cluster;
+    let (cpus, memory) = capacity();
     let pods = call.containers(&view);
     let state = |pod: &api::Object| {
         docker_compat::state::state(pod, &pod.0["status"]["containerStatuses"][0], crate::clock::wall()).0

@@ -111,7 +111,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_peer_and_both_blocked_directions_see_the_end() {
-        let ((mut peer, stream), (end, ended)) = (tokio::io::duplex(1), oneshot::channel::<()>());
+        let (mut peer, stream) = tokio::io::duplex(1);
+        let (end, ended) = oneshot::channel::<()>();
         let (mut from, mut to) = tokio::io::split(Closable::until(stream, async { _ = ended.await }));
         let reader = spawn(async move { from.read_u8().await });
         let writer = spawn(async move { to.write_all(b"blocked").await });

@@ -148,11 +148,13 @@ fn a_certificate_that_expires_on_an_open_connection_stops_authenticating() {
 
 #[tokio::test]
 async fn a_connection_ends_when_its_certificate_expires_or_is_revoked_and_not_before() {
-    let ((authority, _), alone) = (member(), crate::store::testing::alone("lapse").await);
+    let (authority, _) = member();
+    let alone = crate::store::testing::alone("lapse").await;
     let certificates = Certificates::of(&authority.certificate).unwrap();
     let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
     let connect = || certificates.prove(&chain, clock::wall()).unwrap().confirmed(&alone.store);
-    let (valid, mut soon) = (connect().await.unwrap(), connect().await.unwrap());
+    let valid = connect().await.unwrap();
+    let mut soon = connect().await.unwrap();
     let mut lasting = std::pin::pin!(lapse(Some(valid.clone()), alone.store.clone()));
     soon.until_s = clock::wall().as_second();
     let limit = Duration::from_secs(10);
@@ -192,7 +194,8 @@ async fn a_connection_that_authenticates_in_a_request_outlives_the_limit_and_fre
     });
     let (mut client, stream) = tokio::io::duplex(1 << 16);
     client.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
-    let (slot, short) = (Arc::new(()), Duration::from_millis(20));
+    let slot = Arc::new(());
+    let short = Duration::from_millis(20);
     let session = Session { slot: Some(Box::new(slot.clone())), ..Session::default() };
     let mut serving = std::pin::pin!(serve_proved(stream, None, accepts, short, session));
     assert!(tokio::time::timeout(10 * short, &mut serving).await.is_err());

@@ -82,7 +82,8 @@ impl Negotiated {
         let named: Vec<&str> = named.flat_map(|value| value.split(',')).map(str::trim).collect();
         let protocol = named.iter().find_map(|name| known.iter().find(|known| *known == name));
         let Some(protocol) = protocol.or(named.is_empty().then_some(&"")) else {
-            let (named, known) = (named.join(", "), known.join(", "));
+            let named = named.join(", ");
+            let known = known.join(", ");
             return Err(ApiError::BadRequest(format!("{named} is not supported; use one of {known}")));
         };
         Ok(Negotiated { accept, protocol })

@@ -73,7 +73,8 @@ async fn of_member(
     namespace_uid: &str,
     name: &str,
 ) -> Option<Vec<DeletedPod>> {
-    let (cluster, id) = (&access.cluster, member.node_id());
+    let cluster = &access.cluster;
+    let id = member.node_id();
     if id == cluster.me() {
         return Some(here(&access.runtime, namespace_uid, name));
     }

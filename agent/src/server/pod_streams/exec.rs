@@ -32,7 +32,8 @@ pub(crate) async fn exec_or_attach(
     request: Request<Incoming>,
 ) -> Reply {
     let query = Query::parse(request.uri().query());
-    let (stdin, tty) = (query.is_true("stdin"), query.is_true("tty"));
+    let stdin = query.is_true("stdin");
+    let tty = query.is_true("tty");
     let streams = [
         (Channel::Stdin, stdin),
         (Channel::Stdout, query.is_true("stdout")),
@@ -47,15 +48,15 @@ pub(crate) async fn exec_or_attach(
     channels.push(Channel::Error);
     let args: Vec<String> = query.all("command").map(String::from).collect();
     let attaches = resource.subresource.as_deref() == Some("attach");
-    let mode = match () {
-        () if attaches => SessionMode::Attach { stdin },
-        () if args.is_empty() => {
-            return Err(ApiError::BadRequest("you must specify a command for the container".into()));
-        }
-        () => SessionMode::Exec { args, stdin, tty },
+    let mode = if attaches {
+        SessionMode::Attach { stdin }
+    } else if args.is_empty() {
+        return Err(ApiError::BadRequest("you must specify a command for the container".into()));
+    } else {
+        SessionMode::Exec { args, stdin, tty }
     };
-    let (namespace, name) =
-        (resource.namespace.as_deref().unwrap_or(""), resource.name.as_deref().unwrap_or(""));
+    let namespace = resource.namespace.as_deref().unwrap_or("");
+    let name = resource.name.as_deref().unwrap_or("");
     let place = place(&access.objects, namespace, name, query.get("container")).await?;
     let negotiated = Negotiated::of(&request, &WEBSOCKET, &SPDY)?;
     let session = sessions::begin(access, place, mode).await?;

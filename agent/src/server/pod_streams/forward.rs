@@ -34,8 +34,8 @@ pub(crate) async fn forward(
     resource: &Resource,
     request: Request<Incoming>,
 ) -> Reply {
-    let (namespace, name) =
-        (resource.namespace.as_deref().unwrap_or(""), resource.name.as_deref().unwrap_or(""));
+    let namespace = resource.namespace.as_deref().unwrap_or("");
+    let name = resource.name.as_deref().unwrap_or("");
     let (_, place) = find(&access.objects, namespace, name).await?;
     let negotiated = Negotiated::of(
         &request,
@@ -91,7 +91,8 @@ impl Halves {
     /// Clients open the error stream first.
     fn opened(&mut self, stream: u32, headers: &BTreeMap<String, String>) -> Opened {
         let header = |name| headers.get(name).map_or("", String::as_str);
-        let (id, port) = (header("requestid"), header("port").parse().unwrap_or(0));
+        let id = header("requestid");
+        let port = header("port").parse().unwrap_or(0);
         match header("streamtype") {
             "error" if port > 0 && self.0.len() < CONNECTIONS_MAX => {
                 self.0.insert(id.into(), stream);

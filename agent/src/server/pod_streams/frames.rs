@@ -36,7 +36,8 @@ pub(crate) async fn exec(
     if args.is_empty() {
         return Err(ApiError::BadRequest("exec needs a command".into()));
     }
-    let (stdin, tty) = (query.is_true("stdin"), query.is_true("tty"));
+    let stdin = query.is_true("stdin");
+    let tty = query.is_true("tty");
     let env = query.all("env").filter_map(|line| line.split_once('='));
     let env: Vec<(String, String)> = env.map(|(name, value)| (name.into(), value.into())).collect();
     let mode = match ["workdir", "user"].map(|name| query.get(name).map(String::from)) {

@@ -38,8 +38,8 @@ pub enum Source {
 /// `GET .../pods/NAME/log`.
 pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incoming>) -> Reply {
     let query = Query::parse(request.uri().query());
-    let (namespace, name) =
-        (resource.namespace.as_deref().unwrap_or(""), resource.name.as_deref().unwrap_or(""));
+    let namespace = resource.namespace.as_deref().unwrap_or("");
+    let name = resource.name.as_deref().unwrap_or("");
     let (pod, place) = find_in(&access.objects, namespace, name, local_pods::freshness(&query)).await?;
     let place = Place { container: choose(&pod, query.get("container"))?, ..place };
     let is_websocket =
@@ -54,7 +54,8 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
 
 /// Sends a log as binary WebSocket messages, until it ends or the client disconnects.
 async fn send_messages(log: Answer, mut client: Client) {
-    let (mut body, outlet) = (log.into_body(), client.outlet());
+    let mut body = log.into_body();
+    let outlet = client.outlet();
     let sending = async {
         while let Some(Ok(frame)) = body.frame().await {
             outlet.send_message(frame.into_data().unwrap_or_default()).await;
@@ -162,7 +163,8 @@ impl Lines {
 
 /// Streams a log from the node that has it.
 pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, query: &Query) -> Reply {
-    let (cluster, mode) = (&access.cluster, selection(query)?);
+    let cluster = &access.cluster;
+    let mode = selection(query)?;
     let (sender, body) = http::chunks(16);
     let mut left = mode.limit_bytes.unwrap_or(u64::MAX);
     if place.node == cluster.name() {

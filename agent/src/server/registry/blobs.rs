@@ -100,7 +100,8 @@ impl RegistryRequest<'_> {
 
     /// Mounts a blob from another repository that the user may read. Returns whether it succeeded.
     async fn mount(&self, repository: &str, mount: &Mount) -> bool {
-        let (images, digest) = (&self.images, &mount.digest);
+        let images = &self.images;
+        let digest = &mount.digest;
         let may_read = |from: &str| self.allows(from, Permission::Read).is_ok();
         let size = match &mount.from {
             Some(from) => images.size_in(&self.view, from, digest).filter(|_| may_read(from)),
@@ -120,9 +121,10 @@ impl RegistryRequest<'_> {
             let why = "the blob is in use by an image: it is deleted with the last image that uses it";
             return Err(Fault::Unsupported(why.into()));
         }
-        match images.catalog.uploads.take_away(repository, digest) {
-            true => Ok(empty(StatusCode::ACCEPTED)),
-            false => Err(Fault::NoBlob(*digest, repository.into())),
+        if images.catalog.uploads.take_away(repository, digest) {
+            Ok(empty(StatusCode::ACCEPTED))
+        } else {
+            Err(Fault::NoBlob(*digest, repository.into()))
         }
     }
 
@@ -151,7 +153,8 @@ impl RegistryRequest<'_> {
             let file = images.store.read(digest).map_err(|error| Fault::Unavailable(error.to_string()))?;
             let (sender, chunks) = http::chunks(1);
             let is_whole = length == size;
-            let (images_store, digest) = (images.store.clone(), *digest);
+            let images_store = images.store.clone();
+            let digest = *digest;
             clock::spawn(async move {
                 let mut file = tokio::fs::File::from_std(file);
                 let got = send(&mut file, first, length, &sender).await;
@@ -210,7 +213,8 @@ async fn send(
     to: &tokio::sync::mpsc::Sender<Bytes>,
 ) -> Option<(Digest, Bytes)> {
     file.seek(SeekFrom::Start(first)).await.ok()?;
-    let (mut hasher, mut file) = (Sha256::new(), file.take(length));
+    let mut hasher = Sha256::new();
+    let mut file = file.take(length);
     let mut ready = Bytes::new();
     loop {
         let mut buffer = BytesMut::with_capacity(CHUNK_BYTES);
@@ -250,7 +254,8 @@ async fn append(
 async fn write(uploads: Arc<Uploads>, uploading: Uploading, mut body: Incoming) -> Result<u64, Fault> {
     let id = uploading.id.clone();
     let mut writing = clock::blocking(move || Ok(uploading));
-    let (mut is_over, mut broke) = (false, false);
+    let mut is_over = false;
+    let mut broke = false;
     while !is_over {
         let mut chunk = BytesMut::new();
         while chunk.len() < CHUNK_BYTES && !is_over {

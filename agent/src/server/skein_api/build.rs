@@ -60,7 +60,8 @@ pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
 pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl Send + 'static) -> Reply {
     // The build must see what other nodes have just pulled or built.
     builder.images.objects.view(Freshness::Linearizable).await?;
-    let ((lines, body), builder) = (http::chunks(LINES), builder.clone());
+    let (lines, body) = http::chunks(LINES);
+    let builder = builder.clone();
     clock::spawn(async move {
         let built = builds::run(builder.clone(), request, lines.clone()).await;
         let end = json!(outcome(built.map(|id| ImageId { id: id.to_string() })));

@@ -44,7 +44,8 @@ pub async fn send(access: &PodAccess, namespace: &str, name: &str, signal: i32) 
     let cluster = &access.cluster;
     let place = place(&access.objects, namespace, name, None).await?;
     let node = node_of(&cluster.roster, &place)?;
-    let (uid, container) = (place.uid, place.container);
+    let uid = place.uid;
+    let container = place.container;
     // Other pods, and a container whose start has not been reported yet, get the signal without an event.
     let _ =
         submit(&access.objects, Target { kind: pods(), namespace, name }, Some(&uid), Action::Signal(signal))
@@ -76,7 +77,8 @@ pub async fn usage(access: &PodAccess, namespace: &str, name: &str, container: O
     let cluster = &access.cluster;
     let place = place(&access.objects, namespace, name, container).await?;
     let node = node_of(&cluster.roster, &place)?;
-    let (uid, container) = (place.uid, place.container);
+    let uid = place.uid;
+    let container = place.container;
     let told = if node == cluster.me() {
         usage_here(&access.runtime, &uid, &container).await
     } else {

@@ -138,15 +138,14 @@ pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, key
     }
     let needed = || ApiError::BadRequest("a user name and a password are required".into());
     let key = keys.first().ok_or_else(needed)?;
-    let checked = match registry == OWN_REGISTRY {
+    let checked = if registry == OWN_REGISTRY {
         // Every node serves the built-in registry, so no name is resolved.
-        true => {
-            let view = newest(objects).await?;
-            let value = HeaderValue::from_str(&key.basic()).map_err(|_| needed())?;
-            let known = passwords.user(&view, &HeaderMap::from_iter([(AUTHORIZATION, value)])).await;
-            known.map(drop).map_err(|_| RegistryError::NoSuchUser { registry: registry.into() })
-        }
-        false => Registry::check_user(registry, Path::new(PLACES), key).await,
+        let view = newest(objects).await?;
+        let value = HeaderValue::from_str(&key.basic()).map_err(|_| needed())?;
+        let known = passwords.user(&view, &HeaderMap::from_iter([(AUTHORIZATION, value)])).await;
+        known.map(drop).map_err(|_| RegistryError::NoSuchUser { registry: registry.into() })
+    } else {
+        Registry::check_user(registry, Path::new(PLACES), key).await
     };
     checked.map_err(|error| ApiError::BadRequest(error.to_string()))?;
     Ok(http::json(200, &json!({"registry": registry})))
@@ -158,7 +157,8 @@ pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, ke
         PullRequest { reference: reference.into(), keys, refresh: true, typed: true, namespace: None };
     let known = images::find(&images.cluster.store.view(), reference);
     let pulling = {
-        let (images, pull_request) = (images.clone(), pull_request.clone());
+        let images = images.clone();
+        let pull_request = pull_request.clone();
         async move {
             let image = images.pull(&pull_request).await.map_err(image_error)?;
             let is_new = known.is_none_or(|known| known.text("/spec/digest") != image.text("/spec/digest"));
@@ -170,7 +170,8 @@ pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, ke
     }
     let images = images.clone();
     Ok(with_progress_lines(pulling, move || {
-        let (images, pull_request) = (images.clone(), pull_request.clone());
+        let images = images.clone();
+        let pull_request = pull_request.clone();
         async move { images.pull_progress(&pull_request).await }.boxed()
     }))
 }
@@ -188,12 +189,14 @@ pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Key>) -> Reply {
         let why = format!("{reference} is a digest, but pushing requires a name: add one with 'skein tag'");
         return Err(ApiError::BadRequest(why));
     }
-    let (progress, images) = (Arc::<Progress>::default(), images.clone());
+    let progress = Arc::<Progress>::default();
+    let images = images.clone();
     let shared = progress.clone();
     let pushing = async move {
         let pushed = images.push(&image, &reference, &keys, &shared).await;
         let pushed = pushed.map_err(image_error)?;
-        let (tag, digest) = (reference.tag().into(), pushed.digest.to_string());
+        let tag = reference.tag().into();
+        let digest = pushed.digest.to_string();
         Ok(json!(PushedImage { tag, digest, size: pushed.size, layers: shared.report() }))
     };
     Ok(with_progress_lines(pushing, move || std::future::ready(progress.report()).boxed()))
@@ -209,7 +212,8 @@ where
 {
     let (sender, body) = http::chunks(BUFFERED_CHUNKS);
     clock::spawn(async move {
-        let (mut work, mut last) = (std::pin::pin!(work), Value::Null);
+        let mut work = std::pin::pin!(work);
+        let mut last = Value::Null;
         let line = |value: &Value| Bytes::from(format!("{value}\n"));
         let ended = loop {
             let now = tokio::select! {
@@ -232,7 +236,8 @@ where
 
 /// An archive of images, by comma-separated names or IDs.
 pub async fn save(images: &Images, names: &str) -> Reply {
-    let (view, mut saved) = (newest(&images.objects).await?, BTreeMap::<Digest, Vec<String>>::new());
+    let view = newest(&images.objects).await?;
+    let mut saved = BTreeMap::<Digest, Vec<String>>::new();
     for name in names.split(',') {
         let found = images::meant(&view, name).map_err(image_error)?;
         let digest = images.fetch_all(&found[0]).await.map_err(image_error)?;
@@ -250,7 +255,8 @@ pub async fn save(images: &Images, names: &str) -> Reply {
     let saving = clock::blocking(move || store.save(&saved)).await;
     let saving = saving.map_err(|error| ApiError::Internal(error.to_string()))?;
     let saving = saving.map_err(|error| ApiError::Internal(error.to_string()))?;
-    let (length, store) = (saving.length(), images.store.clone());
+    let length = saving.length();
+    let store = images.store.clone();
     let (sender, body) = http::chunks(BUFFERED_CHUNKS);
     clock::spawn(async move {
         let written = clock::blocking(move || saving.write(&store, ChunkWriter(sender)));

@@ -244,7 +244,8 @@ impl ContainerApi<'_> {
             }
             container_claims::claim(view, self.namespace, pod, &new.open_ports, clock::random_u64())
         };
-        let (objects, pod) = (self.context().writer(Pod::KIND), new.pod.0.clone().into());
+        let objects = self.context().writer(Pod::KIND);
+        let pod = new.pod.0.clone().into();
         match objects.create_with(Pod::KIND, self.namespace, pod, WriteOptions::default(), complete).await {
             Err(ApiError::AlreadyExists { .. }) => {
                 Err(container_claims::name_in_use(names::shown(&new.pod.0)))
@@ -301,9 +302,10 @@ impl ContainerApi<'_> {
     pub async fn describe(&self, view: &View, pod: &Object) -> Value {
         let lookup =
             details(&self.server.images, view, inspect::image_key(pod, &pod.0["spec"]["containers"][0]));
-        let image = match self.may_see_images() {
-            true => tokio::time::timeout(IMAGE_TIMEOUT, lookup).await.ok().and_then(Result::ok),
-            false => None,
+        let image = if self.may_see_images() {
+            tokio::time::timeout(IMAGE_TIMEOUT, lookup).await.ok().and_then(Result::ok)
+        } else {
+            None
         };
         let context = inspect::Context {
             image: image.as_ref().map_or(&Value::Null, |image| &image.config["config"]),
@@ -318,10 +320,10 @@ impl ContainerApi<'_> {
 
     /// Changes the name by which commands and DNS find a container. Its pod keeps its name.
     pub async fn rename(&self, name: &str, new_name: &str) -> Result<Written, ApiError> {
-        let (objects, target) =
-            (self.context().writer(Pod::KIND), Target { kind: Pod::KIND, namespace: self.namespace, name });
-        let (pod, new_name) =
-            (objects.get(target, Freshness::Linearizable).await?, new_name.trim_start_matches('/'));
+        let objects = self.context().writer(Pod::KIND);
+        let target = Target { kind: Pod::KIND, namespace: self.namespace, name };
+        let pod = objects.get(target, Freshness::Linearizable).await?;
+        let new_name = new_name.trim_start_matches('/');
         let refusal = match names::of_object(new_name) {
             Err(why) => why,
             _ if !containers::is(&pod, containers::CONTAINER) => {

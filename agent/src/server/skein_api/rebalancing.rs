@@ -70,8 +70,8 @@ async fn plan(cluster: &Cluster, view: View) -> Result<RebalancePlan, ApiError> 
     // A plan holds a copy of all objects, so only one is computed at a time.
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let turn = ONE_AT_A_TIME.lock().await;
-    let (now, network) =
-        (control::Now { millis: clock::millis(), wall: clock::agreed() }, *cluster.network());
+    let now = control::Now { millis: clock::millis(), wall: clock::agreed() };
+    let network = *cluster.network();
     let plan = clock::blocking(move || {
         let _turn = turn;
         rebalance::plan(&view, now, network)

@@ -27,26 +27,35 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     let view = cluster.store.view();
     let suspects = cluster.suspects();
     let in_health = |wanted| nodes_with_health(&view, |health| health == wanted);
-    let (dead, away) = (in_health(Health::Dead), in_health(Health::AgentDown));
+    let dead = in_health(Health::Dead);
+    let away = in_health(Health::AgentDown);
     let listed = in_view(&view);
     let full = cluster.store.full_disks();
     let name_of = |id: NodeId| {
         let member = listed.iter().find(|member| member.node_id() == id);
         member.map_or_else(|| id.to_string(), |member| member.name.clone())
     };
-    let state_of = |member: &Member| match () {
-        () if dead.contains(&member.name) => member_state::DEAD,
-        () if away.contains(&member.name) => member_state::AGENT_AWAY,
-        () if suspects.contains(&member.node_id()) => member_state::SUSPECTED,
-        () => member_state::ALIVE,
+    let state_of = |member: &Member| {
+        if dead.contains(&member.name) {
+            member_state::DEAD
+        } else if away.contains(&member.name) {
+            member_state::AGENT_AWAY
+        } else if suspects.contains(&member.node_id()) {
+            member_state::SUSPECTED
+        } else {
+            member_state::ALIVE
+        }
     };
     let members = listed.iter().map(|member| {
         let id = member.node_id();
-        let role = match () {
-            () if replica.leader == Some(id) => "leader",
-            () if view.members().is_voter(id) => "voter",
-            () if view.members().learners.contains(&id) => "learner",
-            () => "observer",
+        let role = if replica.leader == Some(id) {
+            "leader"
+        } else if view.members().is_voter(id) {
+            "voter"
+        } else if view.members().learners.contains(&id) {
+            "learner"
+        } else {
+            "observer"
         };
         let entry = view.get(keys::object(Node::KIND, "", &member.name).as_bytes());
         let node = entry.and_then(|entry| decode_object(entry).ok());

@@ -95,7 +95,8 @@ impl Encode for Held {
 impl<C> Decode<C> for Held {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Held, DecodeError> {
         let value = Value::decode(decoder)?;
-        let (create, modified) = (Revision::decode(decoder)?, Revision::decode(decoder)?);
+        let create = Revision::decode(decoder)?;
+        let modified = Revision::decode(decoder)?;
         Ok(Held(Entry::new(&[], &value.0, create, modified)))
     }
 }

@@ -72,7 +72,8 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
         assert!(matches!(client.ask(put(&format!("stream/{n}"), 1_000_000)).await, Answer::Done { .. }));
     }
     let range = || {
-        let (start, end) = (Key::from("stream/"), Key::from("stream/z"));
+        let start = Key::from("stream/");
+        let end = Key::from("stream/z");
         Ask::Range { start, end, limit: u32::MAX, read: Read::Linearizable }
     };
     let mut connection = idle(&alone.store);

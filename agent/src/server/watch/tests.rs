@@ -42,7 +42,8 @@ fn of_all(kind: &'static Kind) -> Watch {
 #[tokio::test]
 async fn a_watch_without_events_ends_when_its_client_goes() {
     let view = crate::testing::view(&[]);
-    let (dispatcher, (_newer, views)) = (Dispatcher::new(&view), watch::channel(view.clone()));
+    let dispatcher = Dispatcher::new(&view);
+    let (_newer, views) = watch::channel(view.clone());
     let views = dispatcher.subscriptions(views).subscribe();
     let (sender, body) = http::chunks(CHUNKS);
     let out = Out { sender, end: deadline(std::time::Duration::from_secs(3_600)) };
@@ -68,7 +69,8 @@ async fn a_list_that_the_history_overtakes_ends_without_a_bookmark() {
     let [before, after] = crate::testing::views_across_compaction(&maps);
     for initial in [true, false] {
         let watch = of_all(kind);
-        let (dispatcher, (newer, views)) = (Dispatcher::new(&before), watch::channel(before.clone()));
+        let dispatcher = Dispatcher::new(&before);
+        let (newer, views) = watch::channel(before.clone());
         let views = dispatcher.subscriptions(views).subscribe();
         let (sender, body) = http::chunks(CHUNKS);
         let out = Out { sender, end: deadline(std::time::Duration::from_secs(60)) };

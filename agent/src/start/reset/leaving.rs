@@ -83,7 +83,8 @@ fn others(identity: &Identity) -> impl Iterator<Item = NodeId> {
 async fn last_copies(data: &Path, identity: &Identity, mesh: Option<&Mesh>) -> Result<Vec<String>, String> {
     let view = local_state(data, identity)?;
     let local = ImageStore::open(data).map_err(|error| error.to_string())?;
-    let (name, nodes) = (&identity.member.name, survey::nodes(&view, &BTreeSet::new()));
+    let name = &identity.member.name;
+    let nodes = survey::nodes(&view, &BTreeSet::new());
     if !nodes.0.contains_key(name) {
         return Err("it is no longer a member; 'skein cluster status' on a member lists lost images".into());
     }

@@ -40,12 +40,14 @@ impl Journal {
 
     fn read(&mut self) -> io::Result<()> {
         let reader = self.previous.as_mut().ok_or(io::ErrorKind::UnexpectedEof)?;
-        let (mut length, mut stamp) = ([0; 4], [0; 16]);
+        let mut length = [0; 4];
+        let mut stamp = [0; 16];
         reader.read_exact(&mut length)?;
         reader.read_exact(&mut stamp)?;
         let mut path = vec![0; u32::from_le_bytes(length) as usize];
         reader.read_exact(&mut path)?;
-        (self.path, self.stamp) = (path, u128::from_le_bytes(stamp));
+        self.path = path;
+        self.stamp = u128::from_le_bytes(stamp);
         Ok(())
     }
 

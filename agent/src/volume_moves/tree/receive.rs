@@ -86,7 +86,9 @@ impl Receiver {
         if free >= needed.saturating_add(self.reserve) {
             return Ok(());
         }
-        let (needed, free, reserve) = (size(needed), size(free), size(self.reserve));
+        let needed = size(needed);
+        let free = size(free);
+        let reserve = size(self.reserve);
         Err(CopyError::Failed(format!(
             "not enough disk space on the target: {free} is free, and the copy needs at least {needed} more, plus a reserve of {reserve}"
         )))
@@ -111,7 +113,8 @@ impl Receiver {
 
     fn directory(&mut self, directory: &File, path: &[u8], depth: usize) -> Result<(), CopyError> {
         check_depth(depth)?;
-        let (mut old, mut last) = (names(directory)?.into_iter().peekable(), Vec::new());
+        let mut old = names(directory)?.into_iter().peekable();
+        let mut last = Vec::new();
         loop {
             let message = self.channel.receive()?;
             let name = match &message {
@@ -132,7 +135,8 @@ impl Receiver {
             while let Some(gone) = old.next_if(|old| **old < *last) {
                 remove(directory, &gone)?;
             }
-            let (exists, path) = (old.next_if(|old| **old == *last).is_some(), joined(path, name));
+            let exists = old.next_if(|old| **old == *last).is_some();
+            let path = joined(path, name);
             self.entry(directory, message, exists, &path, depth).map_err(|error| error.at(&path))?;
         }
     }
@@ -208,7 +212,8 @@ impl Receiver {
 
     fn content(&mut self, file: &File, size: u64, is_new: bool) -> Result<(), CopyError> {
         let end_of = |offset: u64, length| offset.checked_add(length).filter(|end| *end <= size);
-        let (mut written, mut flushed) = (0, 0);
+        let mut written = 0;
+        let mut flushed = 0;
         loop {
             match self.channel.receive()? {
                 Message::Data { offset, length } => {
@@ -260,7 +265,8 @@ impl Meta {
 
     /// For an entry that was just created with this type, and cannot be opened.
     fn apply_at(&self, parent: &File, name: &[u8]) -> io::Result<()> {
-        let ((user, group), path) = (self.owner, path_in(parent, name));
+        let (user, group) = self.owner;
+        let path = path_in(parent, name);
         fchownat(parent, name, Some(user.into()), Some(group.into()), AtFlags::AT_SYMLINK_NOFOLLOW)?;
         self.stale(xattr_names(xattr::list(&path))?).try_for_each(|name| xattr::remove(&path, name))?;
         self.xattrs.iter().try_for_each(|(name, value)| xattr::set(&path, OsStr::from_bytes(name), value))?;

@@ -35,7 +35,9 @@ fn thread(work: impl FnOnce() + Send + 'static) -> std::thread::JoinHandle<()> {
 impl Pair {
     fn new() -> Pair {
         let base = tempfile::tempdir().unwrap();
-        ["from", "to", "outside"].iter().for_each(|name| fs::create_dir(base.path().join(name)).unwrap());
+        for name in ["from", "to", "outside"].iter() {
+            fs::create_dir(base.path().join(name)).unwrap();
+        }
         fs::write(base.path().join("outside/a"), "secret").unwrap();
         Pair { base, progress: Arc::default() }
     }
@@ -49,8 +51,9 @@ impl Pair {
     }
 
     fn connect(&self) -> Receiver {
-        let ([near, far], root, scratch) =
-            (channels(), File::open(self.path("from")).unwrap(), self.path(""));
+        let [near, far] = channels();
+        let root = File::open(self.path("from")).unwrap();
+        let scratch = self.path("");
         thread(move || serve(far, Ok(root), &scratch, TICK));
         self.receiver(near, 0)
     }
@@ -109,11 +112,15 @@ fn mutate(root: &Path, random: &mut StdRng) -> io::Result<()> {
             .get(random.random_range(0..found.len().max(1)))
             .map_or(root.join("none"), |path| path.to_path_buf())
     };
-    let (directory, file, any) = (pick(|stat| stat.is_dir()), pick(|stat| stat.is_file()), pick(|_| true));
-    let (other, real) = (pick(|_| true), pick(|stat| !stat.is_symlink()));
+    let directory = pick(|stat| stat.is_dir());
+    let file = pick(|stat| stat.is_file());
+    let any = pick(|_| true);
+    let other = pick(|_| true);
+    let real = pick(|stat| !stat.is_symlink());
     let names: [&[u8]; 5] = [b"a", b"a b", b"a-", b"b", b"\xff\n"];
     let new = directory.join(OsStr::from_bytes(names[random.random_range(0..names.len())]));
-    let (offset, byte) = (random.random_range(0..3u64 << 20), random.random::<u8>());
+    let offset = random.random_range(0..3u64 << 20);
+    let byte = random.random::<u8>();
     let resize = || OpenOptions::new().write(true).open(&file);
     match random.random_range(0..17) {
         0 | 1 => fs::create_dir(new),
@@ -148,7 +155,8 @@ fn make_special(path: &Path, choice: u8) -> nix::Result<()> {
 #[test]
 fn random_trees_are_equal_after_every_pass() {
     for seed in 0..16 {
-        let (pair, mut random) = (Pair::new(), StdRng::seed_from_u64(seed));
+        let pair = Pair::new();
+        let mut random = StdRng::seed_from_u64(seed);
         let mut receiver = pair.connect();
         for round in 0..8 {
             for _ in 0..random.random_range(0..25) {
@@ -168,11 +176,15 @@ fn random_trees_are_equal_after_every_pass() {
 
 #[test]
 fn changes_during_a_pass_fail_nothing_and_the_next_pass_has_them() {
-    let (pair, is_done) = (Pair::new(), Arc::new(AtomicBool::new(false)));
-    let (root, done) = (pair.path("from"), is_done.clone());
+    let pair = Pair::new();
+    let is_done = Arc::new(AtomicBool::new(false));
+    let root = pair.path("from");
+    let done = is_done.clone();
     let writer = thread(move || {
         let mut random = StdRng::seed_from_u64(1);
-        (0..1500).for_each(|_| drop(mutate(&root, &mut random)));
+        for _ in 0..1500 {
+            drop(mutate(&root, &mut random));
+        }
         done.store(true, Relaxed);
     });
     let mut receiver = pair.connect();
@@ -242,9 +254,12 @@ fn invalid_names_are_refused_and_nothing_outside_is_touched() {
         vec![out, Message::Enter(b"l".into())],
         vec![file(b"a"), Message::Data { offset: 0, length: 1 }],
     ] {
-        let (pair, [near, mut far]) = (Pair::new(), channels());
+        let pair = Pair::new();
+        let [near, mut far] = channels();
         let before = describe(&pair.path("outside"));
-        messages.iter().for_each(|message| far.send_now(message).unwrap());
+        for message in messages.iter() {
+            far.send_now(message).unwrap();
+        }
         let result = pair.receiver(near, 0).pass(false);
         assert!(matches!(result, Err(CopyError::Failed(_))), "{messages:?}: {result:?}");
         assert!(before == describe(&pair.path("outside")) && !pair.path("to/z").exists(), "{messages:?}");
@@ -255,7 +270,8 @@ fn invalid_names_are_refused_and_nothing_outside_is_touched() {
 fn a_copy_stops_at_the_reserve_and_at_the_depth_limit() {
     let pair = Pair::new();
     fs::write(pair.path("from/large"), vec![1; 8 << 20]).unwrap();
-    let ([near, far], root) = (channels(), File::open(pair.path("from")).unwrap());
+    let [near, far] = channels();
+    let root = File::open(pair.path("from")).unwrap();
     thread(move || serve(far, Ok(root), Path::new("/nonexistent"), TICK));
     let error = pair.receiver(near, u64::MAX).pass(false).unwrap_err();
     assert!(error.to_string().contains("not enough disk space"), "{error}");

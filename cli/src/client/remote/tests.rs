@@ -47,8 +47,10 @@ async fn respond(
 }
 
 async fn cluster(nodes: &[Node]) -> (Remote, Log) {
-    let (authority, key) = (Authority::create("0123abcd").unwrap(), pki::new_key().unwrap());
-    let (request, hour) = (pki::signing_request(&key).unwrap(), Duration::from_secs(3600));
+    let authority = Authority::create("0123abcd").unwrap();
+    let key = pki::new_key().unwrap();
+    let request = pki::signing_request(&key).unwrap();
+    let hour = Duration::from_secs(3600);
     let certificate = authority.sign_member(&request, "node", &[], agent::clock::wall(), hour).unwrap();
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -57,12 +59,14 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
     let server = server.unwrap().with_no_client_auth();
     let server = server.with_single_cert(vec![pki::certificate_der(&certificate).unwrap()], key).unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server));
-    let (mut servers, log) = (Vec::new(), Log::default());
+    let mut servers = Vec::new();
+    let log = Log::default();
     for (index, &node) in nodes.iter().enumerate() {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         servers.push(socket.local_addr().unwrap().to_string());
-        let (acceptor, log) = (acceptor.clone(), log.clone());
+        let acceptor = acceptor.clone();
+        let log = log.clone();
         if node == Node::Refusing {
             // Keeps the port reserved.
             std::mem::forget(socket);

@@ -72,8 +72,8 @@ async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Res
 }
 
 async fn list(client: &Client) -> Result<(), CommandError> {
-    let (pools, services) =
-        (resources::all(client, "addresspools").await?, resources::all(client, "services").await?);
+    let pools = resources::all(client, "addresspools").await?;
+    let services = resources::all(client, "services").await?;
     let mut rows = Vec::new();
     for pool in &pools {
         let mut used = services.iter().filter_map(|service| {

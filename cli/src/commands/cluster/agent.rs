@@ -175,9 +175,10 @@ impl Agent {
 /// excludes warnings.
 fn filter(wanted: &str) -> String {
     let is_stricter = wanted.split(',').any(|part| ["error", "off"].contains(&part.trim()));
-    match is_stricter || wanted.contains(TALKATIVE) {
-        true => wanted.to_owned(),
-        false => format!("{TALKATIVE}=warn,{wanted}"),
+    if is_stricter || wanted.contains(TALKATIVE) {
+        wanted.to_owned()
+    } else {
+        format!("{TALKATIVE}=warn,{wanted}")
     }
 }
 

@@ -110,7 +110,9 @@ impl Backup {
             Backup::Configure { repository, node, every, keep } => {
                 let change = BackupChange { repository: repository.read()?, node, every, keep };
                 let status: BackupStatus = client.put(SETTINGS, &change).await?;
-                status.warnings.iter().for_each(|warning| output::warn(warning));
+                for warning in status.warnings.iter() {
+                    output::warn(warning);
+                }
                 print_settings(&status);
                 if change.repository.is_some() {
                     println!(
@@ -268,7 +270,9 @@ async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError>
             "the result of backup {id} is unknown: see 'skein backup ls'"
         )));
     };
-    run.warnings.iter().for_each(|warning| output::warn(&output::one_line(warning)));
+    for warning in run.warnings.iter() {
+        output::warn(&output::one_line(warning));
+    }
     if run.result == BackupResult::Failed {
         return Err(CommandError::Remote(format!(
             "backup {id} failed: {}",
@@ -289,7 +293,9 @@ async fn restore(client: &Client, request: &ClusterRestore) -> Result<(), Comman
         restored.from,
         restored.objects.unwrap_or(0)
     );
-    restored.images.iter().flat_map(|images| images.notes()).for_each(|(note, _)| output::warn(&note));
+    for (note, _) in restored.images.iter().flat_map(|images| images.notes()) {
+        output::warn(&note);
+    }
     super::print_created(&restored);
     let BackupStatus { restoring, .. } = client.fetch(STATUS).await?;
     if !restoring.is_empty() {

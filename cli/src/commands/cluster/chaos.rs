@@ -132,13 +132,14 @@ pub fn confirm(title: &str, effects: &[String], yes: bool) -> Result<(), Command
     for effect in effects {
         eprintln!("  - {effect}");
     }
-    match () {
-        () if yes => Ok(()),
-        () if !std::io::stdin().is_terminal() => {
-            Err(CommandError::Usage("cannot ask for confirmation without a terminal: add --yes".into()))
-        }
-        () if output::is_confirmed("This disrupts the cluster's workloads.")? => Ok(()),
-        () => Err(CommandError::Input("cancelled: no drill was started".into())),
+    if yes {
+        Ok(())
+    } else if !std::io::stdin().is_terminal() {
+        Err(CommandError::Usage("cannot ask for confirmation without a terminal: add --yes".into()))
+    } else if output::is_confirmed("This disrupts the cluster's workloads.")? {
+        Ok(())
+    } else {
+        Err(CommandError::Input("cancelled: no drill was started".into()))
     }
 }
 
@@ -207,10 +208,7 @@ fn is_claimed(socket: &Path) -> bool {
 async fn stop_through_agent(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, CommandError> {
     let path = node.map_or(DRILLS.into(), |node| format!("{DRILLS}/{}", escape(node)));
     let StoppedDrills { stopped, failures } = client.delete(&path).await.map_err(explain)?;
-    match failures.is_empty() {
-        true => Ok(stopped),
-        false => Err(CommandError::Incomplete(failures.join("\n"))),
-    }
+    if failures.is_empty() { Ok(stopped) } else { Err(CommandError::Incomplete(failures.join("\n"))) }
 }
 
 async fn set_enabled(client: &Client, enabled: bool) -> Result<(), CommandError> {

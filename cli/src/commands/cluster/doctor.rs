@@ -102,9 +102,9 @@ pub async fn after_joining(client: &Client) {
     for (name, findings) in of_members(client, true).await.unwrap_or_default() {
         let is_urgent =
             |finding: &&Finding| finding.is_fault || (finding.is_note && finding.topic == "latency");
-        findings.iter().filter(is_urgent).for_each(|finding| {
+        for finding in findings.iter().filter(is_urgent) {
             output::warn(&format!("seen from {name}: {}", with_line_apart(&finding.text)))
-        });
+        }
     }
 }
 

@@ -175,7 +175,8 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
 
 /// Has the agent copy the node's images to the remaining nodes. Fails only if an image is on none of them.
 async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
-    let (mut failing_since, mut shown) = (None, 0);
+    let mut failing_since = None;
+    let mut shown = 0;
     loop {
         let is_last_try = failing_since.is_some_and(|since| clock::millis() - since > RETRY_MS);
         let progress: DrainProgress = match client

@@ -76,7 +76,8 @@ impl Encryption {
 
 /// Prints each phase, until the change is complete, reversed, or has failed on a node.
 async fn wait(client: &Client, status: &mut EncryptionStatus) {
-    let (target, mut failed) = (status.generation, 0);
+    let target = status.generation;
+    let mut failed = 0;
     while status.phase.is_some() && status.generation == target && failed < FAILED_POLLS {
         tokio::time::sleep(POLL_INTERVAL).await;
         // The change survives an election or a restart of this node's agent.
@@ -97,7 +98,9 @@ async fn status(client: &Client, output: &Output) -> Result<(), CommandError> {
         _ => {
             let status: EncryptionStatus = decode(status)?;
             println!("Encryption is {}.", summary(&status));
-            status.waits_for.iter().for_each(|wait| println!("Waiting for {}: {}", wait.node, wait.reason));
+            for wait in status.waits_for.iter() {
+                println!("Waiting for {}: {}", wait.node, wait.reason);
+            }
         }
     }
     Ok(())

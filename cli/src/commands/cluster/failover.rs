@@ -55,9 +55,10 @@ fn report(nodes: &[NodeForecast]) -> String {
         let QuorumForecast { holds, voters, remaining } = node.quorum;
         let quorum = format!("{} ({remaining} of {voters})", if holds { "holds" } else { "lost" });
         let risks = if node.risks.is_empty() { "none".into() } else { node.risks.join(", ") };
-        match node.is_down {
-            true => vec![node.node.clone(), "-".into(), "-".into(), "already down".into()],
-            false => vec![node.node.clone(), node.pods.to_string(), quorum, risks],
+        if node.is_down {
+            vec![node.node.clone(), "-".into(), "-".into(), "already down".into()]
+        } else {
+            vec![node.node.clone(), node.pods.to_string(), quorum, risks]
         }
     };
     let headers = ["NODE", "PODS", "QUORUM", "RISKS"].map(String::from);

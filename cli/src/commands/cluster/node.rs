@@ -107,7 +107,9 @@ impl Node {
             Node::Reset { data, run, cgroup_parent, yes } => {
                 let config = agent::Config { data, run, cgroup_parent, ..agent::Config::default() };
                 if !yes {
-                    preview_reset(&config).await.iter().for_each(|warning| output::warn(warning));
+                    for warning in preview_reset(&config).await.iter() {
+                        output::warn(warning);
+                    }
                     return Err(CommandError::Usage("nothing was removed. A reset removes all containers, images and emptyDir volumes from this node, its cluster membership, and all its copies of the cluster state. If it is the only voter, the cluster state is lost: run 'skein snapshot save FILE' first. To proceed, add --yes".into()));
                 }
                 reset::reset(&config, output::warn)
@@ -171,7 +173,9 @@ async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandE
     client.get("/version").await?;
     // Read both first, because removing the node deletes its records.
     let (pods, warnings) = tokio::join!(pods_of(client, name), last_copies(client, name));
-    warnings.iter().for_each(|warning| output::warn(warning));
+    for warning in warnings.iter() {
+        output::warn(warning);
+    }
     let removed: RemovedNode = client.delete(&format!("/skein/v1/nodes/{name}?force={force}")).await?;
     println!(
         "\"{name}\" is no longer a member of the cluster. Existing join tokens are now invalid: create a new one with 'skein token create'."
@@ -213,7 +217,9 @@ async fn locate(client: &Client, addresses: &[String]) -> Result<(), CommandErro
         match client.post(&format!("/skein/v1/locate/{address}"), &()).await {
             Ok(LocatedNode { name }) => println!("Found {name} at {address}."),
             Err(error) => {
-                failure.replace(error).iter().for_each(|earlier| output::warn(&earlier.to_string()))
+                for earlier in failure.replace(error).iter() {
+                    output::warn(&earlier.to_string());
+                }
             }
         }
     }

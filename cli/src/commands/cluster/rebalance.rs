@@ -131,9 +131,10 @@ fn print_plan(plan: &RebalancePlan) {
     let headers = ["NAMESPACE", "DEPLOYMENT", "POD", "FROM", "TO"].map(String::from);
     let rows = plan.moves.iter().map(|one| [&one.namespace, &one.deployment, &one.pod, &one.from, &one.to]);
     let rows: Vec<Vec<String>> = rows.map(|row| row.map(String::clone).into()).collect();
-    match rows.is_empty() {
-        true => println!("Nothing to move."),
-        false => output::raw(&output::layout(&headers, &rows)),
+    if rows.is_empty() {
+        println!("Nothing to move.");
+    } else {
+        output::raw(&output::layout(&headers, &rows));
     }
     for skipped in &plan.skipped {
         println!("Skipped {}/{}: {}.", skipped.namespace, skipped.deployment, skipped.reason);
@@ -159,11 +160,12 @@ impl Rebalancing {
             setting = client.put(SETTING, &RebalancingSetting { enabled, after_seconds }).await?;
         }
         let after = SignedDuration::from_secs(setting.after_seconds.cast_signed());
-        match setting.enabled {
-            true => println!(
+        if setting.enabled {
+            println!(
                 "Automatic rebalancing is on: pods move to a node once it has been healthy for {after:#}."
-            ),
-            false => println!("Automatic rebalancing is off. 'skein rebalance' moves pods on request."),
+            );
+        } else {
+            println!("Automatic rebalancing is off. 'skein rebalance' moves pods on request.");
         }
         Ok(())
     }

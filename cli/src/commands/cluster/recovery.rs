@@ -126,7 +126,8 @@ async fn download(client: &Client, aside: &Path) -> Result<u64, CommandError> {
     let mut options = std::fs::OpenOptions::new();
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let mut out = options.create_new(true).write(true).open(aside)?;
-    let (mut bytes, mut synced) = (0, 0);
+    let mut bytes = 0;
+    let mut synced = 0;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| client::ClientError::Broken(error.to_string()))?;
         if let Some(piece) = frame.data_ref() {

@@ -64,7 +64,8 @@ impl Upgrade {
             archives.insert(architecture, image::of(architecture, &programs)?);
         }
         self.back_up(client, archives.values().next().map_or("", |(id, _)| id)).await?;
-        let (local, mut images) = (&status.node, BTreeMap::new());
+        let local = &status.node;
+        let mut images = BTreeMap::new();
         for (architecture, (id, archive)) in archives {
             let image = format!("localhost/{POD}:{id:.12}");
             self.mark(client, local).await.map_err(refused)?;

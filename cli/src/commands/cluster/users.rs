@@ -61,13 +61,10 @@ impl User {
                 let password = if no_password { String::new() } else { password(password_stdin)? };
                 let user = NewUser { name: name.clone(), password, administrator: admin, no_password };
                 client.post::<Value>("/skein/v1/users", &user).await?;
-                match no_password {
-                    true => println!(
-                        "user {name} added: issue a credential with 'skein kubeconfig --user {name}'"
-                    ),
-                    false => {
-                        println!("user {name} added: log in with 'podman login {OWN_REGISTRY} -u {name}'")
-                    }
+                if no_password {
+                    println!("user {name} added: issue a credential with 'skein kubeconfig --user {name}'");
+                } else {
+                    println!("user {name} added: log in with 'podman login {OWN_REGISTRY} -u {name}'")
                 }
                 warn_about_bindings(client, &name).await;
                 if has_images(client, |path| path.starts_with(&format!("{name}/"))).await == Some(true) {

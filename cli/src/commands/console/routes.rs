@@ -79,7 +79,8 @@ pub fn accept(target: &str) -> &'static str {
 }
 
 fn matches(pattern: &str, path: &str) -> bool {
-    let (pattern, path) = (pattern.split('/'), path.split('/'));
+    let pattern = pattern.split('/');
+    let path = path.split('/');
     pattern.clone().count() == path.clone().count()
         && pattern
             .zip(path)

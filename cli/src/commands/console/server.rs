@@ -94,7 +94,8 @@ impl Server {
     }
 
     async fn respond(&self, request: Request<Incoming>) -> Response<Body> {
-        let (path, is_get) = (request.uri().path(), request.method() == Method::GET);
+        let path = request.uri().path();
+        let is_get = request.method() == Method::GET;
         if let Err(reason) = guard::check_origin(request.headers(), is_get) {
             return failure(StatusCode::FORBIDDEN, reason);
         }

@@ -117,9 +117,10 @@ pub enum Builder {
 
 fn own_platform(platform: &str) -> Result<String, String> {
     let own = format!("linux/{}", api::ARCHITECTURE);
-    match platform.trim_end_matches("/v8") == own {
-        true => Ok(own),
-        false => Err(format!("this node builds only {own}: run the build on a node of the other platform")),
+    if platform.trim_end_matches("/v8") == own {
+        Ok(own)
+    } else {
+        Err(format!("this node builds only {own}: run the build on a node of the other platform"))
     }
 }
 
@@ -207,7 +208,9 @@ impl Build {
                 "--cache-from and --cache-to have no effect: all nodes share the cluster's build cache",
             ),
         ];
-        flags.into_iter().filter(|(is_given, _)| *is_given).for_each(|(_, warning)| output::warn(warning));
+        for (_, warning) in flags.into_iter().filter(|(is_given, _)| *is_given) {
+            output::warn(warning);
+        }
     }
 
     /// Adds the contexts of `--build-context`. Those that were fetched last as long as the result.
@@ -320,7 +323,8 @@ async fn follow(
     let make =
         || client::build(Method::POST, "/skein/v1/build").body(client::full(json!(request).to_string()));
     let mut lines = Lines::new(client.send_patiently(make).await?.into_body());
-    let (mut progress, mut tick) = (Progress::new(style), tokio::time::interval(TICK));
+    let mut progress = Progress::new(style);
+    let mut tick = tokio::time::interval(TICK);
     let outcome = loop {
         let line = tokio::select! {
             line = lines.next() => line,
@@ -363,7 +367,8 @@ fn secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
 }
 
 fn bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
-    let (mut bytes, failed) = (Vec::new(), |cause| CommandError::File { path: path.into(), cause });
+    let mut bytes = Vec::new();
+    let failed = |cause| CommandError::File { path: path.into(), cause };
     let file: Box<dyn Read> = if path == Path::new("-") {
         Box::new(std::io::stdin())
     } else {

@@ -97,7 +97,8 @@ async fn each(
     let one = async |word: &String| {
         act(pods::found(client, &named.namespace, word).await?).await.map(|()| word.clone())
     };
-    let (mut all, mut failures) = (stream::iter(&named.containers).map(&one).buffered(at_once), Vec::new());
+    let mut all = stream::iter(&named.containers).map(&one).buffered(at_once);
+    let mut failures = Vec::new();
     while let Some(done) = all.next().await {
         match done {
             Ok(word) => println!("{word}"),
@@ -110,7 +111,9 @@ async fn each(
 /// Reports all failures. The last one becomes the command's error.
 pub fn outcome(mut failures: Vec<CommandError>) -> Result<(), CommandError> {
     let last = failures.pop();
-    failures.iter().for_each(|error| output::error(error));
+    for error in failures.iter() {
+        output::error(error);
+    }
     last.map_or(Ok(()), Err)
 }
 
@@ -163,7 +166,8 @@ async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<Status
 /// Frees the container's name immediately, and never deletes a newer container with that name. Anonymous
 /// volumes are kept, unless `with_volumes` is set or the container was created with `--rm`.
 pub async fn delete(client: &Client, pod: &Value, with_volumes: bool) -> Result<(), CommandError> {
-    let ([namespace, name], object) = (place(pod), Object(pod.clone()));
+    let [namespace, name] = place(pod);
+    let object = Object(pod.clone());
     let path = resources::path(resources::kind("pods")?, namespace, name);
     let options = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": pod["metadata"]["uid"]}});
     match client.ask(Method::DELETE, &path, "application/json", options.to_string().into_bytes()).await {
@@ -262,7 +266,8 @@ impl Named {
 
     pub async fn port(self, client: &Client) -> Result<(), CommandError> {
         // `port NAME 80`: the second word is a port.
-        let (word, wanted) = (&self.containers[0], self.containers.get(1));
+        let word = &self.containers[0];
+        let wanted = self.containers.get(1);
         let pod = pods::found(client, &self.namespace, word).await?;
         let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
         let nodes = ports::NodeAddresses::of(client, &[&pod]).await;

@@ -70,12 +70,14 @@ impl Cp {
             stat if is_download => return remote.download(stat?, &self).await,
             stat => return remote.upload(stat?, &self).await,
         }
-        match () {
-            () if self.needs_agent(local) => Err(CommandError::Usage(
+        if self.needs_agent(local) {
+            Err(CommandError::Usage(
                 "-a, -L and - need a container from 'skein run' or 'skein create', in a cluster whose nodes are all upgraded: run tar with 'skein exec -i' instead".into(),
-            )),
-            () if is_download => remote.download_with_tar(Path::new(local)).await,
-            () => remote.upload_with_tar(Path::new(local)).await,
+            ))
+        } else if is_download {
+            remote.download_with_tar(Path::new(local)).await
+        } else {
+            remote.upload_with_tar(Path::new(local)).await
         }
     }
 

@@ -83,7 +83,9 @@ pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Resu
     match when {
         "always" => {}
         _ if known.is_some() => {
-            known.into_iter().for_each(|image| transfer::warn_about_platform(client, image));
+            for image in known {
+                transfer::warn_about_platform(client, image);
+            }
             return Ok(name.into());
         }
         "never" => {

@@ -30,8 +30,12 @@ pub async fn print_versions(client: &Client, format: &str) -> Result<(), Command
 
 pub async fn run(client: &Client) -> Result<(), CommandError> {
     let all = async |word: &str| Ok::<_, CommandError>(client.get(&resources::kind(word)?.path(None)).await?);
-    let (nodes, pods, images) = (all("nodes").await?, all("pods").await?, all("images").await?);
-    let (nodes, pods, images) = (list(&nodes["items"]), list(&pods["items"]), list(&images["items"]));
+    let nodes = all("nodes").await?;
+    let pods = all("pods").await?;
+    let images = all("images").await?;
+    let nodes = list(&nodes["items"]);
+    let pods = list(&pods["items"]);
+    let images = list(&images["items"]);
     let cpus = nodes.iter().map(|node| capacity(node, "cpu").units()).fold(0, i64::saturating_add);
     let memory = nodes.iter().map(|node| capacity(node, "memory").units()).fold(0, i64::saturating_add);
     let containers: usize = pods.iter().map(|pod| list(&pod["spec"]["containers"]).len()).sum();

@@ -191,7 +191,8 @@ impl Create {
         let made = Object(call(client, Method::POST, "networks", Some(request)).await?);
 
         if let Some(range) = Range::of(&made).filter(|range| range.block_size > 24) {
-            let (machines, each) = (range.machines(), (1 << (32 - range.block_size)) - 3);
+            let machines = range.machines();
+            let each = (1 << (32 - range.block_size)) - 3;
             output::warn(&format!(
                 "{} has addresses for {machines} nodes with {each} containers each",
                 range.cidr
@@ -254,11 +255,14 @@ async fn check(client: &Client) -> Result<ExitCode, CommandError> {
     for NodeDifferences { name, differences } in
         client.fetch::<NetworkCheck>("/skein/v1/network/check").await?.nodes
     {
-        match differences.is_empty() {
-            true => println!("{name}: matches the cluster state"),
-            false => code = ExitCode::FAILURE,
+        if differences.is_empty() {
+            println!("{name}: matches the cluster state");
+        } else {
+            code = ExitCode::FAILURE;
         }
-        differences.iter().for_each(|difference| println!("{name}: {difference}"));
+        for difference in differences.iter() {
+            println!("{name}: {difference}");
+        }
     }
     Ok(code)
 }

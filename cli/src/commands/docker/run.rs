@@ -101,11 +101,15 @@ impl Flags {
     /// Returns the new pod. `start` holds the query parameters that say how it starts.
     async fn create(&self, client: &Client, is_detached: bool, start: &str) -> Result<Value, CommandError> {
         let mut request = self.request(client, is_detached).map_err(CommandError::Usage)?;
-        self.unsupported.warnings.iter().for_each(|warning| output::warn(warning));
+        for warning in self.unsupported.warnings.iter() {
+            output::warn(warning);
+        }
         let node = select_node(client, self.node.as_deref()).await?;
         // If the user may not pull the image, the container's node does.
         let reference = if_allowed(images::ready(client, self.image(), &self.pull, self.quiet).await)?;
-        reference.iter().for_each(|reference| request["Image"] = json!(reference));
+        for reference in reference.iter() {
+            request["Image"] = json!(reference);
+        }
         let mut path = format!("/skein/v1/containers/{}?{start}", escape(&self.namespace));
         path += &format!(
             "&pull={}&nodePulls={}&reschedule={}",
@@ -122,7 +126,9 @@ impl Flags {
             client.ask(Method::POST, &path, "application/json", request.to_string().into_bytes()).await;
         let created = created.inspect_err(|_| drop(self.cidfile.as_ref().map(std::fs::remove_file)));
         let created = created.map_err(containers::needs_new_agent)?;
-        created.warnings.iter().for_each(|warning| output::warn(warning));
+        for warning in created.warnings.iter() {
+            output::warn(warning);
+        }
         if let Some(mut file) = id_file {
             file.write_all(pods::id(&created.value).as_bytes())?;
         }

@@ -101,7 +101,8 @@ async fn list(
         for item in Object(client.get(&resources::selected(kind, namespace, selector)).await?).list("/items")
         {
             let mut item = item.clone();
-            (item["apiVersion"], item["kind"]) = (json!(kind.api_version()), json!(kind.kind));
+            item["apiVersion"] = json!(kind.api_version());
+            item["kind"] = json!(kind.kind);
             all.push(Object(item));
         }
     }
@@ -132,7 +133,8 @@ async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
     for workload in list(client, &WORKLOADS, namespace, Some(STACK)).await? {
         let (all, ready) = stacks.entry(workload.label(STACK).unwrap_or("").into()).or_default();
         let (have, want) = counts(&workload);
-        (*all, *ready) = (*all + 1, *ready + usize::from(have >= want));
+        *all = *all + 1;
+        *ready = *ready + usize::from(have >= want);
     }
     let rows = stacks.into_iter().map(|(name, (all, ready))| vec![name, all.to_string(), ready.to_string()]);
     print_table(&["NAME", "SERVICES", "READY"], rows.collect());
@@ -214,10 +216,8 @@ impl Deployed<'_> {
 
     async fn delete(self, object: &Object) -> Result<(), CommandError> {
         let kind = kind_of(object)?;
-        let (path, options) = (
-            resources::path(kind, self.namespace, object.name()),
-            json!({"propagationPolicy": "Background"}),
-        );
+        let path = resources::path(kind, self.namespace, object.name());
+        let options = json!({"propagationPolicy": "Background"});
         match self.client.ask(Method::DELETE, &path, "application/json", options.to_string().into()).await {
             Ok(_) | Err(ClientError::Api { code: 404, .. }) => {
                 println!("{} deleted", resources::title(kind, object.name()))

@@ -147,9 +147,8 @@ fn find<'a>(value: &'a Value, name: &str) -> Result<&'a Value, String> {
 
 /// As Go prints it, but without what would command a terminal.
 fn shown(value: &Value) -> String {
-    let harmless = |c: char| match c.is_control() && c != '\n' && c != '\t' {
-        true => c.escape_default().to_string(),
-        false => c.to_string(),
+    let harmless = |c: char| {
+        if c.is_control() && c != '\n' && c != '\t' { c.escape_default().to_string() } else { c.to_string() }
     };
     match value {
         Value::String(text) => text.chars().map(harmless).collect(),

@@ -127,7 +127,8 @@ impl Apply {
         let mut applier =
             Applier { validate: self.validate, is_dry, ownership: self.ownership, namespaces: Vec::new() };
         let note = if is_dry { " (dry run)" } else { "" };
-        let (mut all, mut guarded) = (true, Vec::new());
+        let mut all = true;
+        let mut guarded = Vec::new();
         let mut resolver = Resolver::new(client, &self.scope, is_dry);
         // As with kubectl, an object that fails to apply does not affect the others.
         for object in self.files.objects(&self.more, "apply", &self.scope)? {
@@ -240,8 +241,10 @@ impl Applier {
     }
 
     pub async fn apply(&mut self, client: &Client, object: &Object) -> Result<Applied, ClientError> {
-        let (kind, namespace) = (object.kind, &object.namespace);
-        let (plain, path) = (plain(object), resources::path(kind, namespace, &object.name));
+        let kind = object.kind;
+        let namespace = &object.namespace;
+        let plain = plain(object);
+        let path = resources::path(kind, namespace, &object.name);
         // The server cannot validate objects of a kind, or in a namespace, that does not exist.
         if !object.is_served || kind.namespaced && self.namespaces.contains(namespace) {
             if object.is_served {
@@ -285,7 +288,9 @@ impl Applier {
             };
             client.ask(method, &format!("{path}?{query}"), media, body.to_string().into_bytes()).await?
         };
-        answer.warnings.iter().for_each(|text| output::warn(text));
+        for text in answer.warnings.iter() {
+            output::warn(text);
+        }
         if self.is_dry && before.is_none() && kind == api::typed::Namespace::KIND {
             self.namespaces.push(object.name.clone());
         }

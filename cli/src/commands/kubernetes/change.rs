@@ -54,7 +54,8 @@ impl MetadataEdit {
             let other =
                 |(key, value): &&Pair| value.is_some() && own[key].is_string() && own[key] != json!(value);
             if let Some((key, _)) = pairs.iter().find(other).filter(|_| !self.overwrite) {
-                let (title, old) = (resources::title(kind, name), own[key].as_str().unwrap_or(""));
+                let title = resources::title(kind, name);
+                let old = own[key].as_str().unwrap_or("");
                 return Err(CommandError::Conflict(format!(
                     "{title} already has {key}={old}: use --overwrite to change it"
                 )));
@@ -109,7 +110,9 @@ async fn send_to(
     }
     let media = format!("application/{format}+json");
     let answer = client.ask(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
-    answer.warnings.iter().for_each(|warning| output::warn(warning));
+    for warning in answer.warnings.iter() {
+        output::warn(warning);
+    }
     let ignores_status = subresource.is_none() && kind.subresources.contains(&"status");
     Ok(content(&answer.value, ignores_status) != content(object, ignores_status))
 }
@@ -270,7 +273,9 @@ async fn replace(
         format!("{}?fieldValidation=Strict", resources::path(kind, metadata("namespace"), metadata("name")));
     let body = edited.value.to_string().into_bytes();
     let answer = client.ask(Method::PUT, &path, "application/json", body).await?;
-    answer.warnings.iter().for_each(|warning| output::warn(warning));
+    for warning in answer.warnings.iter() {
+        output::warn(warning);
+    }
     Ok(())
 }
 
@@ -281,7 +286,9 @@ mod tests {
     #[test]
     fn a_status_update_is_not_a_change_of_the_patched_object() {
         let object = |version, replicas, ready| json!({"metadata": {"resourceVersion": version}, "spec": {"replicas": replicas}, "status": {"ready": ready}});
-        let (before, updated, patched) = (object("1", 1, 0), object("2", 1, 1), object("2", 2, 0));
+        let before = object("1", 1, 0);
+        let updated = object("2", 1, 1);
+        let patched = object("2", 2, 0);
         assert_eq!(content(&before, true), content(&updated, true));
         assert_ne!(content(&before, false), content(&updated, false));
         assert_ne!(content(&before, true), content(&patched, true));

@@ -343,7 +343,9 @@ async fn post(
 ) -> Result<Value, ClientError> {
     let path = format!("{}{query}", kind.path(Some(namespace)));
     let answer = client.ask(Method::POST, &path, "application/json", object.to_string().into_bytes()).await?;
-    answer.warnings.iter().for_each(|warning| output::warn(warning));
+    for warning in answer.warnings.iter() {
+        output::warn(warning);
+    }
     Ok(answer.value)
 }
 
@@ -353,7 +355,8 @@ async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(),
             "nothing to create: specify -f FILE, or a resource such as 'deployment web --image=nginx'; see 'skein create --help'".into(),
         ));
     }
-    let (mut all, mut resolver) = (true, Resolver::new(client, scope, false));
+    let mut all = true;
+    let mut resolver = Resolver::new(client, scope, false);
     for object in files.objects(&[], "create", scope)? {
         let refused = match resolver.resolve(object).await? {
             Ok(object) => {

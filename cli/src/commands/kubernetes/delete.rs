@@ -76,7 +76,9 @@ impl Delete {
             for object in self.files.objects(&more, "delete", &self.scope)? {
                 match resolver.resolve(object).await? {
                     Ok(found) => {
-                        let (kind, namespace, name) = (found.kind, found.namespace, found.name);
+                        let kind = found.kind;
+                        let namespace = found.namespace;
+                        let name = found.name;
                         targets.push(Target { kind, namespace, name });
                     }
                     Err(refused) => {

@@ -50,7 +50,8 @@ impl Diff {
             crate::commands::docker::containers::diff(client, &self.scope.namespace, name).await?;
             return Ok(0);
         }
-        let (mut applier, mut worst) = (Applier::dry().with(self.ownership), 0);
+        let mut applier = Applier::dry().with(self.ownership);
+        let mut worst = 0;
         for object in self.files.objects(&self.more, "diff", &self.scope)? {
             let object = match resolver.resolve(object).await? {
                 Ok(object) => object,

@@ -34,12 +34,14 @@ impl Discovered {
         let mut kinds = Vec::new();
         for group in items(&document["items"]) {
             for version in items(&group["versions"]) {
-                let (group, name) = (text(&group["metadata"]["name"]), text(&version["version"]));
+                let group = text(&group["metadata"]["name"]);
+                let name = text(&version["version"]);
                 for resource in items(&version["resources"]) {
                     let plural = text(&resource["resource"]);
-                    kinds.extend(match may_define(&group, &plural) {
-                        true => Some(names(&group, &name, resource).intern()),
-                        false => Kind::by_path(&group, &name, &plural),
+                    kinds.extend(if may_define(&group, &plural) {
+                        Some(names(&group, &name, resource).intern())
+                    } else {
+                        Kind::by_path(&group, &name, &plural)
                     });
                 }
             }
@@ -81,7 +83,8 @@ impl Discovered {
     pub fn find(&self, word: &str) -> Option<&'static Kind> {
         let kinds = self.matching(word);
         if let [first, second, ..] = kinds[..] {
-            let (first, second) = (first.resource(), second.resource());
+            let first = first.resource();
+            let second = second.resource();
             output::warn(&format!("\"{word}\" means {first} here: for another group, write it as {second}"));
         }
         kinds.first().copied()
@@ -135,9 +138,12 @@ pub mod tests {
     /// Widgets in two versions, and a namesake of Service.
     pub fn sample() -> Discovered {
         let kind = |version: &str, kind: &str, short: &str| {
-            let (singular, short_names, categories) =
-                (kind.to_lowercase(), vec![short.into()], vec!["toys".into()]);
-            let (group, version, plural) = ("a.test".into(), version.into(), format!("{singular}s"));
+            let singular = kind.to_lowercase();
+            let short_names = vec![short.into()];
+            let categories = vec!["toys".into()];
+            let group = "a.test".into();
+            let version = version.into();
+            let plural = format!("{singular}s");
             Names {
                 group,
                 version,

@@ -102,12 +102,16 @@ fn find(path: &str) -> Result<Found, CommandError> {
     let (word, rest) = path.split_once('.').unwrap_or((path, ""));
     let kind = resources::kind(word)?;
     let rest = rest.strip_prefix(kind.group).unwrap_or(rest);
-    let (mut at, mut last, mut inside) = (word.to_string(), None, Schema::get().lookup(kind.type_name));
+    let mut at = word.to_string();
+    let mut last = None;
+    let mut inside = Schema::get().lookup(kind.type_name);
     for name in rest.split('.').filter(|name| !name.is_empty()) {
         let Some(field) = inside.and_then(|inside| inside.fields.get(name)) else {
             return Err(no_field(&at, name, names(inside)));
         };
-        (at, last, inside) = (format!("{at}.{name}"), Some(field), held(&field.shape));
+        at = format!("{at}.{name}");
+        last = Some(field);
+        inside = held(&field.shape);
     }
     Ok((kind, last, inside))
 }

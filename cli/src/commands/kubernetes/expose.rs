@@ -72,7 +72,8 @@ impl Expose {
         let ports: Vec<&Value> = PodSpec::new(spec).ports().map(|port| port.json()).collect();
         let several = ports.len() > 1;
         let port = |(index, port): (usize, &&Value)| {
-            let (number, protocol) = (&port["containerPort"], port["protocol"].as_str().unwrap_or("TCP"));
+            let number = &port["containerPort"];
+            let protocol = port["protocol"].as_str().unwrap_or("TCP");
             let mut shown = json!({"port": number, "targetPort": number, "protocol": protocol});
             if several {
                 shown["name"] = json!(format!("port-{}", index + 1));

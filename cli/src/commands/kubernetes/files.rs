@@ -156,7 +156,8 @@ pub fn is_manifest(path: &Path) -> bool {
 
 fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static Kind>) -> Found {
     let text = |field: &str| manifest.value[field].as_str().unwrap_or("");
-    let (version, word) = (text("apiVersion"), text("kind"));
+    let version = text("apiVersion");
+    let word = text("kind");
     let custom = custom.filter(|kind| kind.kind == word && kind.api_version() == version);
     let Some(kind) = custom.or_else(|| Kind::of(version, word)) else {
         // A namesake in a group of its own is no mistake for the built-in kind.
@@ -178,13 +179,16 @@ fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static
     if annotations.is_some_and(|value| !value.is_object() && !value.is_null()) {
         return Err(refused("metadata.annotations is not a map: write it as \"key: value\" lines".into()));
     }
-    let (namespace, name) = (namespace.to_string(), name.to_string());
+    let namespace = namespace.to_string();
+    let name = name.to_string();
     Ok(Object { source: named(file, place), kind, namespace, name, value, repeated, is_served: true })
 }
 
 fn unknown_kind(file: &str, manifest: Manifest, similar: Option<&Kind>) -> ManifestError {
     let text = |pointer: &str| manifest.value.pointer(pointer).and_then(Value::as_str).unwrap_or("");
-    let (version, word, name) = (text("/apiVersion"), text("/kind"), text("/metadata/name"));
+    let version = text("/apiVersion");
+    let word = text("/kind");
+    let name = text("/metadata/name");
     let advice = match (api::alternatives::advice(version, word), similar) {
         (Some(advice), _) => advice.into(),
         (None, Some(kind)) => format!("use kind: {} with apiVersion: {}", kind.kind, kind.api_version()),

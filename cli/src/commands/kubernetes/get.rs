@@ -76,7 +76,9 @@ impl Get {
         }
         // Existing objects have been printed. Report the failures, and return one as the command's error.
         let last = failures.pop();
-        failures.iter().for_each(|failure| output::error(failure));
+        for failure in failures.iter() {
+            output::error(failure);
+        }
         last.map_or(Ok(()), |failure| Err(failure.into()))
     }
 
@@ -202,7 +204,9 @@ impl Get {
         }
         let format = match shape {
             Shape::Plain(Format::Name) => {
-                items.iter().for_each(|item| output::raw(&document(item, Format::Name)));
+                for item in items.iter() {
+                    output::raw(&document(item, Format::Name));
+                }
                 return Ok(());
             }
             Shape::Columns(columns) => {
@@ -257,9 +261,9 @@ impl Get {
             Some(format) => {
                 let list = client.get(&format!("{}{}", kind.path(namespace), self.query(&only))).await?;
                 let items = list["items"].as_array().cloned().unwrap_or_default();
-                items
-                    .into_iter()
-                    .for_each(|item| output::raw(&document(&self.shown(whole(item, kind)), format)));
+                for item in items {
+                    output::raw(&document(&self.shown(whole(item, kind)), format));
+                }
                 "application/json"
             }
             None => {
@@ -302,7 +306,9 @@ impl Get {
                 fields.insert("columnDefinitions".into(), definitions.clone());
             }
             let text = self.table(object, wide, kind);
-            text.lines().skip(usize::from(!self.no_headers)).for_each(|line| println!("{line}"));
+            for line in text.lines().skip(usize::from(!self.no_headers)) {
+                println!("{line}");
+            }
         }
         Ok(())
     }

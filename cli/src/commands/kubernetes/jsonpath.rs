@@ -53,7 +53,9 @@ impl Template {
             return Ok(Template(vec![Part::Values(Path::parse(text)?)]));
         }
         // The parts of each range that is open, outermost first.
-        let (mut open, mut ranges, mut rest) = (vec![Vec::new()], Vec::new(), text);
+        let mut open = vec![Vec::new()];
+        let mut ranges = Vec::new();
+        let mut rest = text;
         while let Some((before, _)) = rest.split_once('{') {
             let end = closing(&rest[before.len()..], '{', '}');
             let end = before.len() + end.ok_or_else(|| format!("{text:?}: unclosed '{{'"))?;
@@ -112,7 +114,8 @@ fn filled(parts: &[Part], value: &Value) -> String {
 /// The text behind an opening quote, up to the closing one.
 fn literal(quoted: &str) -> String {
     let inner = &quoted[..quoted.len().saturating_sub(1)];
-    let (mut text, mut letters) = (String::new(), inner.chars());
+    let mut text = String::new();
+    let mut letters = inner.chars();
     while let Some(letter) = letters.next() {
         match (letter, letter == '\\') {
             (_, true) => match letters.next() {

@@ -55,7 +55,8 @@ pub async fn kinds_with_name(
     name: &str,
     kinds: &[&'static Kind],
 ) -> Result<Vec<&'static Kind>, CommandError> {
-    let (mut found, mut denials) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut denials = Vec::new();
     for kind in kinds {
         match client.get(&resources::path(kind, namespace, name)).await {
             Ok(_) => found.push(*kind),

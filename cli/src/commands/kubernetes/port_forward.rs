@@ -69,7 +69,8 @@ impl PortForward {
 
 async fn forward(client: Client, listener: TcpListener, path: String) {
     while let Ok((stream, _)) = listener.accept().await {
-        let (client, path) = (client.clone(), path.clone());
+        let client = client.clone();
+        let path = path.clone();
         start(async move {
             if let Err(error) = connect(&client, stream, &path).await {
                 eprintln!("error: {error}");

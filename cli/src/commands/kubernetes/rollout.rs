@@ -219,10 +219,12 @@ impl Workload {
 
     /// Watches the workload until the rollout completes or fails. With `through_rollback`, a rollback counts as a part of it.
     async fn follow(&self, client: &Client, through_rollback: bool) -> Result<(), CommandError> {
-        let (name, collection) = (self.object.name(), self.kind.path(Some(self.object.namespace())));
+        let name = self.object.name();
+        let collection = self.kind.path(Some(self.object.namespace()));
         let path = format!("{collection}?watch=true&fieldSelector=metadata.name%3D{}", escape(name));
         let mut lines = Lines::new(client.stream(&path, "application/json").await?);
-        let (mut last, mut told) = (String::new(), BTreeSet::new());
+        let mut last = String::new();
+        let mut told = BTreeSet::new();
         loop {
             let Ok(next) = tokio::time::timeout(STALL_TIMEOUT, lines.next()).await else {
                 self.report_obstacles(client, &mut told).await?;
@@ -315,12 +317,13 @@ impl Target {
             };
             found.extend(objects.into_iter().map(|object| Workload { kind, object: Object(object) }));
         }
-        match found.is_empty() {
-            true => Err(CommandError::NotFound(format!(
+        if found.is_empty() {
+            Err(CommandError::NotFound(format!(
                 "no matching resources found in namespace {}",
                 self.scope.namespace
-            ))),
-            false => Ok(found),
+            )))
+        } else {
+            Ok(found)
         }
     }
 }
@@ -338,7 +341,8 @@ impl Rollout {
                 Rollout::Status { timeout: 0, .. } => workload.follow(client, false).await?,
                 Rollout::Status { timeout, .. } => {
                     let late = |_| {
-                        let (kind, name) = (workload.kind.singular, workload.object.name());
+                        let kind = workload.kind.singular;
+                        let name = workload.object.name();
                         CommandError::Timeout(format!(
                             "the rollout did not finish within {timeout} s: see 'skein describe {kind} {name}'"
                         ))

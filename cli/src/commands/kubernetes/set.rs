@@ -70,7 +70,9 @@ impl Set {
                 Set::Env { container, .. } => variables(spec, &pairs, container.as_deref()),
             };
             let mut changes = changes.map_err(refused)?;
-            LISTS.iter().for_each(|list| keep_order(spec, &mut changes, list));
+            for list in LISTS.iter() {
+                keep_order(spec, &mut changes, list);
+            }
             let patch = place.rsplit('/').filter(|field| !field.is_empty());
             let patch = patch.fold(changes, |inner, field| json!({field: inner}));
             let changed = send(client, (kind, &object), "strategic-merge-patch", &patch).await?;

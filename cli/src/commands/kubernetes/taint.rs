@@ -66,8 +66,8 @@ impl Taint {
             for spec in specs {
                 follow(&mut taints, spec, self.overwrite)?;
             }
-            let (version, taints) =
-                (&node["metadata"]["resourceVersion"], (!taints.is_empty()).then_some(taints));
+            let version = &node["metadata"]["resourceVersion"];
+            let taints = (!taints.is_empty()).then_some(taints);
             let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
             match change::send(client, (kind, &node), "merge-patch", &patch).await {
                 Err(CommandError::Client(error)) if error.code() == Some(409) => {}

@@ -27,10 +27,11 @@ pub struct Chunk {
 
 impl Chunk {
     pub fn print(&self) {
-        match self.is_stderr {
+        if self.is_stderr {
             // A failure to write to standard error cannot be reported.
-            true => drop(std::io::Write::write_all(&mut std::io::stderr(), &self.bytes)),
-            false => output::write(&self.bytes),
+            drop(std::io::Write::write_all(&mut std::io::stderr(), &self.bytes))
+        } else {
+            output::write(&self.bytes)
         }
     }
 }
@@ -43,7 +44,8 @@ impl Source {
         container: &str,
         tail: Option<i64>,
     ) -> Result<Source, CommandError> {
-        let (namespace, query) = (&logs.scope.namespace, logs.query(container, tail));
+        let namespace = &logs.scope.namespace;
+        let query = logs.query(container, tail);
         let needs_frames = logs.split_streams || logs.until.is_some();
         if needs_frames || api::containers::is(pod, api::containers::CONTAINER) {
             let path = format!("/skein/v1/logs/{}/{}?{query}", escape(namespace), escape(pod.name()));

@@ -68,7 +68,8 @@ pub fn is_movable(service: &Object) -> bool {
 
 /// Sets [`MOVABLE`] if an update changes the requested address or pool, or omits it.
 pub fn mark_movable(old: &Object, new: &mut Object) {
-    let (before, after) = (Request::of(old), Request::of(new));
+    let before = Request::of(old);
+    let after = Request::of(new);
     let has_changed = (before.address.map(|(_, text)| text), before.pool)
         != (after.address.map(|(_, text)| text), after.pool);
     let is_annotated = annotations(new, ADDRESS).chain(annotations(new, POOL)).next().is_some();
@@ -97,7 +98,8 @@ pub fn sharing_conflict(service: &Object, other: &Object, pool: Option<&Object>)
             service.namespace()
         ));
     }
-    let (own, others) = (Service::of(service).spec(), Service::of(other).spec());
+    let own = Service::of(service).spec();
+    let others = Service::of(other).spec();
     let mut used = own.ports().map(|port| (port.port(), port.protocol()));
     if let Some((port, protocol)) =
         used.find(|used| others.ports().any(|port| (port.port(), port.protocol()) == *used))
@@ -113,7 +115,8 @@ pub fn sharing_conflict(service: &Object, other: &Object, pool: Option<&Object>)
 
 /// Warnings about the annotations of MetalLB and kube-vip that have no effect on a Service, or only in part.
 pub fn warnings(service: &Object) -> Vec<String> {
-    let (spec, request) = (Service::of(service).spec(), Request::of(service));
+    let spec = Service::of(service).spec();
+    let request = Request::of(service);
     if spec.load_balancer_class().is_some_and(|class| !class.is_empty()) {
         return Vec::new();
     }

@@ -31,14 +31,18 @@ pub fn fill(type_name: &str, map: &mut Fields) {
         "core.v1.ServiceAccountTokenProjection" => or(map, "expirationSeconds", DEFAULT_LIFETIME_S),
         "core.v1.ServiceSpec" => service(map),
         "core.v1.Event" => {
-            ["reportingComponent", "reportingInstance"].iter().for_each(|field| or(map, field, ""))
+            for field in ["reportingComponent", "reportingInstance"].iter() {
+                or(map, field, "");
+            }
         }
         "apps.v1.StatefulSetSpec" => {
             or(map, "serviceName", "");
             for claim in objects(map.get_mut("volumeClaimTemplates")) {
                 claim.insert("apiVersion".into(), json!("v1"));
                 claim.insert("kind".into(), json!("PersistentVolumeClaim"));
-                ensure_map(claim, "status").into_iter().for_each(|status| or(status, "phase", "Pending"));
+                for status in ensure_map(claim, "status") {
+                    or(status, "phase", "Pending");
+                }
             }
         }
         "batch.v1.Job" => {
@@ -46,7 +50,9 @@ pub fn fill(type_name: &str, map: &mut Fields) {
             if let (Some(metadata), Some(labels)) = (ensure_map(map, "metadata"), labels) {
                 or(metadata, "labels", labels);
             }
-            ensure_map(map, "spec").into_iter().for_each(|spec| or(spec, "manualSelector", false));
+            for spec in ensure_map(map, "spec") {
+                or(spec, "manualSelector", false);
+            }
         }
         "autoscaling.v2.HorizontalPodAutoscalerBehavior" => behavior(map),
         _ => {}

@@ -13,13 +13,12 @@ fn pod_spec() -> Value {
 }
 
 fn manifests() -> Vec<(&'static Kind, Value)> {
-    let (labels, claim) = (
-        json!({"a": "b"}),
-        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "0.5Gi"}}}),
-    );
+    let labels = json!({"a": "b"});
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "0.5Gi"}}});
     let template = json!({"metadata": {"labels": labels, "annotations": {}}, "spec": pod_spec()});
     let set = json!({"selector": {"matchLabels": labels, "matchExpressions": []}, "template": template});
-    let (mut stateful, mut job) = (set.clone(), set.clone());
+    let mut stateful = set.clone();
+    let mut job = set.clone();
     stateful["volumeClaimTemplates"] = json!([{"metadata": {"name": "d"}, "spec": claim}]);
     job["template"]["spec"]["restartPolicy"] = json!("Never");
     let specs = [
@@ -43,7 +42,8 @@ fn stored_earlier(kind: &Kind, manifest: &Value) -> Value {
 #[test]
 fn an_unchanged_manifest_leaves_an_object_of_an_earlier_release_as_it_is() {
     for (kind, manifest) in manifests() {
-        let (stored, mut canonical) = (stored_earlier(kind, &manifest), manifest.clone());
+        let stored = stored_earlier(kind, &manifest);
+        let mut canonical = manifest.clone();
         apply(kind.type_name, &mut canonical);
         assert_ne!(canonical, stored, "{}", kind.kind);
         for mut sent in [manifest, stored.clone(), canonical] {

@@ -192,7 +192,8 @@ impl Report {
                 return None;
             };
             let (address, length) = address.split_once('/')?;
-            let (address, gateway) = (address.parse().ok()?, gateway.parse().ok()?);
+            let address = address.parse().ok()?;
+            let gateway = gateway.parse().ok()?;
             Some(Interface { network: network.into(), address, prefix_length: length.parse().ok()?, gateway })
         });
         Some(Report { interfaces: interfaces.collect(), failure })
@@ -223,7 +224,8 @@ pub fn addresses(pod: &Object) -> Vec<Ipv4Addr> {
 /// The networks of any pod, with the addresses that its node has reported. As in Docker, `host` and `none` count
 /// as networks, and a container that shares another's has none.
 pub fn attached(pod: &Object) -> Vec<Attached> {
-    let (sandbox, report) = (Sandbox::of(pod).unwrap_or_default(), Report::of(pod));
+    let sandbox = Sandbox::of(pod).unwrap_or_default();
+    let report = Report::of(pod);
     let special = match &sandbox.networks {
         _ if Pod::of(pod).spec().host_network() => Some("host"),
         Some(all) if all.is_empty() && sandbox.network_of.is_none() => Some("none"),
@@ -254,7 +256,8 @@ pub fn attached(pod: &Object) -> Vec<Attached> {
         };
         let [a, b, c, d] = found.address.octets();
         let mac = endpoint.mac.clone().unwrap_or_else(|| format!("02:73:{a:02x}:{b:02x}:{c:02x}:{d:02x}"));
-        let (address, gateway) = (found.address.to_string(), found.gateway.to_string());
+        let address = found.address.to_string();
+        let gateway = found.gateway.to_string();
         Attached { endpoint, address, prefix_length: found.prefix_length, gateway, mac }
     });
     all.collect()
@@ -278,7 +281,8 @@ mod tests {
     fn every_kind_of_pod_has_its_networks() {
         let mut pod = Object(json!({"metadata": {}, "spec": {}, "status": {"podIP": "10.42.3.2"}}));
         assert_eq!(shown(&pod), ["default 10.42.3.2"]);
-        let (address, gateway) = ([10, 44, 0, 2].into(), [10, 44, 0, 1].into());
+        let address = [10, 44, 0, 2].into();
+        let gateway = [10, 44, 0, 1].into();
         let interfaces = vec![Interface { network: "front".into(), address, prefix_length: 16, gateway }];
         let report = Report { interfaces, failure: Some("no; really, none".into()) };
         pod.0["status"]["conditions"] = json!([{"type": NETWORKS_ATTACHED, "message": report.message()}]);

@@ -135,7 +135,9 @@ fn check(form: Form, value: &mut Value, path: &mut String, found: &mut Decoded) 
             let form = keywords.iter().find(|(_, name, _)| name == key).map(|(.., form)| *form);
             let kept = form.filter(|form| !is_omitted(*form, value));
             found.unknown.extend(form.is_none().then(|| path.clone()));
-            kept.into_iter().for_each(|form| check(form, value, path, found));
+            for form in kept {
+                check(form, value, path, found);
+            }
             path.truncate(length);
             kept.is_some()
         }),

@@ -65,7 +65,8 @@ pub fn record_storage_version(definition: &mut Object) {
 
 /// Accepts the names that no other definition of the group uses, and establishes the definition once all are accepted.
 pub fn accept_names(definition: &mut Object, group: &[&Object], time: &str) {
-    let (wanted, mut accepted) = (&definition.0["spec"]["names"], json!({"kind": "", "plural": ""}));
+    let wanted = &definition.0["spec"]["names"];
+    let mut accepted = json!({"kind": "", "plural": ""});
     let mut conflict = None;
     for (field, is_kind, reason) in UNIQUE {
         let before = &definition.0["status"]["acceptedNames"][field];
@@ -105,9 +106,10 @@ pub fn accept_names(definition: &mut Object, group: &[&Object], time: &str) {
 fn report_approval(definition: &mut Object, time: &str) {
     let is_protected = is_protected(definition.text("/spec/group"));
     let Some(approval) = definition.annotation(APPROVAL).filter(|_| is_protected) else { return };
-    let (holds, reason, message) = match approval.starts_with("unapproved") {
-        true => (false, "UnapprovedAnnotation", format!("not approved: {approval:?}")),
-        false => (true, "ApprovedAnnotation", format!("approved in {approval}")),
+    let (holds, reason, message) = if approval.starts_with("unapproved") {
+        (false, "UnapprovedAnnotation", format!("not approved: {approval:?}"))
+    } else {
+        (true, "ApprovedAnnotation", format!("approved in {approval}"))
     };
     set(definition, ("KubernetesAPIApprovalPolicyConformant", holds, reason, &message), time);
 }

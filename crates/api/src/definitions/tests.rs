@@ -19,7 +19,8 @@ fn definition(plural: &str, kind: &str) -> Object {
 
 #[test]
 fn a_definition_is_served_once_its_names_are_free() {
-    let (mut first, mut second) = (definition("widgets", "Widget"), definition("gadgets", "Widget"));
+    let mut first = definition("widgets", "Widget");
+    let mut second = definition("gadgets", "Widget");
     status::accept_names(&mut first, &[], "now");
     status::accept_names(&mut second, &[&first], "now");
     let [kind] = served(&first)[..] else { unreachable!() };
@@ -30,7 +31,8 @@ fn a_definition_is_served_once_its_names_are_free() {
     assert_eq!(served(&second).len(), 1);
 
     // Both now hold the kind, as after concurrent creations. Only the later one reports it, and both stay served.
-    let (first_before, second_before) = (first.clone(), second.clone());
+    let first_before = first.clone();
+    let second_before = second.clone();
     status::accept_names(&mut first, &[&second_before], "last");
     status::accept_names(&mut second, &[&first_before], "last");
     assert_eq!((second, first.text("/status/conditions/0/status")), (second_before, "False"));
@@ -64,7 +66,8 @@ fn versions_are_ordered_by_preference() {
 
 #[test]
 fn unknown_and_empty_keywords_are_removed_and_wrong_types_reported() {
-    let (mut object, mut found) = (definition("widgets", "Widget"), crate::decode::Decoded::default());
+    let mut object = definition("widgets", "Widget");
+    let mut found = crate::decode::Decoded::default();
     let inner = json!({"type": "string", "readOnly": true, "nullable": false, "maxLength": "3"});
     object.0["spec"]["versions"][0]["schema"]["openAPIV3Schema"] =
         json!({"required": [], "additionalProperties": inner});

@@ -51,7 +51,9 @@ pub fn read(text: &str) -> Vec<Result<(usize, Document), YamlError>> {
 /// Parses concatenated JSON documents. Returns `None` if the text contains anything else.
 fn json(text: &str) -> Option<Vec<(usize, Document)>> {
     let mut documents = serde_json::Deserializer::from_str(text).into_iter::<Document>();
-    let (mut found, mut line, mut counted) = (Vec::new(), 1, 0);
+    let mut found = Vec::new();
+    let mut line = 1;
+    let mut counted = 0;
     loop {
         let rest = text.get(documents.byte_offset()..)?;
         let begin = text.len() - rest.trim_start().len();
@@ -167,7 +169,8 @@ impl<'a> Reader<'a> {
     }
 
     fn mapping(&mut self, span: &Span) -> Result<Value, YamlError> {
-        let (mut map, mut written) = (Map::new(), HashSet::new());
+        let mut map = Map::new();
+        let mut written = HashSet::new();
         loop {
             let next = self.inside(span)?;
             if matches!(next.0, Event::MappingEnd { .. }) {
@@ -175,24 +178,24 @@ impl<'a> Reader<'a> {
             }
             let at = next.1;
             let merges = is_merge(&next.0);
-            let key = match merges {
-                true => "<<".to_string(),
-                false => key(self.value(next)?).map_err(|message| refused(&at, message))?,
+            let key = if merges {
+                "<<".to_string()
+            } else {
+                key(self.value(next)?).map_err(|message| refused(&at, message))?
             };
             self.path.push(Step::Key(key.clone()));
             let value = self.inside(span)?;
             let value = self.value(value)?;
-            match merges {
-                true => merge(&mut map, value).map_err(|message| refused(&at, message))?,
-                false => {
-                    if !written.insert(key.clone()) {
-                        let path = written_path(&self.path);
-                        if !self.repeated.contains(&path) {
-                            self.repeated.push(path);
-                        }
+            if merges {
+                merge(&mut map, value).map_err(|message| refused(&at, message))?;
+            } else {
+                if !written.insert(key.clone()) {
+                    let path = written_path(&self.path);
+                    if !self.repeated.contains(&path) {
+                        self.repeated.push(path);
                     }
-                    map.insert(key, value);
                 }
+                map.insert(key, value);
             }
             self.path.pop();
         }

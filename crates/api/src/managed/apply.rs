@@ -64,7 +64,9 @@ impl Writer<'_> {
         config: &Value,
         overrides: &Overrides,
     ) -> Result<Value, ApiError> {
-        let (root, owner, mut repeated) = (&self.topology.0, self.owner(Operation::Apply), Vec::new());
+        let root = &self.topology.0;
+        let owner = self.owner(Operation::Apply);
+        let mut repeated = Vec::new();
         let applied = self.in_scope(merge::fields_of(root, config, &mut repeated));
         if let Some(path) = repeated.first() {
             let why =
@@ -80,7 +82,9 @@ impl Writer<'_> {
         if !previous.fields.is_empty() {
             let mut kept = self.implicitly_kept(live, &previous.fields);
             kept.add(applied.clone());
-            entries.0.values().for_each(|entry| kept.add(entry.fields.clone()));
+            for entry in entries.0.values() {
+                kept.add(entry.fields.clone());
+            }
             merge::prune(root, &mut merged, &self.in_scope(previous.fields), Some(&kept));
         }
         let changes = self.compare(live, &merged, Zero::Explicit);
@@ -110,7 +114,8 @@ impl Writer<'_> {
 
 fn check_conflicts(entries: &Entries, contested: &FieldSet) -> Result<(), ApiError> {
     let paths = |entry: &Entry| {
-        let (api_version, fields) = (entry.api_version.clone(), entry.fields.intersection(contested));
+        let api_version = entry.api_version.clone();
+        let fields = entry.fields.intersection(contested);
         Entry { api_version, time: None, fields }.into_versioned_fields().paths()
     };
     let conflicts = entries.0.iter().map(|(owner, entry)| (owner, paths(entry)));

@@ -139,7 +139,9 @@ fn seconds(entry: &Entry) -> i64 {
 
 fn decode(value: &Value, root: &Node) -> Option<(Owner, Entry)> {
     let text = |name: &str| value[name].as_str().unwrap_or("");
-    let (manager, subresource, api_version) = (text("manager"), text("subresource"), text("apiVersion"));
+    let manager = text("manager");
+    let subresource = text("subresource");
+    let api_version = text("apiVersion");
     let operation = match text("operation") {
         _ if api_version.is_empty() || text("fieldsType") != "FieldsV1" => return None,
         _ if manager.len().max(subresource.len()) > MAX_MANAGER_BYTES => return None,
@@ -177,7 +179,9 @@ fn encode(owner: Owner, entry: Entry) -> Value {
 pub(super) fn are_equivalent(left: &[Value], right: &[Value]) -> bool {
     let timeless = |list| {
         let mut entries = Entries::decode(list, &Node::Untyped);
-        entries.0.values_mut().for_each(|entry| entry.time = None);
+        for entry in entries.0.values_mut() {
+            entry.time = None;
+        }
         entries
     };
     left.len() == right.len() && timeless(left) == timeless(right)

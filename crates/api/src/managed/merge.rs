@@ -18,12 +18,16 @@ pub(super) fn fields_of(node: &Node, value: &Value, repeated: &mut Vec<String>) 
         if found.child(&element).is_some() {
             repeated.push(String::new());
         }
-        repeated[known..].iter_mut().for_each(|path| path.insert_str(0, &set::display(&element)));
+        for path in repeated[known..].iter_mut() {
+            path.insert_str(0, &set::display(&element));
+        }
         found.insert(element, child);
     };
     match (node, node.fields(), value) {
         (Node::List(items), _, Value::Array(list)) => {
-            list.iter().for_each(|item| descend(&mut found, items.element(item), &items.item, item, true));
+            for item in list.iter() {
+                descend(&mut found, items.element(item), &items.item, item, true);
+            }
         }
         (_, Some(fields), Value::Object(map)) => {
             for (name, value) in map {
@@ -71,7 +75,8 @@ fn merge_items(items: &Items, live: Vec<Value>, config: &[Value]) -> Vec<Value> 
         }
     }
     let anchors: Vec<&String> = wanted.iter().filter(|element| shared.contains_key(*element)).collect();
-    let (mut anchors, mut positions) = (anchors.into_iter().peekable(), positions.into_iter().peekable());
+    let mut anchors = anchors.into_iter().peekable();
+    let mut positions = positions.into_iter().peekable();
     let mut merged = Vec::new();
     for (element, config) in wanted.iter().zip(config) {
         while let Some((_, item)) = positions.next_if(|(at, _)| anchors.peek() != Some(&at)) {

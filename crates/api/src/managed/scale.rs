@@ -70,7 +70,8 @@ impl Writer<'_> {
         let all = self.decode(super::of(object));
         let owners =
             all.0.iter().filter(|(_, entry)| entry.fields.at(path).is_some()).map(|(owner, entry)| {
-                let (api_version, fields) = (entry.api_version.clone(), FieldSet::LEAF.below(REPLICAS));
+                let api_version = entry.api_version.clone();
+                let fields = FieldSet::LEAF.below(REPLICAS);
                 (in_version(owner.clone(), "autoscaling/v1"), Entry { api_version, time: None, fields })
             });
         let owners = Entries(owners.collect());
@@ -80,7 +81,9 @@ impl Writer<'_> {
 
 fn scaled(object: &Object, path: &[&str], replicas: i64, mut all: Entries, owners: Entries) -> Object {
     // As in Kubernetes, entries keep their times, and new ones have none.
-    all.0.values_mut().for_each(|entry| drop(entry.fields.take(path)));
+    for entry in all.0.values_mut() {
+        entry.fields.take(path);
+    }
     for (owner, owned) in owners.0.into_iter().filter(|(_, entry)| entry.fields.at(REPLICAS).is_some()) {
         let owner = in_version(owner, &owned.api_version);
         let entry = all.0.entry(owner).or_default();

@@ -83,7 +83,9 @@ impl FieldSet {
     pub fn subtract(&mut self, other: &FieldSet) {
         self.is_member &= !other.is_member;
         self.children.retain(|element, child| {
-            other.child(element).into_iter().for_each(|other| child.subtract(other));
+            for other in other.child(element) {
+                child.subtract(other);
+            }
             !child.is_empty()
         });
     }

@@ -68,7 +68,8 @@ fn rollback_manager(applier: &str) -> String {
 
 /// Removes and returns the fields that a rollback holds for this manager.
 pub(super) fn take_rollback(entries: &mut Entries, applier: &str) -> FieldSet {
-    let (name, mut held) = (rollback_manager(applier), FieldSet::default());
+    let name = rollback_manager(applier);
+    let mut held = FieldSet::default();
     entries.0.retain(|owner, entry| {
         if owner.manager == name {
             held.add(std::mem::take(&mut entry.fields));

@@ -136,7 +136,9 @@ fn restore_nulls(node: &Node, written: &Value, decoded: &mut Value) {
             }
         }
         (Node::List(items), Value::Array(written), Value::Array(decoded)) => {
-            written.iter().zip(decoded).for_each(|(value, kept)| restore_nulls(&items.item, value, kept));
+            for (value, kept) in written.iter().zip(decoded) {
+                restore_nulls(&items.item, value, kept);
+            }
         }
         _ => {}
     }

@@ -34,7 +34,9 @@ pub fn aged(mut document: Value) -> Value {
         if let Some(percent) = percent {
             spec.insert(PERCENT.into(), percent);
         }
-        ["metrics", "behavior"].iter().for_each(|field| drop(spec.remove(*field)));
+        for field in ["metrics", "behavior"].iter() {
+            spec.remove(*field);
+        }
     }
     if let Some(status) = document.get_mut("status").and_then(Value::as_object_mut) {
         let cpu = status.get("currentMetrics").and_then(Value::as_array).into_iter().flatten();
@@ -42,7 +44,9 @@ pub fn aged(mut document: Value) -> Value {
         if let Some(percent) = cpu.find_map(|cpu| cpu["current"].get("averageUtilization").cloned()) {
             status.insert("currentCPUUtilizationPercentage".into(), percent);
         }
-        STATUS.iter().for_each(|field| drop(status.remove(*field)));
+        for field in STATUS.iter() {
+            status.remove(*field);
+        }
     }
     document
 }

@@ -14,7 +14,8 @@ pub const APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub fn mended(type_name: &str, live: &Value, patch: &Value) -> Option<Value> {
     let applied =
         |of: &Value| serde_json::from_str::<Value>(of["metadata"]["annotations"][APPLIED].as_str()?).ok();
-    let (new, last) = (applied(patch)?, applied(live)?);
+    let new = applied(patch)?;
+    let last = applied(live)?;
     let spec = create(type_name, &last, &new).get_mut("spec").filter(|spec| replaces_list(spec))?.take();
     let mut mended = patch.clone();
     mended["spec"] = spec;
@@ -57,7 +58,8 @@ fn changed_order(field: &Field, last: &Value, new: &Value) -> Option<Value> {
     let keys = |list: &Value| -> Option<Value> {
         list.as_array()?.iter().map(|item| Some(json!({key: item.get(key)?}))).collect()
     };
-    let (last, new) = (keys(last)?, keys(new)?);
+    let last = keys(last)?;
+    let new = keys(new)?;
     (last != new).then_some(new)
 }
 
@@ -207,7 +209,9 @@ mod tests {
             manifest["metadata"]["annotations"] = json!({APPLIED: "{}"});
             manifest
         };
-        let (live, last, new) = (with(&["b", "a"]), with(&["a", "b"]), with(&["a", "c", "b"]));
+        let live = with(&["b", "a"]);
+        let last = with(&["a", "b"]);
+        let new = with(&["a", "c", "b"]);
         assert_eq!(applied("apps.v1.Deployment", &live, &last, &last), live);
         assert_eq!(applied("apps.v1.Deployment", &live, &last, &new), new);
     }

@@ -282,7 +282,8 @@ fn process_settings(subject: Subject<'_>) -> Option<Violation> {
         .next()
         .and_then(|first| first.resources().limits().quantity("memory"));
     let swap = process.memory_swap.filter(|total| memory.is_some_and(|memory| memory.units() != *total));
-    let (size, count) = (process.log_size.unwrap_or(10 << 20), process.log_file_count().unwrap_or(5));
+    let size = process.log_size.unwrap_or(10 << 20);
+    let count = process.log_file_count().unwrap_or(5);
     let others = [
         process.oom_score_adj.filter(|score| *score < 0).map(|score| format!("--oom-score-adj {score} (at least 0)")),
         process.cpu_shares.filter(|shares| *shares > 2).map(|shares| format!("--cpu-shares {shares}")),

@@ -36,7 +36,8 @@ pub fn read(form: Form, part: Part<'_>, earlier: Option<Value>) -> Result<Value,
             entries.into()
         }
         Form::Struct(keywords) => {
-            let (mut message, mut fields) = (part, Map::new());
+            let mut message = part;
+            let mut fields = Map::new();
             while let Some((number, part)) = message.next()? {
                 let Some((_, name, form)) = keywords.iter().find(|(known, ..)| *known == number) else {
                     continue;

@@ -52,7 +52,8 @@ impl<'a> Part<'a> {
 
     /// The message's field with this number. If it is repeated, the last occurrence.
     pub fn field(&self, wanted: u32) -> Result<Part<'a>, ProtobufError> {
-        let (mut message, mut found) = (*self, Part { held: Held::Bytes(&[]), ..*self });
+        let mut message = *self;
+        let mut found = Part { held: Held::Bytes(&[]), ..*self };
         while let Some((number, part)) = message.next()? {
             if number == wanted {
                 found = part;
@@ -112,7 +113,8 @@ impl<'a> Part<'a> {
         let Some((taken, rest)) = split else {
             return Err(self.error(format!("expected {length} more bytes, found {}", bytes.len())));
         };
-        (self.held, self.at) = (Held::Bytes(rest), self.at + taken.len());
+        self.held = Held::Bytes(rest);
+        self.at = self.at + taken.len();
         Ok(taken)
     }
 

@@ -74,6 +74,7 @@ fn a_build_request_keeps_its_field_names() {
     let parsed = json!(from_value::<BuildRequest>(request.clone()).unwrap());
     // Earlier clients omit these.
     request["hosts"] = json!([]);
-    (request["wish"]["contexts"], request["wish"]["export"]) = (json!({}), json!(null));
+    request["wish"]["contexts"] = json!({});
+    request["wish"]["export"] = json!(null);
     assert_eq!(parsed, request);
 }

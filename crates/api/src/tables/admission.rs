@@ -32,11 +32,10 @@ pub fn webhooks(object: &Object, now: Timestamp) -> Vec<Value> {
 }
 
 pub fn api_service(object: &Object, now: Timestamp) -> Vec<Value> {
-    let (service, status) = (APIService::of(object).spec().service(), APIService::of(object).status());
-    let place = match service.exists() {
-        true => format!("{}/{}", service.namespace(), service.name()),
-        false => "Local".into(),
-    };
+    let service = APIService::of(object).spec().service();
+    let status = APIService::of(object).status();
+    let place =
+        if service.exists() { format!("{}/{}", service.namespace(), service.name()) } else { "Local".into() };
     let available = match status.conditions().find(|condition| condition.type_() == "Available") {
         None => "Unknown".into(),
         Some(condition) if condition.status() == "True" => "True".into(),

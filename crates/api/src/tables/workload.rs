@@ -256,14 +256,20 @@ pub fn job(object: &Object, now: Timestamp) -> Vec<Value> {
     let condition = |wanted: &str| {
         object.list("/status/conditions").iter().any(|c| c["type"] == wanted && c["status"] == "True")
     };
-    let status = match () {
-        () if condition("Complete") => "Complete",
-        () if condition("Failed") => "Failed",
-        () if object.is_deleting() => "Terminating",
-        () if condition("Suspended") => "Suspended",
-        () if condition("FailureTarget") => "FailureTarget",
-        () if condition("SuccessCriteriaMet") => "SuccessCriteriaMet",
-        () => "Running",
+    let status = if condition("Complete") {
+        "Complete"
+    } else if condition("Failed") {
+        "Failed"
+    } else if object.is_deleting() {
+        "Terminating"
+    } else if condition("Suspended") {
+        "Suspended"
+    } else if condition("FailureTarget") {
+        "FailureTarget"
+    } else if condition("SuccessCriteriaMet") {
+        "SuccessCriteriaMet"
+    } else {
+        "Running"
     };
     let wanted = match (&object.0["spec"]["completions"], object.int("/spec/parallelism")) {
         (Value::Null, parallel @ 2..) => format!("1 of {parallel}"),

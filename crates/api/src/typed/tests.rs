@@ -29,7 +29,8 @@ fn an_enum_keeps_a_value_that_it_does_not_know() {
     for (stored, phase) in
         [("Running", PodPhase::Running), ("Paused", PodPhase::Other("Paused")), ("", PodPhase::Other(""))]
     {
-        let (pod, mut copy) = (Object(json!({"status": {"phase": stored}})), Object::default());
+        let pod = Object(json!({"status": {"phase": stored}}));
+        let mut copy = Object::default();
         assert_eq!(Pod::of(&pod).status().phase(), phase);
         Pod::edit(&mut copy).status().phase().set(phase);
         assert_eq!(copy, pod);
@@ -41,7 +42,9 @@ fn an_enum_keeps_a_value_that_it_does_not_know() {
 fn an_edit_changes_only_its_field() {
     let mut pod = Object(json!({"new": 1, "spec": {"new": [], "containers": [{"name": "a", "new": null}]}}));
     let mut edit = Pod::edit(&mut pod);
-    edit.spec().containers().items().for_each(|mut container| container.image().set("i"));
+    for mut container in edit.spec().containers().items() {
+        container.image().set("i");
+    }
     edit.metadata().labels().key("a/b").set("c");
     let spec = json!({"new": [], "containers": [{"name": "a", "image": "i", "new": null}]});
     assert_eq!(pod.0, json!({"new": 1, "metadata": {"labels": {"a/b": "c"}}, "spec": spec}));

@@ -21,7 +21,8 @@ fn within(at: &str, parent: &Value, field: &str, range: RangeInclusive<i64>, cau
 }
 
 pub fn check(object: &Object) -> Vec<Cause> {
-    let (spec, mut causes) = (&object.0["spec"], Vec::new());
+    let spec = &object.0["spec"];
+    let mut causes = Vec::new();
     within("spec", spec, "minReplicas", POSITIVE, &mut causes);
     within("spec", spec, "maxReplicas", object.int("/spec/minReplicas").max(1)..=i64::MAX, &mut causes);
     for (at, metric) in items("spec", spec, "metrics") {
@@ -35,7 +36,8 @@ pub fn check(object: &Object) -> Vec<Cause> {
         for source in
             ["resource", "containerResource"].into_iter().filter(|source| metric[*source].is_object())
         {
-            let (at, target) = (format!("{at}.{source}.target"), &metric[source]["target"]);
+            let at = format!("{at}.{source}.target");
+            let target = &metric[source]["target"];
             within(&at, target, "averageUtilization", POSITIVE, &mut causes);
             if target["averageUtilization"].is_null() && target["averageValue"].is_null() {
                 causes.push(Cause::required(&format!("{at}.averageUtilization"), "set it, or averageValue"));
@@ -43,7 +45,8 @@ pub fn check(object: &Object) -> Vec<Cause> {
         }
     }
     for direction in ["scaleUp", "scaleDown"] {
-        let (at, rules) = (format!("spec.behavior.{direction}"), &spec["behavior"][direction]);
+        let at = format!("spec.behavior.{direction}");
+        let rules = &spec["behavior"][direction];
         within(&at, rules, "stabilizationWindowSeconds", 0..=3600, &mut causes);
         one_of(&at, rules, "selectPolicy", &["Disabled", "Max", "Min"], &mut causes);
         for (at, policy) in items(&at, rules, "policies") {

@@ -28,7 +28,8 @@ const OF_FILES: &[&str] =
 
 pub fn probes_and_hooks(at: &str, container: &Value, causes: &mut Vec<Cause>) {
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        let (at, probe) = (format!("{at}.{name}"), &container[name]);
+        let at = format!("{at}.{name}");
+        let probe = &container[name];
         if probe.is_null() {
             continue;
         }
@@ -69,7 +70,8 @@ fn handler(at: &str, owner: &Value, causes: &mut Vec<Cause>) {
     for more in there {
         causes.push(Cause::forbidden(&format!("{at}.{more}"), "may not specify more than 1 handler type"));
     }
-    let (at, action) = (format!("{at}.{name}"), &owner[*name]);
+    let at = format!("{at}.{name}");
+    let action = &owner[*name];
     if *name == "exec" && action["command"].as_array().is_none_or(Vec::is_empty) {
         causes.push(Cause::required(&format!("{at}.command"), ""));
     }
@@ -82,7 +84,8 @@ fn handler(at: &str, owner: &Value, causes: &mut Vec<Cause>) {
 
 pub fn variables(at: &str, container: &Value, causes: &mut Vec<Cause>) {
     for (index, variable) in container["env"].as_array().into_iter().flatten().enumerate() {
-        let (at, name) = (format!("{at}.env[{index}]"), variable["name"].as_str().unwrap_or(""));
+        let at = format!("{at}.env[{index}]");
+        let name = variable["name"].as_str().unwrap_or("");
         if name.is_empty() || name.contains(['=', '\0']) {
             let why = "an environment variable name must not be empty or contain '='";
             causes.push(Cause::invalid(&format!("{at}.name"), &json!(name), why));
@@ -140,8 +143,8 @@ pub fn mounts(at: &str, container: &Value, volumes: &[String], causes: &mut Vec<
     let mut paths = Vec::new();
     for (index, mount) in container["volumeMounts"].as_array().into_iter().flatten().enumerate() {
         let at = format!("{at}.volumeMounts[{index}]");
-        let (volume, path) =
-            (mount["name"].as_str().unwrap_or(""), mount["mountPath"].as_str().unwrap_or(""));
+        let volume = mount["name"].as_str().unwrap_or("");
+        let path = mount["mountPath"].as_str().unwrap_or("");
         if !volumes.iter().any(|known| known == volume) {
             let message = format!("Not found: \"{volume}\"");
             causes.push(Cause { reason: "FieldValueNotFound", message, field: format!("{at}.name") });

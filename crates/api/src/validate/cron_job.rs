@@ -22,7 +22,9 @@ pub fn check(object: &Object) -> Vec<Cause> {
     }
     schedule(spec, &mut causes);
     one_of("spec", spec, "concurrencyPolicy", &["Allow", "Forbid", "Replace"], &mut causes);
-    COUNTS.iter().for_each(|field| not_negative(&format!("spec.{field}"), &spec[*field], &mut causes));
+    for field in COUNTS.iter() {
+        not_negative(&format!("spec.{field}"), &spec[*field], &mut causes);
+    }
     if spec["jobTemplate"]["spec"]["manualSelector"] == true {
         let why = "the selector is generated for each Job";
         causes.push(Cause::forbidden("spec.jobTemplate.spec.manualSelector", why));

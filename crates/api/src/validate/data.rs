@@ -68,7 +68,8 @@ const NEEDED: [(&str, &[&[&str]]); 6] = [
 
 pub fn secret(object: &Object) -> Vec<Cause> {
     let mut causes = entries(object, &["data"]);
-    let (kind, data) = (object.text("/type"), &object.0["data"]);
+    let kind = object.text("/type");
+    let data = &object.0["data"];
     let needed = NEEDED.iter().find(|(name, _)| *name == kind).map_or(&[][..], |(_, groups)| groups);
     for group in needed.iter().filter(|group| group.iter().all(|key| data[*key].is_null())) {
         causes.push(Cause::required(&format!("data[{}]", group[0]), ""));

@@ -32,7 +32,8 @@ fn is_unset(value: &Value) -> bool {
 
 /// An event is in the namespace of its object, or in `default` if that has none.
 pub fn check(event: &Object) -> Vec<Cause> {
-    let (own, other) = (event.namespace(), event.text("/involvedObject/namespace"));
+    let own = event.namespace();
+    let other = event.text("/involvedObject/namespace");
     let is_structured = !event.0["eventTime"].is_null();
     let fits = match other {
         "" => own == "default" || (is_structured && own == "kube-system"),

@@ -76,8 +76,9 @@ fn check_value(shape: &Shape, rule: Option<Rule>, value: &Value, at: &str, found
             }
         }
         (Shape::Map(item), Value::Object(map)) if **item == Shape::Quantity => {
-            map.iter()
-                .for_each(|(name, amount)| check_value(item, rule, amount, &format!("{at}[{name}]"), found));
+            for (name, amount) in map.iter() {
+                check_value(item, rule, amount, &format!("{at}[{name}]"), found);
+            }
         }
         (Shape::Quantity, Value::String(text)) if Quantity::is_scaled_twice(text) => {
             let why = "a quantity may have an exponent (1e3) or a suffix (1k), but not both";
@@ -100,7 +101,8 @@ fn check_value(shape: &Shape, rule: Option<Rule>, value: &Value, at: &str, found
 
 impl Rule {
     fn check(self, at: &str, value: &Value) -> Vec<Cause> {
-        let (text, number) = (value.as_str().unwrap_or(""), value.as_i64().unwrap_or(0));
+        let text = value.as_str().unwrap_or("");
+        let number = value.as_i64().unwrap_or(0);
         let why = match self {
             Rule::OneOf(known) if !known.contains(&text) => {
                 return vec![Cause::not_supported(at, text, known)];

@@ -53,7 +53,8 @@ fn backend(at: &str, said: &Value) -> Option<Cause> {
         return Some(Cause::required(at, "must specify either a service or a resource"));
     }
     let port = &said.get("service")?["port"];
-    let (name, number) = (port["name"].as_str().unwrap_or(""), port["number"].as_i64().unwrap_or(0));
+    let name = port["name"].as_str().unwrap_or("");
+    let number = port["number"].as_i64().unwrap_or(0);
     let is_right = if name.is_empty() { (1..=65535).contains(&number) } else { number == 0 };
     (!is_right).then(|| {
         Cause::invalid(&format!("{at}.service.port"), port, "must have a name, or a number from 1 to 65535")
@@ -62,8 +63,8 @@ fn backend(at: &str, said: &Value) -> Option<Cause> {
 
 /// Validates an ACME issuer.
 pub fn check_issuer(issuer: &Object) -> Vec<Cause> {
-    let (server, why) =
-        (issuer.text("/spec/acme/server"), "must be the https:// address of an ACME directory");
+    let server = issuer.text("/spec/acme/server");
+    let why = "must be the https:// address of an ACME directory";
     let wrong =
         (!server.starts_with("https://")).then(|| Cause::invalid("spec.acme.server", &json!(server), why));
     let others = super::items("spec.acme", &issuer.0["spec"]["acme"], "solvers")

@@ -24,7 +24,9 @@ const PARALLEL: i64 = 100_000;
 pub fn check(object: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
     let spec = &object.0["spec"];
-    COUNTS.iter().for_each(|field| not_negative(&format!("spec.{field}"), &spec[*field], &mut causes));
+    for field in COUNTS.iter() {
+        not_negative(&format!("spec.{field}"), &spec[*field], &mut causes);
+    }
     one_of("spec", spec, "completionMode", &["NonIndexed", "Indexed"], &mut causes);
     one_of("spec", spec, "podReplacementPolicy", &["TerminatingOrFailed", "Failed"], &mut causes);
     causes.extend(template(spec));
@@ -115,7 +117,8 @@ fn indexed(object: &Object, spec: &Value, causes: &mut Vec<Cause>) {
     }
     for (place, rule) in spec["successPolicy"]["rules"].as_array().into_iter().flatten().enumerate() {
         let at = format!("spec.successPolicy.rules[{place}]");
-        let (indexes, count) = (&rule["succeededIndexes"], &rule["succeededCount"]);
+        let indexes = &rule["succeededIndexes"];
+        let count = &rule["succeededCount"];
         if indexes.is_null() && count.is_null() {
             causes.push(Cause::required(
                 &at,
@@ -140,9 +143,10 @@ fn failure_policy(spec: &Value, causes: &mut Vec<Cause>) {
     if !spec["podFailurePolicy"].is_null() && spec["podReplacementPolicy"] == "TerminatingOrFailed" {
         causes.push(Cause::not_supported("spec.podReplacementPolicy", "TerminatingOrFailed", &["Failed"]));
     }
-    let actions: &[&str] = match spec["backoffLimitPerIndex"].is_null() {
-        true => &["Count", "FailJob", "Ignore"],
-        false => &["Count", "FailIndex", "FailJob", "Ignore"],
+    let actions: &[&str] = if spec["backoffLimitPerIndex"].is_null() {
+        &["Count", "FailJob", "Ignore"]
+    } else {
+        &["Count", "FailIndex", "FailJob", "Ignore"]
     };
     for (place, rule) in spec["podFailurePolicy"]["rules"].as_array().into_iter().flatten().enumerate() {
         let at = format!("spec.podFailurePolicy.rules[{place}]");

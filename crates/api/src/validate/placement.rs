@@ -82,7 +82,8 @@ fn expressions(at: &str, list: &Value, operators: &[&str], causes: &mut Vec<Caus
     for (place, rule) in items(list).iter().enumerate() {
         let at = format!("{at}[{place}]");
         one_of(&at, rule, "operator", operators, causes);
-        let (operator, values) = (rule["operator"].as_str().unwrap_or(""), items(&rule["values"]).len());
+        let operator = rule["operator"].as_str().unwrap_or("");
+        let values = items(&rule["values"]).len();
         let why = match (operator, values) {
             ("In" | "NotIn", 0) => "must be specified when `operator` is 'In' or 'NotIn'",
             ("Exists" | "DoesNotExist", 1..) => {

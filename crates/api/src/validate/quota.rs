@@ -11,9 +11,11 @@ use crate::quota::{self, SCOPES};
 use crate::typed::{Amount, LimitRange, LimitRangeItem, Map, ResourceQuota};
 
 pub fn check(object: &Object) -> Vec<Cause> {
-    let (spec, mut causes) = (ResourceQuota::of(object).spec(), Vec::new());
+    let spec = ResourceQuota::of(object).spec();
+    let mut causes = Vec::new();
     for (name, amount) in spec.hard().iter() {
-        let (field, quantity) = (format!("spec.hard[{name}]"), amount.quantity().unwrap_or_default());
+        let field = format!("spec.hard[{name}]");
+        let quantity = amount.quantity().unwrap_or_default();
         if !names::is_label_key(name) || !(name.contains('/') || quota::resource_of(name).is_some()) {
             let why = "must be a resource such as pods, requests.cpu or count/jobs.batch";
             causes.push(Cause::invalid(&field, &json!(name), why));
@@ -26,8 +28,8 @@ pub fn check(object: &Object) -> Vec<Cause> {
     }
     let listed: Vec<&str> = spec.scopes().collect();
     check_scopes("spec.scopes", &listed, spec.hard(), &mut causes);
-    let (at, expressions) =
-        ("spec.scopeSelector.matchExpressions", spec.scope_selector().match_expressions());
+    let at = "spec.scopeSelector.matchExpressions";
+    let expressions = spec.scope_selector().match_expressions();
     let selected: Vec<&str> = expressions.clone().map(|expression| expression.scope_name()).collect();
     check_scopes(at, &selected, spec.hard(), &mut causes);
     for expression in expressions {
@@ -71,9 +73,11 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
 }
 
 pub fn check_limit_range(object: &Object) -> Vec<Cause> {
-    let (items, mut causes) = (LimitRange::of(object).spec().limits(), Vec::new());
+    let items = LimitRange::of(object).spec().limits();
+    let mut causes = Vec::new();
     for (index, item) in items.clone().enumerate() {
-        let (at, type_) = (format!("spec.limits[{index}]"), item.type_());
+        let at = format!("spec.limits[{index}]");
+        let type_ = item.type_();
         if !matches!(type_, "Container" | "Pod" | "PersistentVolumeClaim") && !type_.contains('/') {
             let why = "must be Container, Pod or PersistentVolumeClaim";
             causes.push(Cause::invalid(&format!("{at}.type"), &json!(type_), why));
@@ -97,8 +101,10 @@ pub fn check_limit_range(object: &Object) -> Vec<Cause> {
 }
 
 fn check_order(at: &str, item: LimitRangeItem<'_>, causes: &mut Vec<Cause>) {
-    let (min, max) = (("min", item.min()), ("max", item.max()));
-    let (request, limit) = (("defaultRequest", item.default_request()), ("default", item.default()));
+    let min = ("min", item.min());
+    let max = ("max", item.max());
+    let request = ("defaultRequest", item.default_request());
+    let limit = ("default", item.default());
     for (low, high, blamed) in [
         (min, max, min),
         (min, request, request),

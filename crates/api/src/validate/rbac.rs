@@ -12,12 +12,13 @@ const GROUP: &str = ClusterRole::ID.group;
 
 /// Checks a Role or a ClusterRole.
 pub fn check_role(object: &Object) -> Vec<Cause> {
-    let (role, mut causes) = (ClusterRole::of(object), Vec::new());
+    let role = ClusterRole::of(object);
+    let mut causes = Vec::new();
     for (index, rule) in role.rules().enumerate() {
         check_rule(&format!("rules[{index}]"), rule, !object.namespace().is_empty(), &mut causes);
     }
-    let (at, selectors) =
-        ("aggregationRule.clusterRoleSelectors", role.aggregation_rule().cluster_role_selectors());
+    let at = "aggregationRule.clusterRoleSelectors";
+    let selectors = role.aggregation_rule().cluster_role_selectors();
     if role.aggregation_rule().exists() && selectors.is_empty() {
         causes.push(Cause::required(at, "an aggregation rule needs at least one selector"));
     }
@@ -46,8 +47,10 @@ fn check_rule(at: &str, rule: PolicyRule<'_>, is_namespaced: bool, causes: &mut 
 
 /// Checks a RoleBinding or a ClusterRoleBinding.
 pub fn check_binding(object: &Object) -> Vec<Cause> {
-    let (binding, mut causes) = (RoleBinding::of(object), Vec::new());
-    let (role, is_namespaced) = (binding.role_ref(), !object.namespace().is_empty());
+    let binding = RoleBinding::of(object);
+    let mut causes = Vec::new();
+    let role = binding.role_ref();
+    let is_namespaced = !object.namespace().is_empty();
     if role.api_group() != GROUP {
         causes.push(Cause::not_supported("roleRef.apiGroup", role.api_group(), &[GROUP]));
     }
@@ -88,7 +91,8 @@ fn check_subject(at: &str, subject: Subject<'_>, is_namespaced: bool, causes: &m
 
 /// The right to edit a binding's subjects must not include the right to choose its role.
 pub fn check_binding_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let (old, new) = (RoleBinding::of(old).role_ref(), RoleBinding::of(new).role_ref());
+    let old = RoleBinding::of(old).role_ref();
+    let new = RoleBinding::of(new).role_ref();
     let why = "cannot change roleRef: delete the binding and create it again";
     let changed = (old.kind(), old.name()) != (new.kind(), new.name());
     changed.then(|| Cause::invalid("roleRef", new.json(), why)).into_iter().collect()

@@ -13,7 +13,8 @@ const POLICIES: &[&str] = &["PreemptLowerPriority", "Never"];
 const QUALIFIED_NAME: &str = "must be PREFIX/NAME or NAME, where NAME has at most 63 characters";
 
 pub fn check_class(object: &Object) -> Vec<Cause> {
-    let (class, mut causes) = (PriorityClass::of(object), Vec::new());
+    let class = PriorityClass::of(object);
+    let mut causes = Vec::new();
     if !object.name().starts_with(SYSTEM_PREFIX) {
         if class.value() > MAX_USER_VALUE {
             let why = format!("values above {MAX_USER_VALUE} are reserved for the system classes");
@@ -33,7 +34,8 @@ pub fn check_class(object: &Object) -> Vec<Cause> {
 /// Pods copy a class's value and policy when they are created.
 pub fn check_class_update(old: &Object, new: &Object) -> Vec<Cause> {
     let why = "field is immutable: delete and recreate the class";
-    let (old, new) = (PriorityClass::of(old), PriorityClass::of(new));
+    let old = PriorityClass::of(old);
+    let new = PriorityClass::of(new);
     let value = (old.value() != new.value()).then(|| Cause::forbidden("value", why));
     let policy = (old.preemption_policy() != new.preemption_policy())
         .then(|| Cause::invalid("preemptionPolicy", &new.preemption_policy().into(), why));
@@ -76,7 +78,8 @@ pub(super) fn check_gated_pod(pod: &Object) -> Option<Cause> {
 /// The old pod with the node selector and node affinity of the new one, if the pod is gated and they allow no
 /// additional node.
 pub(super) fn narrowed(old: &Object, new: &Object) -> Option<Object> {
-    let (before, after) = (Pod::of(old).spec(), Pod::of(new).spec());
+    let before = Pod::of(old).spec();
+    let after = Pod::of(new).spec();
     if before.scheduling_gates().is_empty() {
         return None;
     }
@@ -85,7 +88,8 @@ pub(super) fn narrowed(old: &Object, new: &Object) -> Option<Object> {
     let extends = |old: &Value, new: &Value| {
         old.as_array().is_none_or(|old| new.as_array().map_or(old.is_empty(), |new| new.starts_with(old)))
     };
-    let (old_terms, new_terms) = (required_terms(before), required_terms(after));
+    let old_terms = required_terms(before);
+    let new_terms = required_terms(after);
     let keeps_terms = old_terms.is_empty()
         || old_terms.len() == new_terms.len()
             && old_terms.zip(new_terms).all(|(old, new)| {
@@ -140,7 +144,8 @@ pub(super) fn check_resources(at: &str, resources: ResourceRequirements<'_>, cau
 }
 
 pub fn check_node(node: &Object) -> Vec<Cause> {
-    let (status, mut causes) = (Node::of(node).status(), Vec::new());
+    let status = Node::of(node).status();
+    let mut causes = Vec::new();
     for (section, amounts) in [("capacity", status.capacity()), ("allocatable", status.allocatable())] {
         for (name, amount) in amounts.iter() {
             let is_negative = amount.quantity().is_some_and(|amount| amount.0 < 0);

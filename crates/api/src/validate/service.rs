@@ -153,7 +153,8 @@ fn check_port(
 }
 
 pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
-    let (before, after) = (old.text("/spec/clusterIP"), new.text("/spec/clusterIP"));
+    let before = old.text("/spec/clusterIP");
+    let after = new.text("/spec/clusterIP");
     if !before.is_empty() && before != after && new.text("/spec/type") != "ExternalName" {
         return vec![Cause::invalid("spec.clusterIP", &json!(after), "field is immutable")];
     }

@@ -71,14 +71,16 @@ pub fn check_claim_update(old: &Object, new: &Object) -> Vec<Cause> {
     }
     let asked = |object: &Object| amount(&object.0["spec"]["resources"]["requests"]);
     let field = "spec.resources.requests.storage";
-    match asked(new) < asked(old) {
-        true => vec![Cause::forbidden(field, "field can not be less than previous value")],
-        false => Vec::new(),
+    if asked(new) < asked(old) {
+        vec![Cause::forbidden(field, "field can not be less than previous value")]
+    } else {
+        Vec::new()
     }
 }
 
 pub fn check_volume(object: &Object) -> Vec<Cause> {
-    let (mut causes, spec) = (Vec::new(), &object.0["spec"]);
+    let mut causes = Vec::new();
+    let spec = &object.0["spec"];
     modes("spec", spec, &mut causes);
     size("spec", "capacity", &spec["capacity"], &mut causes);
     one_of("spec", spec, "persistentVolumeReclaimPolicy", &["Delete", "Retain"], &mut causes);
@@ -171,8 +173,8 @@ pub fn check_driver_update(old: &Object, new: &Object) -> Vec<Cause> {
 }
 
 fn modes(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
-    let (field, modes) =
-        (format!("{path}.accessModes"), spec["accessModes"].as_array().cloned().unwrap_or_default());
+    let field = format!("{path}.accessModes");
+    let modes = spec["accessModes"].as_array().cloned().unwrap_or_default();
     if modes.is_empty() {
         causes.push(Cause::required(&field, "at least 1 access mode is required"));
     }

@@ -15,7 +15,8 @@ const MAX_CONDITIONS: usize = 64;
 pub fn check(configuration: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
     for (index, webhook) in webhooks::of(configuration).enumerate() {
-        let (at, name) = (format!("webhooks[{index}]"), webhook.name());
+        let at = format!("webhooks[{index}]");
+        let name = webhook.name();
         let field = format!("{at}.name");
         if name.is_empty() {
             causes.push(Cause::required(&field, ""));
@@ -55,8 +56,8 @@ fn check_webhook(at: &str, webhook: Webhook<'_>, causes: &mut Vec<Cause>) {
     check_selector(&format!("{at}.objectSelector"), webhook.object_selector(), causes);
     causes.extend(check_client_config(&format!("{at}.clientConfig"), webhook.client_config().json()));
     check_conditions(&format!("{at}.matchConditions"), webhook, causes);
-    let (field, mut versions) =
-        (format!("{at}.admissionReviewVersions"), webhook.admission_review_versions());
+    let field = format!("{at}.admissionReviewVersions");
+    let mut versions = webhook.admission_review_versions();
     let why = "must include v1 or v1beta1";
     if versions.is_empty() {
         causes.push(Cause::required(&field, why));
@@ -133,7 +134,8 @@ fn check_conditions(at: &str, webhook: Webhook<'_>, causes: &mut Vec<Cause>) {
             .push(Cause::forbidden(at, &format!("at most {MAX_CONDITIONS} conditions are allowed")));
     }
     for (index, condition) in webhook.match_conditions().enumerate() {
-        let (field, name) = (format!("{at}[{index}].name"), condition.name());
+        let field = format!("{at}[{index}].name");
+        let name = condition.name();
         if condition.expression().trim().is_empty() {
             causes.push(Cause::required(&format!("{at}[{index}].expression"), ""));
         }
@@ -181,11 +183,13 @@ fn check_service(at: &str, service: ServiceReference<'_>) -> Vec<Cause> {
 }
 
 pub fn check_api_service(object: &Object) -> Vec<Cause> {
-    let (spec, mut causes) = (APIService::of(object).spec(), Vec::new());
+    let spec = APIService::of(object).spec();
+    let mut causes = Vec::new();
     let mut require = |holds: bool, field: &str, value: Value, why: &str| {
         causes.extend((!holds).then(|| Cause::invalid(field, &value, why)));
     };
-    let (group, version) = (spec.group(), spec.version());
+    let group = spec.group();
+    let version = spec.version();
     let name = format!("{version}.{group}");
     require(
         object.name() == name,
@@ -203,7 +207,8 @@ pub fn check_api_service(object: &Object) -> Vec<Cause> {
     ] {
         require((1..=most).contains(&value), field, json!(value), &format!("must be between 1 and {most}"));
     }
-    let (has_bundle, skips) = (!spec.ca_bundle().is_empty(), spec.insecure_skip_tlsverify());
+    let has_bundle = !spec.ca_bundle().is_empty();
+    let skips = spec.insecure_skip_tlsverify();
     let has_service = spec.service().exists();
     require(has_service || !has_bundle, "spec.caBundle", json!("..."), "needs spec.service");
     let why = "needs spec.service, and cannot be combined with spec.caBundle";

@@ -35,7 +35,8 @@ impl Tickets {
         new: &NewObject,
         step: &mut Step,
     ) -> Option<(u64, NewObject)> {
-        let (fingerprint, notes) = (fingerprint(new), &mut step.admission);
+        let fingerprint = fingerprint(new);
+        let notes = &mut step.admission;
         let version = (owner.object.uid().to_string(), owner.object.generation());
         let key = |object: &Object| ObjectKey::new(new.kind, object.namespace(), object.name());
         let unmatched = || self.by_id.iter().filter(|(id, _)| !notes.matched.contains(id));

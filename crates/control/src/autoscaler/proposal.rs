@@ -41,7 +41,9 @@ pub fn of_all(
     // Autoscalers from earlier releases were stored without the default.
     let default = api::defaults::autoscaler_metric();
     let metrics = spec.metrics().chain(spec.metrics().is_empty().then(|| MetricSpec::new(&default)));
-    let (mut statuses, mut largest, mut failure) = (Vec::new(), None, None);
+    let mut statuses = Vec::new();
+    let mut largest = None;
+    let mut failure = None;
     for spec in metrics {
         let proposed = Metric::of(spec).and_then(|metric| {
             let (replicas, value) = metric.propose(current, pods, tolerated, now)?;
@@ -70,7 +72,8 @@ pub fn of_all(
 
 impl<'a> Metric<'a> {
     fn of(spec: MetricSpec<'a>) -> Result<Metric<'a>, String> {
-        let (whole, part) = (spec.resource(), spec.container_resource());
+        let whole = spec.resource();
+        let part = spec.container_resource();
         let metric = match spec.type_() {
             "Resource" => Metric { resource: whole.name(), container: None, target: whole.target() },
             "ContainerResource" => {
@@ -150,7 +153,10 @@ impl<'a> Metric<'a> {
                 && !matches!(Pod::of(one.pod).status().phase(), PodPhase::Failed | PodPhase::Succeeded)
         };
         // The number of pods and the sum of their bases, for each group.
-        let (mut known, mut missing, mut starting, mut used) = ((0.0, 0.0), (0.0, 0.0), (0.0, 0.0), 0.0);
+        let mut known = (0.0, 0.0);
+        let mut missing = (0.0, 0.0);
+        let mut starting = (0.0, 0.0);
+        let mut used = 0.0;
         for one in pods.iter().filter(is_active) {
             let group = match self.usage(one) {
                 _ if self.is_starting(one, now) => &mut starting,
@@ -179,11 +185,10 @@ impl<'a> Metric<'a> {
             .set_if_present(self.target.average_utilization().map(|_| (100.0 * used / known.1) as i64));
         let is_up = used > known.1 * target;
         // Unknown pods count as idle when scaling up, and as fully used when scaling down.
-        let (count, ratio) = match is_up {
-            true => (known.0 + missing.0 + starting.0, used / ((known.1 + missing.1 + starting.1) * target)),
-            false => {
-                (known.0 + missing.0, (used + missing.1 * target.max(1.0)) / ((known.1 + missing.1) * target))
-            }
+        let (count, ratio) = if is_up {
+            (known.0 + missing.0 + starting.0, used / ((known.1 + missing.1 + starting.1) * target))
+        } else {
+            (known.0 + missing.0, (used + missing.1 * target.max(1.0)) / ((known.1 + missing.1) * target))
         };
         // Without the subtraction, a rounding error could add a replica.
         let replicas = (ratio * count - 1e-9).ceil() as i64;

@@ -28,12 +28,14 @@ fn step(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i
         let usage = (*usage >= 0).then(|| ("c".to_string(), [*usage, 1 << 20]));
         Measured { pod, usage: usage.into_iter().collect(), since: now.wall }
     };
-    let (measured, current): (Vec<_>, _) =
-        (pods.iter().zip(usage).map(measure).collect(), usage.len() as i64);
+    let measured: Vec<_> = pods.iter().zip(usage).map(measure).collect();
+    let current = usage.len() as i64;
     let decision =
         state.decide(autoscaler, Some(&Object(json!({"spec": {"replicas": current}}))), &measured, now);
     *autoscaler = decision.updated;
-    decision.scale.iter().for_each(|(replicas, _)| state.record_scaling(replicas - current, now));
+    for (replicas, _) in decision.scale.iter() {
+        state.record_scaling(replicas - current, now);
+    }
     decision.scale.map_or(current, |(replicas, _)| replicas)
 }
 
@@ -60,7 +62,8 @@ fn replicas_follow_usage_and_unknown_pods_dampen_the_change() {
 
 #[test]
 fn scaling_down_waits_for_the_window_also_on_a_new_leader() {
-    let (mut state, mut object) = (Autoscaler::default(), autoscaler(Value::Null));
+    let mut state = Autoscaler::default();
+    let mut object = autoscaler(Value::Null);
     assert_eq!([0, 299, 300].map(|second| step(&mut state, &mut object, second, &[25; 8])), [8, 8, 4]);
     assert_eq!(step(&mut Autoscaler::default(), &mut object, 900, &[0; 4]), 4);
     assert_eq!(conditions::get(&object, "AbleToScale").unwrap().reason(), "ScaleDownStabilized");
@@ -78,7 +81,8 @@ fn policies_limit_the_change_in_each_period() {
             [500, 0].map(|usage| step(&mut Autoscaler::default(), &mut with(select), 0, &[usage; 10]));
         assert_eq!(sizes, [up, down], "{select}");
     }
-    let (mut state, mut object) = (Autoscaler::default(), with("Min"));
+    let mut state = Autoscaler::default();
+    let mut object = with("Min");
     assert_eq!(step(&mut state, &mut object, 0, &[500; 10]), 11);
     assert_eq!(step(&mut Autoscaler::default(), &mut object.clone(), 30, &[500; 11]), 11, "a new leader");
     assert_eq!([59, 60].map(|second| step(&mut state, &mut object, second, &[500; 11])), [11, 12]);

@@ -133,9 +133,10 @@ impl<'a> Addresses<'a> {
         }
         let mut others = self.owners.get(&address)?.iter().filter(|owner| owner.uid() != service.uid());
         others.find_map(|owner| {
-            let why = match self.reads_annotations && owner.kind() != Node::KIND.kind {
-                true => request::sharing_conflict(service, owner, self.pool_of(address))?,
-                false => "choose another address".into(),
+            let why = if self.reads_annotations && owner.kind() != Node::KIND.kind {
+                request::sharing_conflict(service, owner, self.pool_of(address))?
+            } else {
+                "choose another address".into()
             };
             Some(format!("{address} belongs to {} {}: {why}", owner.kind(), owner.name()))
         })

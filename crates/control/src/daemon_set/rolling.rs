@@ -56,10 +56,14 @@ mod tests {
     /// One token for each node: `n` new pod, `o` old pod, capitals are available, `-` none. In the result, `+` creates a new pod and
     /// `x` deletes the old one.
     fn actions(nodes: &str, surge: usize, unavailable: usize) -> String {
-        let has = |word: &str, letter: char| match () {
-            () if word.contains(letter.to_ascii_uppercase()) => Some(true),
-            () if word.contains(letter) => Some(false),
-            () => None,
+        let has = |word: &str, letter: char| {
+            if word.contains(letter.to_ascii_uppercase()) {
+                Some(true)
+            } else if word.contains(letter) {
+                Some(false)
+            } else {
+                None
+            }
         };
         let states: Vec<NodeState> =
             nodes.split(' ').map(|word| NodeState { new: has(word, 'n'), old: has(word, 'o') }).collect();

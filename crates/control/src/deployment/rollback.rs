@@ -38,14 +38,14 @@ pub fn track(rollout: &mut Rollout<'_>) {
     let has_switched = stored.annotation(REVISION) != rollout.object.annotation(REVISION);
     let marked = rollout.sets.iter().position(is_target);
     let old = || (0..rollout.sets.len()).filter(|index| Some(*index) != rollout.current);
-    let target = match () {
-        () if !is_enabled => None,
-        () if has_switched => {
-            let is_previous = |set: &Set| set.object.annotation(REVISION) == stored.annotation(REVISION);
-            let previous = old().find(|index| is_previous(&rollout.sets[*index]));
-            previous.filter(|index| was_good(rollout, &rollout.sets[*index], marked.is_some())).or(marked)
-        }
-        () => marked.filter(|_| observed_until(rollout).is_none_or(|until| rollout.cx.now.wall < until)),
+    let target = if !is_enabled {
+        None
+    } else if has_switched {
+        let is_previous = |set: &Set| set.object.annotation(REVISION) == stored.annotation(REVISION);
+        let previous = old().find(|index| is_previous(&rollout.sets[*index]));
+        previous.filter(|index| was_good(rollout, &rollout.sets[*index], marked.is_some())).or(marked)
+    } else {
+        marked.filter(|_| observed_until(rollout).is_none_or(|until| rollout.cx.now.wall < until))
     };
     // The Deployment may have opted in during a rollout.
     let available =
@@ -124,7 +124,8 @@ pub fn act(rollout: &mut Rollout<'_>, step: &mut Step) {
     else {
         return;
     };
-    let (reason, message) = (pending.reason().to_string(), pending.message().to_string());
+    let reason = pending.reason().to_string();
+    let message = pending.message().to_string();
     let since = pending.last_transition_time().timestamp().unwrap_or_default();
     match wrong_clock::pending_until(since, SignedDuration::from_secs(NOTICE_SECONDS), rollout.cx.now.wall) {
         Some(due) => step.wake_at(due),
@@ -169,7 +170,8 @@ fn crash_loop(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
             status.restart_count() >= CRASH_LOOP_RESTARTS
                 && status.state().waiting().reason() == "CrashLoopBackOff"
         })?;
-        let (name, code) = (crashed.name(), crashed.last_state().terminated().exit_code());
+        let name = crashed.name();
+        let code = crashed.last_state().terminated().exit_code();
         Some(format!("container {name} of pod {} keeps crashing (exit code {code})", pod.object.name()))
     })
 }
@@ -188,7 +190,8 @@ fn obstacle(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
 }
 
 fn restore(rollout: &mut Rollout<'_>, target: usize) {
-    let (good, generation) = (&rollout.sets[target].object, rollout.object.generation());
+    let good = &rollout.sets[target].object;
+    let generation = rollout.object.generation();
     Deployment::edit(&mut rollout.object).spec().template().set_json(template_without_hash(good));
     let mut metadata = rollout.object.edit_meta();
     metadata.generation().set(generation + 1);

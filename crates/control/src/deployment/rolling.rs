@@ -23,7 +23,8 @@ impl Bounds {
         if spec.strategy().type_() == StrategyType::Recreate {
             return Bounds { surge: 0, unavailable: 0 };
         }
-        let (replicas, rolling) = (spec.replicas().unwrap_or(0), spec.strategy().rolling_update());
+        let replicas = spec.replicas().unwrap_or(0);
+        let rolling = spec.strategy().rolling_update();
         let surge = share(rolling.max_surge().json(), replicas, true).unwrap_or(1);
         let unavailable = share(rolling.max_unavailable().json(), replicas, false).unwrap_or(0).min(replicas);
         // If both round to zero, the update could never progress.

@@ -60,9 +60,10 @@ fn count(rollout: &Rollout<'_>, step: &mut Step) -> Counts {
 
 fn set_available(rollout: &mut Rollout<'_>, counts: &Counts) {
     let required = rollout.replicas() - Bounds::of(rollout.spec()).unavailable;
-    let (status, reason, message) = match counts.available >= required {
-        true => (True, "MinimumReplicasAvailable", "Deployment has minimum availability."),
-        false => (False, "MinimumReplicasUnavailable", "Deployment does not have minimum availability."),
+    let (status, reason, message) = if counts.available >= required {
+        (True, "MinimumReplicasAvailable", "Deployment has minimum availability.")
+    } else {
+        (False, "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
     };
     set(rollout, &Condition { name: "Available", status, reason, message });
 }
@@ -73,7 +74,8 @@ fn copy_replica_failure(rollout: &mut Rollout<'_>) {
     let Some(failure) = sets.find_map(|set| conditions::get(&set.object, REPLICA_FAILURE)) else {
         return conditions::remove(&mut rollout.object, REPLICA_FAILURE);
     };
-    let (reason, message) = (failure.reason().to_string(), failure.message().to_string());
+    let reason = failure.reason().to_string();
+    let message = failure.message().to_string();
     set(rollout, &Condition { name: REPLICA_FAILURE, status: True, reason: &reason, message: &message });
 }
 
@@ -90,19 +92,21 @@ fn set_progressing(rollout: &mut Rollout<'_>, counts: &Counts, step: &mut Step) 
     let condition = |status: ConditionStatus<'static>, reason: &'static str, verb: &str| {
         (status, reason, format!("ReplicaSet \"{name}\" {verb}."))
     };
-    let (status, reason, message) = match () {
-        () if rollout.spec().paused() => (Unknown, PAUSED, "Deployment is paused".to_string()),
-        () if is_complete(rollout, counts) => condition(True, COMPLETE, "has successfully progressed"),
-        () if was_complete(rollout, counts) => return,
-        () if has_progressed(rollout, counts) || has_wrong_update_time(rollout) => {
-            // The progress deadline counts from this time, which is written together with the new counts.
-            set_update_time(rollout, "Progressing");
-            condition(True, "ReplicaSetUpdated", "is progressing")
-        }
-        () => match after_update(rollout, deadline) {
+    let (status, reason, message) = if rollout.spec().paused() {
+        (Unknown, PAUSED, "Deployment is paused".to_string())
+    } else if is_complete(rollout, counts) {
+        condition(True, COMPLETE, "has successfully progressed")
+    } else if was_complete(rollout, counts) {
+        return;
+    } else if has_progressed(rollout, counts) || has_wrong_update_time(rollout) {
+        // The progress deadline counts from this time, which is written together with the new counts.
+        set_update_time(rollout, "Progressing");
+        condition(True, "ReplicaSetUpdated", "is progressing")
+    } else {
+        match after_update(rollout, deadline) {
             Some(at) if at > rollout.cx.now.wall => return step.wake_at(at),
             _ => condition(False, TIMED_OUT, "has timed out progressing"),
-        },
+        }
     };
     set(rollout, &Condition { name: "Progressing", status, reason, message: &message });
     if let Some(at) = after_update(rollout, deadline).filter(|_| reason == "ReplicaSetUpdated") {

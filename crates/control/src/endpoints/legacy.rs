@@ -36,7 +36,8 @@ const MIN_UPDATE_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(service) = cx.cached(key).filter(|service| !service.object.is_deleting()) else { return step };
-    let (name, namespace) = (service.object.name(), service.object.namespace());
+    let name = service.object.name();
+    let namespace = service.object.namespace();
     let spec = Service::of(&service.object).spec();
     if spec.type_() == ServiceType::ExternalName || !cx.is_namespace_active(namespace) {
         return step;
@@ -171,7 +172,9 @@ fn mirror(
             }
         }
     }
-    slices.for_each(|(key, slice)| removal::remove(cx, key, slice, step));
+    for (key, slice) in slices {
+        removal::remove(cx, key, slice, step);
+    }
 }
 
 /// A subset's ports and endpoints in the format of a slice.

@@ -114,7 +114,8 @@ impl Leases {
         let entry = view.get(key.as_bytes())?;
         let mut node =
             Object::from_slice(entry.value()).ok().filter(|node| Health::of(node) == Health::Healthy)?;
-        let (revision, desired) = (entry.mod_revision(), self.desired.0.clone());
+        let revision = entry.mod_revision();
+        let desired = self.desired.0.clone();
         let published = if view.version() < features::FENCING { desired.clone() } else { Record::of(&node) };
         if self.proposed.0 != revision {
             self.proposed = (revision, Vec::new());

@@ -97,7 +97,8 @@ fn takes_part(work: &Work) -> bool {
 
 impl Simulation<'_> {
     fn kill(&mut self, name: &str) {
-        let (key, mut step) = (nodes::key(name), Step::default());
+        let key = nodes::key(name);
+        let mut step = Step::default();
         if let Some(node) = self.control.cache.get(&key) {
             step.put(key, node.kind, health::with_health(&node.object, Health::Dead, self.now.wall));
         }
@@ -163,7 +164,8 @@ impl Simulation<'_> {
 
     /// Starts and stops pods. Returns whether there were any.
     fn run_nodes(&mut self) -> bool {
-        let (mut step, mut started) = (Step::default(), Vec::new());
+        let mut step = Step::default();
+        let mut started = Vec::new();
         for (key, pod) in self.managed_pods() {
             let phase = Pod::of(pod).status().phase();
             let has_ended = matches!(phase, PodPhase::Succeeded | PodPhase::Failed);
@@ -217,7 +219,8 @@ impl Simulation<'_> {
     }
 
     fn outcome(&self, dead: &str) -> Outcome {
-        let (cache, mut outcome) = (&self.control.cache, Outcome::default());
+        let cache = &self.control.cache;
+        let mut outcome = Outcome::default();
         for (key, original) in &self.originals {
             let current = cache.get(key).filter(|pod| pod.pod.as_ref().is_some_and(|pod| pod.is_active()));
             let current = current.map(|pod| &pod.object);

@@ -80,7 +80,9 @@ impl<'a> Pods<'a> {
         self.has_stopping_fenced_pod |= is_fenced;
         self.terminating += i64::from(is_terminating);
         if is_awaited {
-            self.progress.iter_mut().for_each(|progress| progress.reserve(&cached.object));
+            for progress in self.progress.iter_mut() {
+                progress.reserve(&cached.object);
+            }
         }
         let is_tracked = markers::is_tracked(&cached.object);
         if !step.has_capacity() {
@@ -109,7 +111,9 @@ impl<'a> Pods<'a> {
         }
         let verdict = policy::evaluate(job, pod);
         self.failed += i64::from(verdict != Verdict::Ignore);
-        self.progress.iter_mut().for_each(|progress| progress.record_failure(pod, &verdict));
+        for progress in self.progress.iter_mut() {
+            progress.record_failure(pod, &verdict);
+        }
         if let Verdict::FailJob(message) = verdict {
             self.verdict.get_or_insert(message);
         }
@@ -117,7 +121,8 @@ impl<'a> Pods<'a> {
 
     /// Collects the failures for the backoff. Deleted and lost pods are excluded, because their program is not at fault.
     fn collect_failures(&mut self, cx: &Context<'_>, job: &Object) {
-        let (mut failures, mut last_success) = (Vec::new(), None);
+        let mut failures = Vec::new();
+        let mut last_success = None;
         for (_, cached, pod) in
             cx.cache.pods_of(job.uid()).filter(|(_, _, pod)| pod.is_terminated() && !pod.deleting)
         {
@@ -126,9 +131,9 @@ impl<'a> Pods<'a> {
                 last_success = last_success.max(Some(at));
             } else {
                 failures.push(at);
-                self.progress
-                    .iter_mut()
-                    .for_each(|progress| progress.record_failure_time(&cached.object, at));
+                for progress in self.progress.iter_mut() {
+                    progress.record_failure_time(&cached.object, at);
+                }
             }
         }
         failures.retain(|at| last_success.is_none_or(|success| *at > success));

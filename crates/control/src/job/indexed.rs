@@ -45,7 +45,8 @@ pub struct Progress {
 impl Progress {
     /// The progress recorded in the Job; `None` if it is not indexed.
     pub fn read(job: &Object) -> Option<Progress> {
-        let (spec, status) = (Job::of(job).spec(), Job::of(job).status());
+        let spec = Job::of(job).spec();
+        let status = Job::of(job).status();
         if spec.completion_mode() != CompletionMode::Indexed {
             return None;
         }

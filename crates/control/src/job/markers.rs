@@ -49,7 +49,8 @@ pub(super) fn has_stopped(pod: &Object, info: &PodInfo) -> bool {
 pub(crate) fn disrupted(pod: &Object, time: &str) -> Object {
     let mut pod = pod.clone();
     if !conditions::is_true(&pod, DISRUPTION) {
-        let (reason, message) = ("DeletionByPodGC", "The pod's node is not ready");
+        let reason = "DeletionByPodGC";
+        let message = "The pod's node is not ready";
         conditions::set(&mut pod, &Condition { name: DISRUPTION, status: True, reason, message }, time);
     }
     pod

@@ -133,10 +133,8 @@ impl Outcome {
         is_finished: bool,
         step: &mut Step,
     ) {
-        let (interim, terminal) = match self.is_success {
-            true => ("SuccessCriteriaMet", "Complete"),
-            false => ("FailureTarget", "Failed"),
-        };
+        let (interim, terminal) =
+            if self.is_success { ("SuccessCriteriaMet", "Complete") } else { ("FailureTarget", "Failed") };
         for name in std::iter::once(interim).chain(is_finished.then_some(terminal)) {
             let condition = Condition { name, status: True, reason: self.reason, message: &self.message };
             conditions::set(object, &condition, &cx.time());

@@ -36,7 +36,9 @@ pub fn evaluate(job: &Object, pod: &Object) -> Verdict {
 
 /// Describes why a rule matches a pod; `None` if it does not.
 fn reason(rule: PodFailurePolicyRule<'_>, pod: &Object) -> Option<String> {
-    let (namespace, name, codes) = (pod.namespace(), pod.name(), rule.on_exit_codes());
+    let namespace = pod.namespace();
+    let name = pod.name();
+    let codes = rule.on_exit_codes();
     if codes.exists() {
         let mut exits =
             container_statuses(pod).map(|status| (status.name(), status.state().terminated().exit_code()));

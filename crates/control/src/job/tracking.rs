@@ -77,13 +77,15 @@ pub(super) fn untracked(cached: &Cached) -> Cached {
 /// Removes the finalizer, and completes a deletion that waited for nothing else.
 pub(crate) fn release(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Step) {
     let Some(info) = &cached.pod else { return };
-    let (cached, writes) = (untracked(cached), step.writes.len());
+    let cached = untracked(cached);
+    let writes = step.writes.len();
     if nodes::should_abandon(cx, &cached) && info.controller.is_some() {
         nodes::abandon(cx, (key, &cached, info), step);
     } else if fencing::is_force_deleted(&cached.object) {
-        match cached.object.finalizers().is_empty() && has_stopped(&cached.object, info) {
-            true => removal::finish(key, &cached, step),
-            false => removal::remove(cx, key, &cached, step),
+        if cached.object.finalizers().is_empty() && has_stopped(&cached.object, info) {
+            removal::finish(key, &cached, step)
+        } else {
+            removal::remove(cx, key, &cached, step)
         }
     }
     if step.writes.len() == writes {

@@ -63,7 +63,8 @@ fn decide_ignoring_pause(
     node: Option<&Object>,
     is_deleting: bool,
 ) -> Decision {
-    let (is_exclusive, is_pinned) = (policy::is_exclusive(cx, pod), policy::is_pinned(cx.cache, pod));
+    let is_exclusive = policy::is_exclusive(cx, pod);
+    let is_pinned = policy::is_pinned(cx.cache, pod);
     let Some(node) = node else {
         // The record was deleted with the Node. A member recreates its Node; a node that was removed is presumed to be powered off.
         if cx.view.get(format!("{MEMBERS}{}", info.node).as_bytes()).is_some() && (is_exclusive || is_pinned)

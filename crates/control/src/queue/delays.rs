@@ -20,7 +20,8 @@ pub fn track(cache: &mut Cache, queue: &mut Queue, work: &Work, step: &Step, is_
         (Some((kind, new)), None) if *kind == Pod::KIND => Pod::of(new).spec().priority(),
         _ => None,
     });
-    let (highest, before) = (priorities.max(), cache.awaited_priority());
+    let highest = priorities.max();
+    let before = cache.awaited_priority();
     cache.set_awaited(owner, highest);
     if cache.awaited_priority() < before && cache.has_unscheduled() {
         queue.insert(Work::Schedule);

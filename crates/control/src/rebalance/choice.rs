@@ -104,7 +104,8 @@ impl Balance {
         set: &'a Cached,
         goal: Goal,
     ) -> impl Iterator<Item = (PodRef<'a>, Vec<&'b str>)> + use<'a, 'b> {
-        let (cache, uid) = (cx.cache, set.object.uid());
+        let cache = cx.cache;
+        let uid = set.object.uid();
         let counts: BTreeMap<&str, i64> =
             cache.counts(uid).map(|(node, count)| (node, count.active)).collect();
         let count = move |node: &str| counts.get(node).copied().unwrap_or(0);

@@ -97,7 +97,8 @@ fn active_sets<'a>(cx: &Context<'a>, deployment: &'a Cached) -> impl Iterator<It
 
 /// The ReplicaSets that may move, and the Deployments that may not.
 pub fn survey<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<Skipped<'a>>) {
-    let (mut movable, mut skipped) = (Vec::new(), Vec::new());
+    let mut movable = Vec::new();
+    let mut skipped = Vec::new();
     for (_, deployment) in cx.cache.of_kind(Deployment::KIND).filter(|(_, one)| !one.object.is_deleting()) {
         let Some(set) = active_sets(cx, deployment).next() else { continue };
         let is_single = Deployment::of(&deployment.object).spec().replicas().unwrap_or(0) < 2;
@@ -118,55 +119,59 @@ pub fn survey<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<S
 /// The reasons that also end a move in progress.
 pub fn of_spec<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Option<Reason> {
     let spec = Deployment::of(&deployment.object).spec();
-    let (pod, choice) = (spec.template().spec(), deployment.object.annotation(REBALANCE));
+    let pod = spec.template().spec();
+    let choice = deployment.object.annotation(REBALANCE);
     let is_local = |volume: api::typed::Volume<'_>| {
         volume.persistent_volume_claim().exists()
             || volume.ephemeral().exists()
             || volume.host_path().exists()
     };
     let has_host_port = || pod.ports().any(|port| port.host_port() > 0);
-    Some(match () {
-        () if choice.is_some_and(|choice| choice != "true") => Reason::OptedOut(REBALANCE),
-        () if spec.template().metadata().annotations().get(SAFE_TO_EVICT) == Some("false") => {
-            Reason::OptedOut(SAFE_TO_EVICT)
-        }
-        () if spec.template().metadata().annotations().get(api::FENCING) == Some("true") => Reason::Fenced,
-        () if pod.volumes().any(is_local) => Reason::LocalData,
-        () if choice.is_none() && pod.volumes().any(|volume| volume.empty_dir().exists()) => Reason::EmptyDir,
-        () if pod.host_network() || has_host_port() => Reason::HostPorts,
-        () if Bounds::of(spec).surge == 0 => Reason::NoSurge,
-        () if !pod.node_name().is_empty()
-            || !pod.scheduling_gates().is_empty()
-            || !matches!(pod.scheduler_name(), "" | crate::pod::SCHEDULER) =>
-        {
-            Reason::OtherScheduler
-        }
-        () if spec.paused() => Reason::Paused,
-        () if active_sets(cx, deployment).nth(1).is_some()
-            || !deployment::has_template_of(&set.object, &deployment.object) =>
-        {
-            Reason::RollingOut
-        }
-        () if !cx.is_namespace_active(set.object.namespace())
-            || replica_set::template_rejection(cx, set).is_some() =>
-        {
-            Reason::Rejected
-        }
-        () => return None,
+    Some(if choice.is_some_and(|choice| choice != "true") {
+        Reason::OptedOut(REBALANCE)
+    } else if spec.template().metadata().annotations().get(SAFE_TO_EVICT) == Some("false") {
+        Reason::OptedOut(SAFE_TO_EVICT)
+    } else if spec.template().metadata().annotations().get(api::FENCING) == Some("true") {
+        Reason::Fenced
+    } else if pod.volumes().any(is_local) {
+        Reason::LocalData
+    } else if choice.is_none() && pod.volumes().any(|volume| volume.empty_dir().exists()) {
+        Reason::EmptyDir
+    } else if pod.host_network() || has_host_port() {
+        Reason::HostPorts
+    } else if Bounds::of(spec).surge == 0 {
+        Reason::NoSurge
+    } else if !pod.node_name().is_empty()
+        || !pod.scheduling_gates().is_empty()
+        || !matches!(pod.scheduler_name(), "" | crate::pod::SCHEDULER)
+    {
+        Reason::OtherScheduler
+    } else if spec.paused() {
+        Reason::Paused
+    } else if active_sets(cx, deployment).nth(1).is_some()
+        || !deployment::has_template_of(&set.object, &deployment.object)
+    {
+        Reason::RollingOut
+    } else if !cx.is_namespace_active(set.object.namespace())
+        || replica_set::template_rejection(cx, set).is_some()
+    {
+        Reason::Rejected
+    } else {
+        return None;
     })
 }
 
 fn of_pods<'a>(cx: &Context<'a>, set: &'a Cached) -> Option<Reason> {
     let replicas = Workload::of(&set.object).spec().replicas();
     let counts = replica_set::count_pods(cx, set.object.uid(), min_ready_seconds(set));
-    match () {
-        () if counts.active > replicas => Some(Reason::RollingOut),
-        () if counts.available < replicas => Some(Reason::Unavailable),
-        () => {
-            let mut pods = cx.cache.pods_of(set.object.uid());
-            let exhausted = pods.find_map(|(_, pod, _)| budgets(cx, pod).find(|budget| is_exhausted(budget)));
-            exhausted.map(|budget| Reason::Budget(budget.object.name().into()))
-        }
+    if counts.active > replicas {
+        Some(Reason::RollingOut)
+    } else if counts.available < replicas {
+        Some(Reason::Unavailable)
+    } else {
+        let mut pods = cx.cache.pods_of(set.object.uid());
+        let exhausted = pods.find_map(|(_, pod, _)| budgets(cx, pod).find(|budget| is_exhausted(budget)));
+        exhausted.map(|budget| Reason::Budget(budget.object.name().into()))
     }
 }
 

@@ -46,9 +46,10 @@ impl Watched {
         let Some(info) = old.pod.as_ref().filter(|info| info.is_active()) else { return };
         let set = info.controller.as_ref().and_then(|uid| cx.cache.by_uid(uid));
         let Some(owner) = set.and_then(|(_, set)| eligibility::owner(cx, set)) else { return };
-        let why = match nodes::is_unreachable(cx.cache, &self.target) {
-            true => "that node is unreachable",
-            false => "the new pod failed or was deleted",
+        let why = if nodes::is_unreachable(cx.cache, &self.target) {
+            "that node is unreachable"
+        } else {
+            "the new pod failed or was deleted"
         };
         let text = format!("Did not move {} from {} to {}: {why}", old.object.name(), info.node, self.target);
         step.warn((owner.kind, &owner.object), "RebalanceFailed", text);
@@ -59,7 +60,8 @@ impl Watched {
 
 /// Creates the new pod, unless admission delays or rejects it.
 pub fn start(cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) {
-    let (set, (old_key, old, info)) = (choice.set, choice.pod);
+    let set = choice.set;
+    let (old_key, old, info) = choice.pod;
     let mut new = template::pod(cx, set);
     new.object.set_annotation(REPLACES, old.object.uid());
     Pod::edit(&mut new.object).spec().node_name().set(&choice.target);
@@ -105,7 +107,8 @@ impl<'a> Move<'a> {
 
     /// Finishes or cancels the move when it is time.
     pub fn advance(&self, cx: &Context<'a>, step: &mut Step) -> Progress {
-        let (set, (new_key, new, info)) = (self.set, self.new);
+        let set = self.set;
+        let (new_key, new, info) = self.new;
         let active: i64 = cx.cache.counts(set.object.uid()).map(|(_, count)| count.active).sum();
         let owner =
             eligibility::owner(cx, set).filter(|owner| eligibility::of_spec(cx, owner, set).is_none());
@@ -118,7 +121,9 @@ impl<'a> Move<'a> {
         let is_available = is_serving(cx, info) && available_from.is_some_and(|at| at <= cx.now.wall);
         let budgets = || eligibility::budgets(cx, self.old.1);
         let failure = self.failure(cx, owner);
-        let (old, source, target) = (self.old.1.object.name(), &self.old.2.node, &info.node);
+        let old = self.old.1.object.name();
+        let source = &self.old.2.node;
+        let target = &info.node;
         if let Some(why) = failure {
             if is_serving(cx, self.old.2) {
                 removal::remove(cx, new_key, new, step);
@@ -162,9 +167,12 @@ impl<'a> Move<'a> {
             deadline.unwrap_or(MAX_SECONDS).min(MAX_SECONDS) + eligibility::min_ready_seconds(self.set);
         let created = new.meta().creation_timestamp().timestamp()?;
         let is_late = cx.now.wall.duration_since(created) > SignedDuration::from_secs(seconds);
-        is_late.then(|| match is_serving(cx, self.new.2) {
-            true => format!("no disruption was allowed within {seconds} s"),
-            false => format!("the new pod was not ready within {seconds} s"),
+        is_late.then(|| {
+            if is_serving(cx, self.new.2) {
+                format!("no disruption was allowed within {seconds} s")
+            } else {
+                format!("the new pod was not ready within {seconds} s")
+            }
         })
     }
 

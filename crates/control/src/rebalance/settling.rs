@@ -64,7 +64,8 @@ impl Settling {
 
     /// Starts and stops the nodes' timers.
     pub fn update(&mut self, cx: &Context<'_>) {
-        let (now, delay) = (cx.now.millis, super::setting(cx.view).after_seconds.saturating_mul(1_000));
+        let now = cx.now.millis;
+        let delay = super::setting(cx.view).after_seconds.saturating_mul(1_000);
         let mut known = std::mem::take(&mut self.0);
         for (_, node) in cx.cache.of_kind(Node::KIND) {
             let mut record = known.remove(node.object.name()).unwrap_or_default();
@@ -78,7 +79,8 @@ impl Settling {
                 record.since = None;
             }
             if record.since.is_none() && is_usable(&node.object) {
-                (record.since, record.is_balanced) = (Some(now), false);
+                record.since = Some(now);
+                record.is_balanced = false;
                 record.returned_at.get_or_insert(now);
             }
             self.0.insert(node.object.name().into(), record);
@@ -87,7 +89,9 @@ impl Settling {
 
     /// Makes every node a target again, once it has settled.
     pub fn reconsider_all(&mut self) {
-        self.0.values_mut().for_each(|record| record.is_balanced = false);
+        for record in self.0.values_mut() {
+            record.is_balanced = false;
+        }
     }
 
     /// The nodes that have settled and wait for pods.

@@ -34,7 +34,8 @@ impl Pass<'_> {
     /// Whether the node has no free address in the network, counting the pods placed in this pass too.
     pub(super) fn lacks_address(&self, index: usize, network: Option<&Network>) -> bool {
         let Some(network) = network else { return false };
-        let (cache, node) = (self.cx.cache, &self.nodes[index]);
+        let cache = self.cx.cache;
+        let node = &self.nodes[index];
         // A node's number is the index of its block in the default network.
         let number = node.pod_cidr.and_then(|range| self.cx.network.default_network().number_of(range));
         if number.is_some_and(|number| network.block(number).is_none()) {

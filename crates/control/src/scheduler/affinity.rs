@@ -80,8 +80,11 @@ impl PodRules {
                 let kind =
                     if term.kind == Constraint::Affinity { Constraint::Preference(1) } else { term.kind };
                 let mut rule = Rule::new(term, false);
-                (rule.kind, rule.placed_text) = (kind, Some((*text).to_string()));
-                placed.nodes.iter().for_each(|(node, count)| rule.add(pass.node(node), *count));
+                rule.kind = kind;
+                rule.placed_text = Some((*text).to_string());
+                for (node, count) in placed.nodes.iter() {
+                    rule.add(pass.node(node), *count);
+                }
                 rules.push(rule);
             }
         }
@@ -94,7 +97,9 @@ impl PodRules {
 
     /// Counts a newly scheduled pod of the group.
     pub fn add(&mut self, node: &NodeInfo<'_>) {
-        self.0.iter_mut().filter(|rule| rule.selects_self).for_each(|rule| rule.add(Some(node), 1));
+        for rule in self.0.iter_mut().filter(|rule| rule.selects_self) {
+            rule.add(Some(node), 1);
+        }
     }
 
     /// Changes how often the required rules count a pod that is on this node.
@@ -123,7 +128,9 @@ impl PodRules {
 
     /// Stops counting a pod of the group.
     pub fn remove(&mut self, node: &NodeInfo<'_>) {
-        self.0.iter_mut().filter(|rule| rule.selects_self).for_each(|rule| rule.add(Some(node), -1));
+        for rule in self.0.iter_mut().filter(|rule| rule.selects_self) {
+            rule.add(Some(node), -1);
+        }
     }
 
     /// Why the next pod cannot be scheduled on a node.
@@ -213,7 +220,8 @@ impl Rule {
 
 /// The pod's own affinity rules. A pod counts for required affinity only if it matches all such terms.
 fn own_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
-    let (cache, terms) = (pass.cx.cache, terms::affinity(pod));
+    let cache = pass.cx.cache;
+    let terms = terms::affinity(pod);
     let matches_all_affinity = |other: &Object| {
         terms.iter().filter(|term| term.kind == Constraint::Affinity).all(|term| term.selects(cache, other))
     };
@@ -221,7 +229,9 @@ fn own_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
         let is_counted = |other: &Object| term.kind != Constraint::Affinity || matches_all_affinity(other);
         let mut rule = Rule::new(term, term.selects(cache, pod) && is_counted(pod));
         let found = pass.matching_pods(term).filter(|(other, _)| is_counted(&other.object));
-        found.for_each(|(_, node)| rule.add(Some(node), 1));
+        for (_, node) in found {
+            rule.add(Some(node), 1);
+        }
         rule
     };
     terms.iter().map(to_rule).collect()
@@ -235,12 +245,13 @@ fn spread_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
     let keys: Vec<&str> =
         constraints.clone().filter(is_hard).map(|constraint| constraint.topology_key()).collect();
     let to_rule = |constraint: TopologySpreadConstraint<'_>| {
-        let kind = match is_hard(&constraint) {
-            true => Constraint::HardSpread {
+        let kind = if is_hard(&constraint) {
+            Constraint::HardSpread {
                 skew: constraint.max_skew(),
                 domains: constraint.min_domains().unwrap_or(1),
-            },
-            false => Constraint::SoftSpread { skew: constraint.max_skew() },
+            }
+        } else {
+            Constraint::SoftSpread { skew: constraint.max_skew() }
         };
         // A constraint selects pods with the same fields as an affinity term.
         let term = Term::read(pod, PodAffinityTerm::new(constraint.json()), kind);
@@ -252,11 +263,15 @@ fn spread_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
                 && (!is_hard(&constraint) || keys.iter().all(|key| node.label(key).is_some()))
         };
         // Domains without pods count too.
-        pass.nodes.iter().filter(|node| is_eligible(node)).for_each(|node| rule.add(Some(node), 0));
+        for node in pass.nodes.iter().filter(|node| is_eligible(node)) {
+            rule.add(Some(node), 0);
+        }
         let found = pass
             .matching_pods(&term)
             .filter(|(other, node)| !other.object.is_deleting() && is_eligible(node));
-        found.for_each(|(_, node)| rule.add(Some(node), 1));
+        for (_, node) in found {
+            rule.add(Some(node), 1);
+        }
         rule
     };
     constraints.map(to_rule).collect()

@@ -73,7 +73,8 @@ impl<'a> Claims<'a> {
 
     /// Binds the claims on the pod's node.
     pub fn bind(&self, cx: &Context<'_>, node: &NodeInfo<'_>, step: &mut Step) -> Vec<Binding> {
-        let (mut taken, mut bindings) = (BTreeSet::new(), Vec::new());
+        let mut taken = BTreeSet::new();
+        let mut bindings = Vec::new();
         for state in &self.0 {
             bindings.push(match state {
                 ClaimState::Bound { key, volume, .. } => {
@@ -96,7 +97,9 @@ impl<'a> Claims<'a> {
                 }
             });
         }
-        bindings.iter().for_each(|planned| planned.write(step));
+        for planned in bindings.iter() {
+            planned.write(step);
+        }
         bindings
     }
 

@@ -49,17 +49,17 @@ impl<'a> NodeInfo<'a> {
 
     /// Why the pod cannot run here, regardless of other pods.
     pub fn rejection_reason(&self, pod: &Object) -> Option<String> {
-        match () {
-            () if self.is_deleting || (self.is_cordoned && !ignores_cordons(pod)) => {
-                Some("node(s) were unschedulable".into())
-            }
-            () if self.untolerated(pod).is_some() => {
-                let taint = self.untolerated(pod)?;
-                Some(format!("node(s) had untolerated taint {{{}: {}}}", taint.key(), taint.value()))
-            }
-            () if !self.ready => Some("node(s) were not ready".into()),
-            () if !self.is_selected(pod) => Some("node(s) didn't match Pod's node affinity/selector".into()),
-            () => None,
+        if self.is_deleting || (self.is_cordoned && !ignores_cordons(pod)) {
+            Some("node(s) were unschedulable".into())
+        } else if self.untolerated(pod).is_some() {
+            let taint = self.untolerated(pod)?;
+            Some(format!("node(s) had untolerated taint {{{}: {}}}", taint.key(), taint.value()))
+        } else if !self.ready {
+            Some("node(s) were not ready".into())
+        } else if !self.is_selected(pod) {
+            Some("node(s) didn't match Pod's node affinity/selector".into())
+        } else {
+            None
         }
     }
 
@@ -143,7 +143,8 @@ impl<'a> NodeInfo<'a> {
 
     /// An empty term matches no node.
     fn matches(&self, term: NodeSelectorTerm<'_>) -> bool {
-        let (mut labels, mut fields) = (term.match_expressions(), term.match_fields());
+        let mut labels = term.match_expressions();
+        let mut fields = term.match_fields();
         !(labels.is_empty() && fields.is_empty())
             && labels.all(|rule| satisfies(rule, self.label(rule.key())))
             && fields.all(|rule| satisfies(rule, (rule.key() == "metadata.name").then_some(self.name)))
@@ -190,7 +191,8 @@ fn is_tolerated(pod: &Object, taint: Taint<'_>) -> bool {
 }
 
 pub fn tolerates(toleration: Toleration<'_>, taint: Taint<'_>) -> bool {
-    let (effect, key) = (toleration.effect(), toleration.key());
+    let effect = toleration.effect();
+    let key = toleration.key();
     let effect_matches = effect.as_str().is_empty() || effect == taint.effect();
     match toleration.operator() {
         TolerationOperator::Exists => effect_matches && (key.is_empty() || key == taint.key()),

@@ -18,13 +18,17 @@ impl<'a> Pass<'a> {
         let nodes: Vec<Option<usize>> =
             pods.iter().map(|(_, _, pod)| self.by_name.get(pod.nominated_node.as_str()).copied()).collect();
         for (pod, node) in pods.iter().zip(&nodes) {
-            node.iter().for_each(|index| self.assume(*pod, *index));
+            for index in node.iter() {
+                self.assume(*pod, *index);
+            }
         }
         for (pod, node) in pods.iter().zip(nodes) {
             if self.is_full() {
                 return;
             }
-            node.iter().for_each(|index| self.forget(*pod, *index));
+            for index in node.iter() {
+                self.forget(*pod, *index);
+            }
             if !node.is_some_and(|index| self.follow_nomination(*pod, index)) {
                 self.place_group(&[*pod]);
             }
@@ -65,7 +69,8 @@ impl<'a> Pass<'a> {
     }
 
     pub(super) fn nominate(&self, (key, cached, _): PodRef<'_>, index: usize, step: &mut Step) {
-        let (node, mut pod) = (&self.nodes[index], cached.object.clone());
+        let node = &self.nodes[index];
+        let mut pod = cached.object.clone();
         Pod::edit(&mut pod).status().nominated_node_name().set(node.name);
         let message =
             format!("Waiting for pods on node {} to terminate and free their resources.", node.name);

@@ -103,7 +103,9 @@ impl<'a> Victim<'a> {
 fn violations(victims: &[Victim<'_>], budgets: &[Budget<'_>]) -> Vec<bool> {
     let mut spent: BTreeMap<usize, i64> = BTreeMap::new();
     let exceeds = |victim: &Victim<'_>| {
-        victim.budgets.iter().for_each(|index| *spent.entry(*index).or_default() += 1);
+        for index in victim.budgets.iter() {
+            *spent.entry(*index).or_default() += 1;
+        }
         victim.budgets.iter().any(|index| spent[index] > budgets[*index].allowed)
     };
     victims.iter().map(exceeds).collect()
@@ -141,8 +143,8 @@ impl<'a> Pass<'a> {
         let options =
             group.feasible.iter().filter_map(|node| Some((node.0, self.victims(group, node.0, &budgets)?)));
         let best = options.min_by_key(|(index, victims)| {
-            let (node, priorities) =
-                (self.nodes[*index].name, || victims.iter().map(|victim| victim.priority));
+            let node = self.nodes[*index].name;
+            let priorities = || victims.iter().map(|victim| victim.priority);
             (
                 violations(victims, &budgets).into_iter().filter(|exceeds| *exceeds).count(),
                 priorities().max(),
@@ -175,7 +177,9 @@ impl<'a> Pass<'a> {
 
     /// The node without its terminating pods.
     pub(super) fn trial<'t>(&'t self, group: &Group<'a>, index: usize) -> Trial<'t> {
-        let (cache, node, now) = (self.cx.cache, &self.nodes[index], self.cx.now.wall);
+        let cache = self.cx.cache;
+        let node = &self.nodes[index];
+        let now = self.cx.now.wall;
         let mut trial = Trial {
             cache,
             node,
@@ -205,7 +209,9 @@ impl<'a> Pass<'a> {
         let mut candidates: Vec<Victim<'a>> =
             pods.filter_map(|pod| self.candidate(group, pod, budgets)).collect();
         let mut trial = self.trial(group, index);
-        candidates.iter().for_each(|victim| trial.remove(victim.pod));
+        for victim in candidates.iter() {
+            trial.remove(victim.pod);
+        }
         if !trial.fits() {
             return None;
         }
@@ -226,7 +232,8 @@ impl<'a> Pass<'a> {
     }
 
     fn candidate(&self, group: &Group<'a>, pod: PodRef<'a>, budgets: &[Budget<'_>]) -> Option<Victim<'a>> {
-        let (cache, (key, cached, info)) = (self.cx.cache, pod);
+        let cache = self.cx.cache;
+        let (key, cached, info) = pod;
         let priority = priority::of(self.cx, cached);
         if priority >= group.priority || !info.is_active() || self.preemptions.victims.contains(key) {
             return None;
@@ -253,7 +260,8 @@ impl<'a> Pass<'a> {
 }
 
 fn delete(cx: &Context<'_>, (key, cached, info): PodRef<'_>, preemptor: PodRef<'_>, step: &mut Step) {
-    let (other, mut victim) = (&preemptor.1.object, cached.clone());
+    let other = &preemptor.1.object;
+    let mut victim = cached.clone();
     // Pod names must not leak to other namespaces.
     let name = if other.namespace() == cached.object.namespace() { other.name() } else { other.uid() };
     let message = format!("Preempted by pod {name} on node {}", info.node);

@@ -69,7 +69,9 @@ pub fn relocation_obstacle<'a>(cx: &'a Context<'a>, pods: &[ObjectKey], target: 
     let index = *pass.by_name.get(target)?;
     pods.iter().find_map(|key| {
         let cached = cx.cached(key)?;
-        let (object, pod, node) = (&cached.object, cached.pod.as_ref()?, &pass.nodes[index]);
+        let object = &cached.object;
+        let pod = cached.pod.as_ref()?;
+        let node = &pass.nodes[index];
         let mut rules = PodRules::read(&pass, object, pod);
         if let Some(source) = pass.by_name.get(pod.node.as_str()) {
             rules.remove(&pass.nodes[*source]);

@@ -36,7 +36,8 @@ pub struct ScoreInputs {
 pub fn resources(node: &NodeInfo<'_>, load: &Load, pod: &PodInfo) -> i64 {
     let cpu = utilization(load.scored_cpu_millis + pod.requests.scored_cpu_millis, node.cpu_millis);
     let memory = utilization(load.scored_memory_bytes + pod.requests.scored_memory_bytes, node.memory_bytes);
-    let (free, balanced) = (MAX_SCORE - i64::midpoint(cpu, memory), MAX_SCORE - (cpu - memory).abs() / 2);
+    let free = MAX_SCORE - i64::midpoint(cpu, memory);
+    let balanced = MAX_SCORE - (cpu - memory).abs() / 2;
     free + balanced
 }
 
@@ -65,7 +66,9 @@ type Ranges = [(i64, i64); 4];
 impl Ranking {
     pub fn new(nodes: Vec<Option<ScoreInputs>>) -> Ranking {
         let mut ranking = Ranking::default();
-        nodes.iter().for_each(|inputs| ranking.count(*inputs, 1));
+        for inputs in nodes.iter() {
+            ranking.count(*inputs, 1);
+        }
         ranking.nodes = nodes;
         ranking.sort();
         ranking
@@ -79,7 +82,8 @@ impl Ranking {
     /// Replaces the inputs of the best node. The others are scored again only if an extreme has changed.
     pub fn update_best(&mut self, inputs: Option<ScoreInputs>) {
         let Some((_, _, index)) = self.heap.pop() else { return };
-        let (ranges, old) = (self.ranges(), std::mem::replace(&mut self.nodes[index], inputs));
+        let ranges = self.ranges();
+        let old = std::mem::replace(&mut self.nodes[index], inputs);
         self.count(inputs, 1);
         self.count(old, -1);
         if self.ranges() == ranges {

@@ -31,7 +31,8 @@ pub fn volumes(set: &Cached, pod: &str, spec: PodSpec<'_>) -> Vec<Value> {
 
 /// Creates a pod's missing claims. Returns false if one of its claims is being deleted or is not admitted.
 pub fn create(cx: &Context<'_>, set: &Cached, pod: &str, step: &mut Step) -> bool {
-    let (kind, namespace) = (PersistentVolumeClaim::KIND, set.object.namespace());
+    let kind = PersistentVolumeClaim::KIND;
+    let namespace = set.object.namespace();
     let mut missing = Vec::new();
     for (template, name) in claim_templates(set, pod) {
         match cx.cached(&ObjectKey::new(kind, namespace, &name)) {

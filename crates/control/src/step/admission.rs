@@ -74,11 +74,15 @@ impl Notes {
 
     /// Waits for a change of the namespace's limits, without reporting a refusal.
     pub fn wait_for_limits(&mut self, namespace: &str) {
-        (self.is_waiting, self.limited_by, self.is_stalled) = (true, Some(namespace.into()), true);
+        self.is_waiting = true;
+        self.limited_by = Some(namespace.into());
+        self.is_stalled = true;
     }
 
     pub fn refuse(&mut self, namespace: &str, message: String) {
-        (self.refusal, self.limited_by, self.is_stalled) = (Some(message), Some(namespace.into()), true);
+        self.refusal = Some(message);
+        self.limited_by = Some(namespace.into());
+        self.is_stalled = true;
     }
 }
 

@@ -140,7 +140,8 @@ fn consent_to_an_old_template_creates_nothing() {
 #[test]
 fn pod_security_judges_the_mutated_pod() {
     for is_fixed in [true, false] {
-        let (mut fixture, mut set) = (cluster(), deployment("w", 1));
+        let mut fixture = cluster();
+        let mut set = deployment("w", 1);
         set["spec"]["template"]["spec"]["hostPID"] = json!(is_fixed);
         fixture.change("Namespace", "default", |namespace| {
             namespace.set_label(api::pod_security::ENFORCE[0], "baseline")
@@ -218,7 +219,8 @@ fn a_plan_fails_if_a_client_took_the_room_first() {
 
 #[test]
 fn claims_and_replica_sets_are_charged() {
-    let (mut fixture, mut set) = (cluster(), workload("StatefulSet"));
+    let mut fixture = cluster();
+    let mut set = workload("StatefulSet");
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "d"}, "spec": claim}]);
     let storage = "local-path.storageclass.storage.k8s.io/requests.storage";

@@ -92,7 +92,9 @@ fn eviction_pauses_while_most_agents_are_down() {
     let mut fixture = Fixture::new(&["a", "b", "c", "d"]);
     fixture.deployment("web", 8);
     fixture.converge();
-    ["b", "c", "d"].iter().for_each(|node| stop_agent(&mut fixture, node));
+    for node in ["b", "c", "d"].iter() {
+        stop_agent(&mut fixture, node);
+    }
     fixture.advance(400);
     assert_eq!(fixture.spread().len(), 4);
     restore_agent(&mut fixture, "d");

@@ -8,8 +8,9 @@ use super::fixture::Fixture;
 use crate::health::{self, Health};
 
 fn service(fixture: &mut Fixture, name: &str, mut spec: Value) {
-    (spec["type"], spec["ports"], spec["selector"]) =
-        (json!("LoadBalancer"), json!([{"port": 80}]), json!({"app": name}));
+    spec["type"] = json!("LoadBalancer");
+    spec["ports"] = json!([{"port": 80}]);
+    spec["selector"] = json!({"app": name});
     fixture.create("Service", json!({"metadata": {"name": name}, "spec": spec}));
     fixture.settle();
 }
@@ -89,7 +90,8 @@ fn an_address_is_shared_only_with_the_same_key_other_ports_and_compatible_polici
 fn a_service_gets_an_address_of_the_pool_that_it_names() {
     let mut fixture = Fixture::at_version(&["a"], Version(5));
     pool(&mut fixture);
-    let (annotations, spec) = (json!({"metallb.io/address-pool": "q"}), json!({"ports": [{"port": 80}]}));
+    let annotations = json!({"metallb.io/address-pool": "q"});
+    let spec = json!({"ports": [{"port": 80}]});
     assert_eq!(annotated(&mut fixture, "web", annotations, spec), None);
     fixture.create("AddressPool", json!({"metadata": {"name": "q"}, "spec": {"addresses": ["192.0.2.7"]}}));
     assert_eq!(assignment(&mut fixture, "web"), Some((7, "a".into())));

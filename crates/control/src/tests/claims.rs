@@ -10,7 +10,9 @@ use crate::volumes::directory::DIRECTORY_FINALIZER;
 /// A fixture whose nodes have member records.
 fn fixture(nodes: &[&str]) -> Fixture {
     let mut fixture = Fixture::new(nodes);
-    nodes.iter().for_each(|name| fixture.set_member(name, true));
+    for name in nodes.iter() {
+        fixture.set_member(name, true);
+    }
     fixture.settle();
     fixture
 }

@@ -133,7 +133,9 @@ fn a_rolling_update_replaces_one_node_at_a_time() {
     set_image(&mut fixture, "2");
     fixture.settle();
     assert_eq!(pods(&fixture), "b:1 c:1");
-    fixture.list("Pod").iter().filter(|pod| pod.is_deleting()).for_each(|pod| fixture.remove(pod));
+    for pod in fixture.list("Pod").iter().filter(|pod| pod.is_deleting()) {
+        fixture.remove(pod);
+    }
     fixture.advance(1_000);
     assert_eq!((pods(&fixture).as_str(), counts(&fixture)["updated Scheduled"]), ("a:2 b:1 c:1", 1));
     fixture.converge();
@@ -159,7 +161,9 @@ fn a_failed_update_recovers_after_a_rollback() {
     let mut fixture = fixture(&["a", "b"], json!({}));
     set_image(&mut fixture, "bad");
     fixture.settle();
-    fixture.list("Pod").iter().filter(|pod| pod.is_deleting()).for_each(|pod| fixture.remove(pod));
+    for pod in fixture.list("Pod").iter().filter(|pod| pod.is_deleting()) {
+        fixture.remove(pod);
+    }
     fixture.settle();
     assert_eq!(pods(&fixture), "a:bad b:1");
     set_image(&mut fixture, "1");

@@ -69,7 +69,9 @@ impl Simulation {
         set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(seed % 2 * 30);
         fixture.create("StatefulSet", set);
         fixture.create("Job", job("work", 2));
-        NODES.iter().for_each(|name| fixture.change("Node", name, |node| node.set_label("pool", "db")));
+        for name in NODES.iter() {
+            fixture.change("Node", name, |node| node.set_label("pool", "db"));
+        }
         let random = Random::new(seed);
         let node = |name| Node {
             name,
@@ -104,7 +106,8 @@ impl Simulation {
     }
 
     fn fault(&mut self) {
-        let (index, pods) = (self.pick(NODES.len()), self.fixture.active());
+        let index = self.pick(NODES.len());
+        let pods = self.fixture.active();
         let pod = (!pods.is_empty()).then(|| pods[self.pick(pods.len())].name().to_string());
         let choice = self.pick(4);
         match (self.pick(16), pod) {
@@ -139,7 +142,8 @@ impl Simulation {
 
     fn repair(&mut self, index: usize) {
         let node = &mut self.nodes[index];
-        (node.link, node.is_stopping) = (Link::Up, false);
+        node.link = Link::Up;
+        node.is_stopping = false;
         node.agent.get_or_insert_with(|| Leases::new(node.name, node.guard.clone()));
     }
 
@@ -170,8 +174,10 @@ impl Simulation {
     }
 
     fn run_agent(&mut self, index: usize) {
-        let (delivers, commits) = (!self.one_in(4), self.one_in(2));
-        let (node, fixture) = (&mut self.nodes[index], &mut self.fixture);
+        let delivers = !self.one_in(4);
+        let commits = self.one_in(2);
+        let node = &mut self.nodes[index];
+        let fixture = &mut self.fixture;
         let now = fixture.millis + node.offset;
         if commits && let Some(RecordUpdate { key, revision, node }) = node.proposals.pop() {
             let compares = vec![Compare { key: Key::from(&key), expect: Expect::ModRevision(revision) }];
@@ -203,7 +209,8 @@ impl Simulation {
         }
         node.run_pods(fixture, now);
         if node.is_stopping && node.agent.as_ref().is_some_and(|leases| !leases.is_armed()) {
-            (node.agent, node.read) = (None, None);
+            node.agent = None;
+            node.read = None;
         }
     }
 
@@ -228,7 +235,8 @@ impl Simulation {
     }
 
     fn check(&mut self) -> Result<(), String> {
-        let (mut unfrozen, mut frozen) = (BTreeMap::new(), BTreeSet::new());
+        let mut unfrozen = BTreeMap::new();
+        let mut frozen = BTreeSet::new();
         for node in &self.nodes {
             let now = self.fixture.millis + node.offset;
             for (uid, identity) in &node.running {
@@ -312,7 +320,8 @@ fn seeds() -> std::ops::Range<u64> {
 
 #[test]
 fn no_exclusive_pod_runs_twice_and_all_run_once_the_faults_end() {
-    let (mut freezes, mut prevented) = (0, 0);
+    let mut freezes = 0;
+    let mut prevented = 0;
     for seed in seeds() {
         let mut simulation = Simulation::new(seed, 0);
         assert_eq!(simulation.run(), Ok(()), "seed {seed}");

@@ -55,7 +55,8 @@ impl Fixture {
         let mut replica = Replica::open(disk, config).unwrap();
         replica.advance(Millis(1)).unwrap();
         let control = Control::new(&replica.view(), 1, CA_CERTIFICATE, Default::default());
-        let (seen, random) = (replica.view().revision(), Random::new(99));
+        let seen = replica.view().revision();
+        let random = Random::new(99);
         let mut fixture = Fixture {
             replica,
             sequence: 0,

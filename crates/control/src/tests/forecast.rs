@@ -41,7 +41,9 @@ fn requesting(name: &str, replicas: i64, cpu: &str) -> Value {
 /// Nodes `a` and `b`, with these objects and all their pods on `a`.
 fn on_first_node(objects: &[(&str, Value)]) -> Fixture {
     let mut fixture = Fixture::new(&["a"]);
-    objects.iter().for_each(|(kind, object)| drop(fixture.create(kind, object.clone())));
+    for (kind, object) in objects.iter() {
+        drop(fixture.create(kind, object.clone()));
+    }
     fixture.converge();
     fixture.add_node("b", json!({}));
     fixture.converge();

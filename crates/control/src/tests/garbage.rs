@@ -140,16 +140,17 @@ fn foreground_deletion_of_an_ownership_cycle_completes() {
                 let spec = json!({"containers": [{"name": "c", "image": "x:1"}]});
                 fixture.create(kind, json!({"metadata": {"name": name}, "spec": spec}));
             }
-            (0..size)
-                .for_each(|index| set_owners(&mut fixture, kind, names[index], &[names[(index + 1) % size]]));
+            for index in 0..size {
+                set_owners(&mut fixture, kind, names[index], &[names[(index + 1) % size]]);
+            }
             fixture.converge();
             fixture.delete(kind, "o0", Some("foregroundDeletion"));
             for _ in 0..size {
                 fixture.settle();
                 let released = fixture.list("Pod").into_iter().filter(|pod| pod.finalizers().is_empty());
-                released
-                    .filter(|pod| !pod.text("/spec/nodeName").is_empty())
-                    .for_each(|pod| fixture.remove(&pod));
+                for pod in released.filter(|pod| !pod.text("/spec/nodeName").is_empty()) {
+                    fixture.remove(&pod);
+                }
             }
             assert!(
                 names.iter().all(|name| fixture.get(kind, name).is_none()),

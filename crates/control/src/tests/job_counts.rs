@@ -369,7 +369,9 @@ fn counts_are_exact_under_random_deletions_node_losses_and_leader_changes() {
         let mut fixture = running(spec);
         for round in 0..80 {
             let batches = fixture.plan();
-            (0..random.next() % 3).for_each(|_| random_action(&mut fixture, &random, &mut outcomes));
+            for _ in 0..random.next() % 3 {
+                random_action(&mut fixture, &random, &mut outcomes);
+            }
             // A leader may be deposed with any part of its plan applied.
             let loses_leadership = random.next().is_multiple_of(5);
             for batch in batches {
@@ -385,7 +387,9 @@ fn counts_are_exact_under_random_deletions_node_losses_and_leader_changes() {
                 // Let deletions in progress finish first: on a dead node they would become disruptions.
                 fixture.converge();
                 let lost = fixture.active().into_iter().filter(|pod| pod.text("/spec/nodeName") == "a");
-                lost.for_each(|pod| outcomes.fail(&pod, true));
+                for pod in lost {
+                    outcomes.fail(&pod, true);
+                }
                 fixture.kill_node("a");
                 fixture.advance(FAILOVER_SECONDS);
             }

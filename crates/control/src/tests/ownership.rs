@@ -11,7 +11,8 @@ fn owning(fields: Value) -> Value {
 
 #[test]
 fn a_controller_owns_what_it_changes_and_derived_objects_have_no_managed_fields() {
-    let (mut fixture, mut web) = (Fixture::new(&["a"]), deployment("web", 1));
+    let mut fixture = Fixture::new(&["a"]);
+    let mut web = deployment("web", 1);
     let entries = owning(json!({"f:spec": {"f:replicas": {}}, "f:status": {"f:replicas": {}}}));
     web["metadata"]["managedFields"] = entries.clone();
     web["spec"]["template"]["metadata"]["managedFields"] = entries;

@@ -23,7 +23,9 @@ fn planning_scales_with_the_pods() {
         let (batches, first) = timed(&format!("{pods} pods on {nodes} nodes, first plan"), || fixture.plan());
         assert!(first < Duration::from_secs(5));
         let writes: usize = batches.iter().map(|batch| batch.transaction.ops.len()).sum();
-        batches.into_iter().for_each(|batch| assert!(fixture.apply(batch)));
+        for batch in batches {
+            assert!(fixture.apply(batch));
+        }
         let (more, _) = timed("  the rest, with the store", || fixture.settle());
         println!("  {writes} writes in the first round, {more} transactions more");
         assert_eq!(fixture.active().len(), pods as usize);

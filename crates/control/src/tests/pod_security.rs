@@ -45,9 +45,10 @@ fn rejected_pods_are_reported_once_and_created_when_the_label_or_the_template_al
         fixture.advance(300);
         assert_eq!(fixture.view().revision(), revision, "{kind} keeps writing");
         assert_eq!((fixture.list("Pod").len(), fixture.event_count("FailedCreate")), (0, 1), "{kind}");
-        match by_label {
-            true => enforce(&mut fixture, "privileged"),
-            false => set_host_pid(&mut fixture, kind, false),
+        if by_label {
+            enforce(&mut fixture, "privileged");
+        } else {
+            set_host_pid(&mut fixture, kind, false);
         }
         fixture.converge();
         assert_eq!((fixture.active().len(), failure(&fixture, kind)), (1, None), "{kind} {by_label}");

@@ -33,7 +33,9 @@ fn rule(kind: &str, app: &str) -> Value {
 /// Nodes with 4 CPUs each, which run these pods.
 fn running(nodes: &[&str], pods: &[Value]) -> Fixture {
     let mut fixture = Fixture::new(nodes);
-    pods.iter().for_each(|pod| drop(fixture.create("Pod", pod.clone())));
+    for pod in pods.iter() {
+        drop(fixture.create("Pod", pod.clone()));
+    }
     fixture.converge();
     fixture
 }
@@ -107,7 +109,8 @@ fn a_nomination_ends_when_its_pod_is_deleted_or_its_node_dies() {
 fn rebalancing_does_not_move_a_pod_into_held_room() {
     let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 1), pod("y", "b", 9, 1), pod("z", "b", 9, 3)]);
     let target = |fixture: &Fixture| {
-        let (control, view) = (&fixture.control, fixture.view());
+        let control = &fixture.control;
+        let view = fixture.view();
         let cx = control.context(&view, fixture.now());
         let pod = cx.cache.pods_on("b").next().unwrap();
         crate::scheduler::better_node(&cx, pod, &["a"]).map(String::from)
@@ -146,7 +149,8 @@ fn host_ports_and_anti_affinity_are_resolved_and_affinity_is_kept() {
         pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
         pod
     };
-    let (x, new) = (pod("x", "a", 2, 1), pod("new", "", 5, 1));
+    let x = pod("x", "a", 2, 1);
+    let new = pod("new", "", 5, 1);
     for (x, new) in [
         (listening(x.clone()), listening(new.clone())),
         (x.clone(), with(new.clone(), "affinity", rule("podAntiAffinity", "x"))),
@@ -184,7 +188,9 @@ fn containers_and_pods_that_would_return_are_never_victims() {
 #[test]
 fn a_daemon_pod_preempts_on_its_own_node_and_is_spared_among_equals() {
     let mut fixture = Fixture::new(&["a", "b"]);
-    [1, 5].into_iter().for_each(|value| class(&mut fixture, value, "PreemptLowerPriority"));
+    for value in [1, 5] {
+        class(&mut fixture, value, "PreemptLowerPriority");
+    }
     fixture.create("DaemonSet", workload("logs", 0, 1, "2"));
     fixture.create("Deployment", workload("batch", 2, 1, "2"));
     fixture.converge();

@@ -78,7 +78,8 @@ fn simulate(seed: u64) -> usize {
     for value in 0..5 {
         class(&mut fixture, value, if value == NEVER { "Never" } else { "PreemptLowerPriority" });
     }
-    let (mut in_flight, mut alive): (Vec<Batch>, &[&str]) = (Vec::new(), &NODES);
+    let mut in_flight: Vec<Batch> = Vec::new();
+    let mut alive: &[&str] = &NODES;
     for turn in 0..40 {
         let pods = fixture.list("Pod");
         match pick(12) {
@@ -100,9 +101,13 @@ fn simulate(seed: u64) -> usize {
         }
         in_flight.extend(fixture.plan());
         let count = if pick(3) == 0 { 0 } else { in_flight.len() };
-        in_flight.drain(..count).for_each(|batch| apply(&mut fixture, batch, seed));
+        for batch in in_flight.drain(..count) {
+            apply(&mut fixture, batch, seed);
+        }
     }
-    in_flight.into_iter().for_each(|batch| apply(&mut fixture, batch, seed));
+    for batch in in_flight {
+        apply(&mut fixture, batch, seed);
+    }
 
     // While the victims terminate, neither time nor a new leader adds any.
     fixture.advance(2);

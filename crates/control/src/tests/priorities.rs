@@ -65,7 +65,9 @@ fn a_pod_gets_the_priority_of_its_class_and_not_that_of_its_template() {
 #[test]
 fn pods_of_earlier_releases_get_their_priority_before_any_is_preempted() {
     let mut fixture = Fixture::at_version(&["a"], Version(4));
-    [5, 9].into_iter().for_each(|value| class(&mut fixture, value, "PreemptLowerPriority"));
+    for value in [5, 9] {
+        class(&mut fixture, value, "PreemptLowerPriority");
+    }
     fixture
         .create("PriorityClass", json!({"metadata": {"name": "usual"}, "value": 5, "globalDefault": true}));
     fixture.create("Deployment", workload("high", 1, 9, "1"));
@@ -90,7 +92,9 @@ fn the_important_pods_of_a_dead_node_get_the_remaining_room() {
     for (replicas, cpu) in [(4, "1"), (100, "40m")] {
         let mut fixture = Fixture::new(&["a"]);
         fixture.change("Node", "a", |node| node.set(&["status", "allocatable", "cpu"], json!("6")));
-        [1, 9].into_iter().for_each(|value| class(&mut fixture, value, "Never"));
+        for value in [1, 9] {
+            class(&mut fixture, value, "Never");
+        }
         fixture.create("Deployment", workload("batch", 2, 1, "1"));
         fixture.create("Deployment", workload("web", replicas, 9, cpu));
         fixture.converge();
@@ -104,7 +108,9 @@ fn the_important_pods_of_a_dead_node_get_the_remaining_room() {
 #[test]
 fn less_important_pods_wait_for_a_controller_whose_write_is_in_flight() {
     let mut fixture = Fixture::new(&["a"]);
-    [1, 9].into_iter().for_each(|value| class(&mut fixture, value, "Never"));
+    for value in [1, 9] {
+        class(&mut fixture, value, "Never");
+    }
     fixture.create("Deployment", workload("batch", 2, 1, "1"));
     fixture.create("Deployment", workload("web", 1, 9, "2"));
     fixture.converge();
@@ -115,7 +121,9 @@ fn less_important_pods_wait_for_a_controller_whose_write_is_in_flight() {
     let mut batches = fixture.plan();
     fixture.kill_node("a");
     batches.extend(fixture.plan());
-    batches.into_iter().for_each(|batch| assert!(fixture.apply(batch)));
+    for batch in batches {
+        assert!(fixture.apply(batch));
+    }
     fixture.converge();
     assert_eq!((scheduled(&fixture, "web"), scheduled(&fixture, "batch")), (1, 1));
 }

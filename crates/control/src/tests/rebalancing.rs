@@ -30,7 +30,9 @@ pub fn revive(fixture: &mut Fixture, node: &str) {
 fn after_failure(deployments: impl IntoIterator<Item = Value>) -> Fixture {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.kill_node("c");
-    deployments.into_iter().for_each(|one| drop(fixture.create("Deployment", one)));
+    for one in deployments {
+        drop(fixture.create("Deployment", one));
+    }
     fixture.converge();
     fixture.advance(3);
     revive(&mut fixture, "c");

@@ -9,7 +9,8 @@ use crate::conditions;
 
 /// A Deployment whose first revision is complete, and that has not opted in.
 fn running(strategy: &str) -> Fixture {
-    let (mut fixture, mut web) = (Fixture::new(&["a", "b"]), deployment("web", 2));
+    let mut fixture = Fixture::new(&["a", "b"]);
+    let mut web = deployment("web", 2);
     web["spec"]["strategy"] = json!({"type": strategy});
     web["spec"]["progressDeadlineSeconds"] = json!(30);
     web["spec"]["revisionHistoryLimit"] = json!(0);

@@ -44,8 +44,9 @@ fn random_event(fixture: &mut Fixture, random: &Random) {
 fn a_rolling_update_respects_its_bounds_in_any_readiness_order() {
     for seed in 0..40 {
         let random = Random::new(seed);
-        let (replicas, surge, unavailable) =
-            (1 + (seed % 7) as i64, (seed % 3) as i64, ((seed / 3) % 3) as i64);
+        let replicas = 1 + (seed % 7) as i64;
+        let surge = (seed % 3) as i64;
+        let unavailable = ((seed / 3) % 3) as i64;
         let unavailable = if surge == 0 { unavailable.max(1) } else { unavailable };
         let mut fixture = Fixture::new(&["a", "b", "c"]);
         let mut body = deployment("web", replicas);
@@ -57,7 +58,8 @@ fn a_rolling_update_respects_its_bounds_in_any_readiness_order() {
             for batch in fixture.plan() {
                 fixture.apply(batch);
             }
-            let (all, ready_count) = (fixture.active().len() as i64, ready(&fixture) as i64);
+            let all = fixture.active().len() as i64;
+            let ready_count = ready(&fixture) as i64;
             assert!(all <= replicas + surge, "seed {seed} round {round}: {all} pods");
             assert!(ready_count >= replicas - unavailable, "seed {seed} round {round}: {ready_count} ready");
             random_event(&mut fixture, &random);
@@ -97,7 +99,8 @@ fn another_spelling_of_a_template_does_not_roll_out() {
         let mut manifest = super::fixture::deployment("web", 1);
         manifest["spec"]["template"]["spec"]["containers"][0]["resources"] =
             json!({"requests": {"cpu": "0.1"}});
-        let (type_name, mut stored) = (super::fixture::kind(kind).type_name, manifest.clone());
+        let type_name = super::fixture::kind(kind).type_name;
+        let mut stored = manifest.clone();
         api::defaults::apply_legacy(type_name, &mut stored);
         fixture.create(kind, stored);
         fixture.converge();
@@ -259,10 +262,16 @@ fn a_briefly_ready_pod_does_not_advance_the_rollout() {
         let of_image = |pod: &api::Object| pod.list("/spec/containers")[0]["image"] == "ends-at-once:1";
         let placed = |pod: &api::Object| !pod.text("/spec/nodeName").is_empty();
         let new: Vec<_> = fixture.active().into_iter().filter(|pod| of_image(pod) && placed(pod)).collect();
-        new.iter().for_each(|pod| fixture.set_pod(pod, "Running", true));
+        for pod in new.iter() {
+            fixture.set_pod(pod, "Running", true);
+        }
         fixture.settle();
-        new.iter().for_each(|pod| fixture.set_pod(pod, "Running", false));
-        fixture.list("Pod").iter().filter(|pod| pod.is_deleting()).for_each(|pod| fixture.remove(pod));
+        for pod in new.iter() {
+            fixture.set_pod(pod, "Running", false);
+        }
+        for pod in fixture.list("Pod").iter().filter(|pod| pod.is_deleting()) {
+            fixture.remove(pod);
+        }
         fixture.advance(10);
         assert!(ready(&fixture) >= 3, "at most one of four pods is unavailable");
     }
@@ -356,7 +365,8 @@ fn min_available(fixture: &Fixture) -> usize {
 /// Names of the active pods that have been ready for the `minReadySeconds` of their set, or of the Deployment for the current set.
 fn available(fixture: &Fixture) -> Vec<String> {
     const IMAGE: &str = "/spec/template/spec/containers/0/image";
-    let (web, sets) = (fixture.get("Deployment", "web").unwrap(), fixture.list("ReplicaSet"));
+    let web = fixture.get("Deployment", "web").unwrap();
+    let sets = fixture.list("ReplicaSet");
     let is_available = |pod: &api::Object| {
         let set = sets.iter().find(|set| pod.controller_uid() == Some(set.uid())).unwrap();
         let seconds =
@@ -371,14 +381,19 @@ fn available(fixture: &Fixture) -> Vec<String> {
 #[test]
 fn no_sequence_of_edits_violates_max_unavailable() {
     for seed in 0..20 {
-        let (random, may_scale) = (Random::new(seed), seed % 3 > 0);
+        let random = Random::new(seed);
+        let may_scale = seed % 3 > 0;
         let mut fixture = rolling(1 + (seed % 8) as i64, 1, 0);
         for round in 0..60 {
-            (0..random.next() % 3).for_each(|_| random_edit(&mut fixture, &random, may_scale));
-            let (was_ready, was_available) = (ready(&fixture), available(&fixture));
+            for _ in 0..random.next() % 3 {
+                random_edit(&mut fixture, &random, may_scale);
+            }
+            let was_ready = ready(&fixture);
+            let was_available = available(&fixture);
             for batch in fixture.plan() {
                 fixture.apply(batch);
-                let (now, min_available) = (ready(&fixture), min_available(&fixture));
+                let now = ready(&fixture);
+                let min_available = min_available(&fixture);
                 assert!(
                     now >= min_available.min(was_ready),
                     "seed {seed} round {round}: {now} ready, {min_available} needed"

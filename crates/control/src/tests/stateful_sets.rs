@@ -45,7 +45,9 @@ fn set_ready(fixture: &mut Fixture, name: &str, ready: bool) {
 /// Removes the terminating pods without making any pod ready.
 fn finish_deletions(fixture: &mut Fixture) {
     let terminating: Vec<Object> = fixture.list("Pod").into_iter().filter(Object::is_deleting).collect();
-    terminating.iter().for_each(|pod| fixture.remove(pod));
+    for pod in terminating.iter() {
+        fixture.remove(pod);
+    }
     fixture.settle();
 }
 
@@ -187,8 +189,8 @@ fn claims_are_created_with_the_pod_and_reused_by_its_replacement() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(1, json!({"volumeClaimTemplates": claims()})));
     assert_eq!(fixture.settle(), 1);
-    let (claim, pod) =
-        (fixture.get("PersistentVolumeClaim", "data-web-0").unwrap(), fixture.active().remove(0));
+    let claim = fixture.get("PersistentVolumeClaim", "data-web-0").unwrap();
+    let pod = fixture.active().remove(0);
     assert!(api::validate::create(kind("PersistentVolumeClaim"), &claim).is_ok());
     assert_eq!((claim.label("app"), claim.text("/status/phase")), (Some("web"), "Bound"));
     assert!(claim.list("/metadata/ownerReferences").is_empty());
@@ -336,11 +338,15 @@ fn an_ordered_set_does_not_scale_down_while_its_pods_are_unready() {
     fixture.create("StatefulSet", set(3, json!({})));
     fixture.converge();
     let names = ["web-0", "web-1", "web-2"];
-    names.iter().for_each(|name| set_ready(&mut fixture, name, false));
+    for name in names.iter() {
+        set_ready(&mut fixture, name, false);
+    }
     fixture.change("StatefulSet", "web", |web| web.set(&["spec", "replicas"], json!(0)));
     fixture.advance(60);
     assert_eq!(fixture.active().len(), 3);
-    names.iter().for_each(|name| set_ready(&mut fixture, name, true));
+    for name in names.iter() {
+        set_ready(&mut fixture, name, true);
+    }
     assert_eq!(pods(&fixture), "web-0:1 web-1:1");
     fixture.converge();
     assert!(fixture.list("Pod").is_empty());

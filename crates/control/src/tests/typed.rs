@@ -28,7 +28,9 @@ fn unknown_fields_survive_the_writes_of_controllers() {
         object.set(if kind == "Pod" { &["spec"] } else { &["spec", "template", "spec"] }, pod.clone());
         let paths: [&[&str]; 4] =
             [&["future"], &["metadata", "future"], &["spec", "future"], &["status", "future"]];
-        paths.iter().for_each(|path| object.set(path, unknown.clone()));
+        for path in paths.iter() {
+            object.set(path, unknown.clone());
+        }
         let created = fixture.create(kind, object.0);
         fixture.settle();
         let written = fixture.get(kind, name).unwrap();
@@ -46,8 +48,9 @@ fn unknown_fields_survive_the_writes_of_controllers() {
 fn a_custom_kind_is_not_mistaken_for_the_built_in_kind_of_the_same_name() {
     static CUSTOM: Kind = Kind { group: "serving.example.com", ..*Service::KIND };
     for (kind, is_core) in [(Service::KIND, true), (&CUSTOM, false)] {
-        let (mut cache, mut queue, key) =
-            (Cache::default(), Queue::new(), ObjectKey::new(kind, "default", "web"));
+        let mut cache = Cache::default();
+        let mut queue = Queue::new();
+        let key = ObjectKey::new(kind, "default", "web");
         let object = Object(json!({"metadata": {"namespace": "default", "name": "web", "uid": "1"}}));
         cache.put(key.clone(), kind, object, Revision::default());
         queue::on_change(&cache, &key, None, cache.get(&key), &mut queue);

@@ -247,7 +247,8 @@ fn the_last_attempt_of_a_job_outlives_a_short_partition_and_then_counts_as_faile
 fn pods_that_would_together_fail_their_job_outlive_a_short_partition() {
     let mut work = job("work", 1);
     work["spec"]["podReplacementPolicy"] = json!("TerminatingOrFailed");
-    (work["spec"]["parallelism"], work["spec"]["completions"]) = (json!(6), json!(6));
+    work["spec"]["parallelism"] = json!(6);
+    work["spec"]["completions"] = json!(6);
     let mut case = Case::new("Job", work, true);
     assert_eq!(case.fixture.spread()[&case.node], 2);
     case.set_health(Health::Dead);

@@ -33,7 +33,8 @@ fn fixture() -> Fixture {
 }
 
 fn plan(fixture: &Fixture, node: Option<&str>, origin: Option<Value>) -> Result<VolumeMove, String> {
-    let (namespace, claims) = ("default".into(), vec!["data".into()]);
+    let namespace = "default".into();
+    let claims = vec!["data".into()];
     let request = MoveRequest { namespace, claims, node: node.map(String::from), ..Default::default() };
     let record = VolumeMove { id: "id".into(), origin, ..Default::default() };
     moves::plan(&fixture.view(), (fixture.now(), Default::default()), &request, record)

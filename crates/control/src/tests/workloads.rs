@@ -23,7 +23,8 @@ fn created_pods_have_the_metadata_and_defaults_of_the_api_server() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 1);
     fixture.settle();
-    let (pod, set) = (&fixture.active()[0], &fixture.list("ReplicaSet")[0]);
+    let pod = &fixture.active()[0];
+    let set = &fixture.list("ReplicaSet")[0];
     assert_eq!(
         (pod.generation(), pod.text("/status/phase"), pod.text("/status/qosClass")),
         (1, "Pending", "BestEffort")

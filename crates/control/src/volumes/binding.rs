@@ -30,7 +30,8 @@ pub struct Binding {
 impl Binding {
     /// Writes both in one step, with an event if the volume is new.
     pub fn write(&self, step: &mut Step) {
-        let (claim, volume) = (PersistentVolumeClaim::KIND, PersistentVolume::KIND);
+        let claim = PersistentVolumeClaim::KIND;
+        let volume = PersistentVolume::KIND;
         if self.is_provisioned {
             let text = format!("Successfully provisioned volume {}", self.volume.1.name());
             step.record_event((claim, &self.claim.1), "ProvisioningSucceeded", text);
@@ -56,7 +57,8 @@ pub fn provision(
     class: Class<'_>,
     (node, directory): (&str, &str),
 ) -> Binding {
-    let (name, spec) = (format!("pvc-{}", claim.1.uid()), PersistentVolumeClaim::of(claim.1).spec());
+    let name = format!("pvc-{}", claim.1.uid());
+    let spec = PersistentVolumeClaim::of(claim.1).spec();
     let directory = class.directory(directory);
     let path = format!("{directory}/{}", directory_name(&name, claim.1.namespace(), claim.1.name()));
     let volume = json!({

@@ -56,30 +56,29 @@ impl<'a> Class<'a> {
 
     /// Why no volume can be provisioned for a claim: whether the event is a warning, its reason and its message.
     pub fn provisioning_error(&self, claim: &Object) -> Option<(bool, &'static str, String)> {
-        let (failed, selector) = ("ProvisioningFailed", PersistentVolumeClaim::of(claim).spec().selector());
-        match () {
-            () if self.name.is_empty() => {
-                let text = "no persistent volumes available for this claim and no storage class is set";
-                Some((false, "FailedBinding", text.into()))
-            }
-            () if self.object.is_none() => {
-                Some((true, failed, format!("storageclass.storage.k8s.io \"{}\" not found", self.name)))
-            }
-            () if !self.is_builtin_provisioner() => {
-                let text = format!(
-                    "no provisioner is available for {}: create a PersistentVolume of class {}",
-                    self.provisioner(),
-                    self.name
-                );
-                Some((false, "ExternalProvisioning", text))
-            }
-            () if selector.exists() => Some((
+        let failed = "ProvisioningFailed";
+        let selector = PersistentVolumeClaim::of(claim).spec().selector();
+        if self.name.is_empty() {
+            let text = "no persistent volumes available for this claim and no storage class is set";
+            Some((false, "FailedBinding", text.into()))
+        } else if self.object.is_none() {
+            Some((true, failed, format!("storageclass.storage.k8s.io \"{}\" not found", self.name)))
+        } else if !self.is_builtin_provisioner() {
+            let text = format!(
+                "no provisioner is available for {}: create a PersistentVolume of class {}",
+                self.provisioner(),
+                self.name
+            );
+            Some((false, "ExternalProvisioning", text))
+        } else if selector.exists() {
+            Some((
                 true,
                 failed,
                 "claim Selector is not supported for provisioning: it only selects among existing volumes"
                     .into(),
-            )),
-            () => None,
+            ))
+        } else {
+            None
         }
     }
 

@@ -31,7 +31,8 @@ fn is_reserved_for(volume: &Object, claim: &Object) -> bool {
 }
 
 pub fn fits(claim: &Object, volume: &Object) -> bool {
-    let (claim_spec, spec) = (PersistentVolumeClaim::of(claim).spec(), PersistentVolume::of(volume).spec());
+    let claim_spec = PersistentVolumeClaim::of(claim).spec();
+    let spec = PersistentVolume::of(volume).spec();
     let names_other_volume = ![volume.name(), ""].contains(&claim_spec.volume_name());
     let requested = claim_spec.resources().requests().quantity("storage").unwrap_or_default();
     let is_same_mode =

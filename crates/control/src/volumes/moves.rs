@@ -102,13 +102,15 @@ pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
         _ if record.is_closed => Action::Wait,
         // The node may come back with data that is newer than the backup.
         MovePhase::Moved if record.abandons_source => close(record.clone()),
-        MovePhase::Moved | MovePhase::Failed => match () {
-            () if facts.node == keeper(record) => {
+        MovePhase::Moved | MovePhase::Failed => {
+            if facts.node == keeper(record) {
                 Action::Remove(record.volumes.iter().map(discarded).collect())
+            } else if facts.is_keeper_removed {
+                close(record.clone())
+            } else {
+                Action::Wait
             }
-            () if facts.is_keeper_removed => close(record.clone()),
-            () => Action::Wait,
-        },
+        }
         // The recovered state may lack a switch that had happened, so either directory may have the newest data.
         _ if record.epoch != facts.epoch => close(failed(
             record,

@@ -14,7 +14,8 @@ use crate::template;
 /// `None` if the claim names no export.
 pub fn provision(cx: &Context<'_>, key: &ObjectKey, claim: &Object) -> Option<Binding> {
     let options = api::nfs::options_of(&claim.0).filter(|_| cx.version >= crate::features::NFS)?;
-    let (mut spec, asked) = (api::nfs::volume_spec(&options).ok()?, PersistentVolumeClaim::of(claim).spec());
+    let mut spec = api::nfs::volume_spec(&options).ok()?;
+    let asked = PersistentVolumeClaim::of(claim).spec();
     let mut fields = PersistentVolumeSpec::edit_json(&mut spec);
     fields
         .capacity()

@@ -35,12 +35,12 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
     for (index, &version) in versions.iter().enumerate() {
         let at = format!("spec.versions[{index}]");
         // As in Kubernetes, what all versions share is checked once and reported directly under `spec`.
-        let place = |field: &str, shared: &str| match versions
-            .iter()
-            .all(|one| one.json()[field] == version.json()[field])
-        {
-            true => (index == 0).then(|| format!("spec.{shared}")),
-            false => Some(format!("{at}.{field}")),
+        let place = |field: &str, shared: &str| {
+            if versions.iter().all(|one| one.json()[field] == version.json()[field]) {
+                (index == 0).then(|| format!("spec.{shared}"))
+            } else {
+                Some(format!("{at}.{field}"))
+            }
         };
         check_label(&format!("{at}.name"), version.name(), causes);
         if version.deprecation_warning().is_some_and(|text| {
@@ -64,7 +64,9 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
             ("selectableFields", check_fields),
         ];
         for (field, check) in parts {
-            place(field, field).into_iter().for_each(|at| check(version, &at, causes));
+            for at in place(field, field) {
+                check(version, &at, causes);
+            }
         }
     }
     if names.iter().enumerate().any(|(index, name)| names[..index].contains(name)) {

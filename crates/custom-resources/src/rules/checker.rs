@@ -93,14 +93,16 @@ impl<'a> Checker<'a, '_> {
                 (ty, _) => return Err(no_overload("-", &[ty])),
             },
             Expr::Binary(operator, operands) => {
-                let ((left, first), (right, second)) = (self.check(&operands[0])?, self.check(&operands[1])?);
+                let (left, first) = self.check(&operands[0])?;
+                let (right, second) = self.check(&operands[1])?;
                 let result = binary(*operator, &left, &right);
                 let (ty, cost) = result.ok_or_else(|| no_overload(&operator.symbol(), &[left, right]))?;
                 (ty, sum([first, second, cost]))
             }
             Expr::Conditional(parts) => {
                 let test = self.condition(&parts[0])?;
-                let ((yes, first), (no, second)) = (self.check(&parts[1])?, self.check(&parts[2])?);
+                let (yes, first) = self.check(&parts[1])?;
+                let (no, second) = self.check(&parts[2])?;
                 (yes.join(&no).ok_or_else(|| no_overload("?:", &[yes, no]))?, sum([test, first.max(second)]))
             }
             Expr::Call { name, is_method, args } => self.call(name, *is_method, args)?,
@@ -115,7 +117,8 @@ impl<'a> Checker<'a, '_> {
 
     /// The type of the items of a literal, and their total cost.
     fn common<'e>(&mut self, items: impl Iterator<Item = (&'e Expr, bool)>) -> Checked<'a> {
-        let (mut common, mut total) = (None::<Ty>, 0);
+        let mut common = None::<Ty>;
+        let mut total = 0;
         for (item, is_optional) in items {
             let (ty, cost) = self.check(item)?;
             let ty = if is_optional { unwrapped(&ty).0 } else { ty };

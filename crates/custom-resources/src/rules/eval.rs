@@ -162,7 +162,8 @@ impl<'a> Evaluator<'a, '_> {
     }
 
     fn repeat(&mut self, looped: &'a Loop) -> Evaluated<'a> {
-        let (range, meter) = (self.eval(&looped.range)?, self.meter);
+        let range = self.eval(&looped.range)?;
+        let meter = self.meter;
         if let Val::Optional(value) = &range {
             let Some(value) = value else { return Ok(range) };
             let mapped = self.step(looped, std::slice::from_ref(value))?;

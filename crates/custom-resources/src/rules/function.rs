@@ -37,7 +37,10 @@ pub struct Function {
 }
 
 pub const fn function(name: &'static str, signatures: &'static str, cost: Cost, run: Run) -> Function {
-    let (bytes, mut arities, mut count, mut at) = (signatures.as_bytes(), 0, 0, 0);
+    let bytes = signatures.as_bytes();
+    let mut arities = 0;
+    let mut count = 0;
+    let mut at = 0;
     while at < bytes.len() {
         match bytes[at] {
             b'.' | b',' => count += 1,

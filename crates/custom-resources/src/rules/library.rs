@@ -26,10 +26,9 @@ pub fn named(name: &str) -> &'static [&'static Function] {
             ordered::FUNCTIONS,
         ];
         let mut by_name = BTreeMap::<_, Vec<_>>::new();
-        libraries
-            .into_iter()
-            .flatten()
-            .for_each(|function| by_name.entry(function.name).or_default().push(function));
+        for function in libraries.into_iter().flatten() {
+            by_name.entry(function.name).or_default().push(function);
+        }
         by_name
     });
     BY_NAME.get(name).map_or(&[], Vec::as_slice)

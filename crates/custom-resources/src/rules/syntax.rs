@@ -402,7 +402,8 @@ impl<'a> Lowering<'a> {
     ) -> Lowered {
         let range = self.lower(range)?;
         self.scope.extend(names);
-        let (filter, body) = (filter.map(|filter| self.lower(filter)).transpose()?, self.lower(body)?);
+        let filter = filter.map(|filter| self.lower(filter)).transpose()?;
+        let body = self.lower(body)?;
         self.scope.truncate(self.scope.len() - names.len());
         Ok(Expr::Loop(Box::new(Loop { fold, range, has_two_variables: names.len() == 2, filter, body })))
     }
@@ -434,7 +435,8 @@ fn unescape(identifier: &str) -> String {
         return word.into();
     }
     let escapes = [("__dash__", "-"), ("__dot__", "."), ("__slash__", "/"), ("__underscores__", "__")];
-    let (mut rest, mut name) = (identifier, String::new());
+    let mut rest = identifier;
+    let mut name = String::new();
     while let Some(next) = rest.chars().next() {
         let escape = escapes.into_iter().find(|(escape, _)| rest.starts_with(escape));
         let (written, meant) = escape.unwrap_or((&rest[..next.len_utf8()], &rest[..next.len_utf8()]));

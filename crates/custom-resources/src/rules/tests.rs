@@ -79,7 +79,8 @@ fn the_libraries_give_the_results_that_kubernetes_documents() {
 fn mistakes_are_named() {
     let deep = format!("{}1 == 1", "1 + ".repeat(1500));
     let chain = format!("self.text{} == ''", ".trim()".repeat(900));
-    let (long, brackets) = ("true && ".repeat(50_000) + "true", "[".repeat(2000) + &"]".repeat(2000));
+    let long = "true && ".repeat(50_000) + "true";
+    let brackets = "[".repeat(2000) + &"]".repeat(2000);
     for (rule, message) in [
         ("self.count == 4", "failed rule: self.count == 4"),
         ("self.absent == ''", "no such key: absent"),

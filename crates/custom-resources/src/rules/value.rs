@@ -352,7 +352,8 @@ impl<'a> Val<'a> {
     fn has_items_of(&self, other: &Val<'a>, meter: &Meter) -> Result<bool, Error> {
         let unordered = self.unordered_schema();
         if let (Some(node), Val::JsonList(..)) = (unordered, other) {
-            let (ours, theirs) = (self.by_identity(node, meter)?, other.by_identity(node, meter)?);
+            let ours = self.by_identity(node, meter)?;
+            let theirs = other.by_identity(node, meter)?;
             return every(ours.iter().zip(&theirs), |(a, b)| {
                 self.item(a.1, meter)?.equals(&other.item(b.1, meter)?, meter)
             });

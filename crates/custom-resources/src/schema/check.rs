@@ -23,7 +23,8 @@ pub fn check(open_api: &Value, path: &Path) -> Vec<Cause> {
     if !causes.is_empty() {
         return causes.into_vec();
     }
-    let (root, mut patterns) = (Node::root(open_api), Patterns::default());
+    let root = Node::root(open_api);
+    let mut patterns = Patterns::default();
     if keywords::check(open_api, path, &mut causes) {
         structure::check(open_api, path, &mut causes);
         check_patterns(&root, path, &mut patterns, &mut causes);
@@ -121,7 +122,9 @@ struct Defaults {
 impl Defaults {
     fn check(&mut self, node: &Node, in_metadata: bool, path: &Path, causes: &mut Causes) {
         if let Some((default, _)) = node.default_value() {
-            let (path, mut found, mut pruned) = (path.field("default"), Causes::default(), default.clone());
+            let path = path.field("default");
+            let mut found = Causes::default();
+            let mut pruned = default.clone();
             let removed = prune::prune(node, &mut pruned);
             if let Some(field) = removed.unknown.first().filter(|_| !in_metadata) {
                 causes.invalid(&path, default, &format!("has the unknown field {field}"));

@@ -33,12 +33,16 @@ fn walk(node: &Node, value: &mut Value, added_bytes: &mut usize) {
                 }
             }
             for (name, value) in fields {
-                node.child(name).into_iter().for_each(|child| walk(child, value, added_bytes));
+                for child in node.child(name) {
+                    walk(child, value, added_bytes);
+                }
             }
         }
         Value::Array(items) => {
             if let Some(child) = node.items() {
-                items.iter_mut().for_each(|item| walk(child, item, added_bytes));
+                for item in items.iter_mut() {
+                    walk(child, item, added_bytes);
+                }
             }
         }
         _ => {}

@@ -114,7 +114,8 @@ pub fn go_duration(text: &str) -> Option<i64> {
     if rest == "0" || rest.is_empty() {
         return (rest == "0").then_some(0);
     }
-    let (is_numeric, mut total) = (|c: char| c.is_ascii_digit() || c == '.', 0_i64);
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut total = 0_i64;
     while !rest.is_empty() {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let unit;
@@ -152,7 +153,8 @@ pub fn duration(text: &str) -> Option<i64> {
     if let Some(nanoseconds) = go_duration(text) {
         return Some(nanoseconds);
     }
-    let (mut rest, mut total) = (text, None::<i64>);
+    let mut rest = text;
+    let mut total = None::<i64>;
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
         let after = rest[start..].trim_start_matches(|c: char| c.is_ascii_digit());
         let count: i64 = rest[start..rest.len() - after.len()].parse().ok()?;
@@ -260,7 +262,8 @@ fn is_mac(text: &str) -> bool {
 }
 
 fn uuid_digits(text: &str) -> Option<Vec<u8>> {
-    let (mut rest, mut digits) = (text, Vec::new());
+    let mut rest = text;
+    let mut digits = Vec::new();
     for length in [8, 4, 4, 4, 12] {
         let after_dash = rest.strip_prefix('-').filter(|_| length != 8).unwrap_or(rest);
         let group;

@@ -173,9 +173,10 @@ pub fn demand(schema: &Value, keyword: &str, wanted: &str, by: &str, path: &Path
         return;
     }
     let why = format!("must be {wanted} {by}");
-    match is_set(&schema[keyword]) {
-        true => causes.invalid(&path.field(keyword), &schema[keyword], &why),
-        false => causes.required(&path.field(keyword), &why),
+    if is_set(&schema[keyword]) {
+        causes.invalid(&path.field(keyword), &schema[keyword], &why)
+    } else {
+        causes.required(&path.field(keyword), &why)
     }
 }
 
@@ -212,7 +213,8 @@ fn check_general(schema: &Value, place: Place, path: &Path, causes: &mut Causes)
 
 fn check_list_type(schema: &Value, path: &Path, causes: &mut Causes) {
     let Some(list_type) = schema[LIST_TYPE].as_str() else { return };
-    let (items, items_path) = (&schema["items"], path.field("items"));
+    let items = &schema["items"];
+    let items_path = path.field("items");
     demand(schema, "type", "array", "with x-kubernetes-list-type", path, causes);
     check_choice(schema, LIST_TYPE, &["atomic", "set", "map"], path, causes);
     let granular = match text(&items["type"]) {
@@ -229,7 +231,8 @@ fn check_list_type(schema: &Value, path: &Path, causes: &mut Causes) {
 }
 
 fn check_map_keys(schema: &Value, path: &Path, causes: &mut Causes) {
-    let (keys, keys_path) = (list(&schema[MAP_KEYS]), path.field(MAP_KEYS));
+    let keys = list(&schema[MAP_KEYS]);
+    let keys_path = path.field(MAP_KEYS);
     if !keys.is_empty() {
         demand(schema, LIST_TYPE, "map", "with x-kubernetes-list-map-keys", path, causes);
     }
@@ -241,7 +244,8 @@ fn check_map_keys(schema: &Value, path: &Path, causes: &mut Causes) {
     } else if keys.len() > MAX_MAP_KEYS {
         return causes.add(Reason::TooMany, &keys_path, &format!("may have at most {MAX_MAP_KEYS} keys"));
     }
-    let (items, items_path) = (&schema["items"], path.field("items"));
+    let items = &schema["items"];
+    let items_path = path.field("items");
     if items.is_null() {
         return causes.required(&items_path, "a list of type map needs a schema for its items");
     } else if items["type"] != "object" {
@@ -251,7 +255,8 @@ fn check_map_keys(schema: &Value, path: &Path, causes: &mut Causes) {
             "must be object in a list of type map",
         );
     }
-    let (mut seen, properties) = (BTreeSet::new(), items_path.field("properties"));
+    let mut seen = BTreeSet::new();
+    let properties = items_path.field("properties");
     for key in keys {
         if !seen.insert(text(key)) {
             causes.invalid(&keys_path, key, "is listed twice");

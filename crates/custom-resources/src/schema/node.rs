@@ -279,8 +279,10 @@ fn value_keywords(schema: &Value) -> Vec<Keyword> {
         keywords.extend(count(most).map(|limit| Keyword::AtMost(counted, limit)));
         keywords.extend(count(least).map(|limit| Keyword::AtLeast(counted, limit)));
     }
-    let (default, rules) = (&schema["default"], "x-kubernetes-validations");
-    let (above, below) = (schema["exclusiveMinimum"] == true, schema["exclusiveMaximum"] == true);
+    let default = &schema["default"];
+    let rules = "x-kubernetes-validations";
+    let above = schema["exclusiveMinimum"] == true;
+    let below = schema["exclusiveMaximum"] == true;
     let optional = [
         schema["pattern"].as_str().map(|source| Keyword::Pattern(Pattern::new(source))),
         schema["multipleOf"].as_f64().map(Keyword::MultipleOf),

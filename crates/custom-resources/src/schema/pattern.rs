@@ -80,7 +80,8 @@ fn positions(hir: &Hir) -> u64 {
 
 /// In Go, Perl classes are ASCII, a brace that starts no repetition is literal, and classes do not nest.
 fn translate(source: &str) -> Result<String, String> {
-    let (mut rest, mut out) = (source, String::new());
+    let mut rest = source;
+    let mut out = String::new();
     while let Some(next) = take(&mut rest) {
         match next {
             '\\' if rest.starts_with('Q') => {
@@ -145,9 +146,10 @@ fn escape(rest: &mut &str) -> Result<(String, bool), String> {
         'A' => "\\A",
         'z' => "\\z",
         'p' | 'P' | 'x' => {
-            let length = match rest.starts_with('{') {
-                true => rest.find('}').map(|end| end + 1),
-                false => Some(if letter == 'x' { 2 } else { 1 }),
+            let length = if rest.starts_with('{') {
+                rest.find('}').map(|end| end + 1)
+            } else {
+                Some(if letter == 'x' { 2 } else { 1 })
             };
             let (name, after) = length.and_then(|at| rest.split_at_checked(at)).ok_or("incomplete escape")?;
             *rest = after;

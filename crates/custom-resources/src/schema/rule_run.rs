@@ -42,7 +42,8 @@ impl Runner {
     }
 
     fn walk(&mut self, node: &Node, change: Change, path: &Path, causes: &mut Causes) {
-        let (old, new) = (change.old.filter(|old| !old.is_null()), change.new);
+        let old = change.old.filter(|old| !old.is_null());
+        let new = change.new;
         if !node.has_rules || new.is_null() {
             return;
         }
@@ -131,7 +132,8 @@ impl Runner {
 
 /// Converts a rule's `fieldPath` to the form of causes. `None` if it names no declared field.
 pub fn resolve_field_path(mut node: &Node, field_path: &str) -> Option<String> {
-    let (mut rest, mut resolved) = (field_path, String::new());
+    let mut rest = field_path;
+    let mut resolved = String::new();
     while !rest.is_empty() {
         let name;
         (name, rest) = match rest.strip_prefix("['") {

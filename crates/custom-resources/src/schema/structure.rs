@@ -109,7 +109,9 @@ fn check_branch(branch: &Value, skip_any_of: bool, path: &Path, causes: &mut Cau
     let present =
         ["default", "additionalProperties"].into_iter().filter(|keyword| !branch[keyword].is_null());
     let why = "cannot be used inside allOf, anyOf, oneOf or not; move it outside";
-    set.chain(present).for_each(|keyword| causes.forbidden(&path.field(keyword), why));
+    for keyword in set.chain(present) {
+        causes.forbidden(&path.field(keyword), why);
+    }
     each_child(branch, path, |edge, child, path| {
         if edge == Edge::Property("metadata") {
             causes.forbidden(path, why);

@@ -42,7 +42,8 @@ fn map_list(value: Value) -> Value {
 
 #[test]
 fn invalid_schemas_are_refused_by_field() {
-    let (text, number) = (json!({"type": "string"}), json!({"type": "integer"}));
+    let text = json!({"type": "string"});
+    let number = json!({"type": "integer"});
     let rule = ".x-kubernetes-validations[0]";
     for (spec, expected) in [
         (json!({}), "Required .type".to_string()),
@@ -206,8 +207,8 @@ fn unchanged_invalid_values_are_accepted() {
 #[test]
 fn transition_rules_see_the_item_with_the_same_key() {
     let grows = compiled(map_list(ruled(json!({"type": "integer"}), json!({"rule": "self > oldSelf"}))));
-    let (old, new) =
-        (json!([{"name": "a", "value": 2}]), json!([{"name": "b", "value": 1}, {"name": "a", "value": 2}]));
+    let old = json!([{"name": "a", "value": 2}]);
+    let new = json!([{"name": "b", "value": 1}, {"name": "a", "value": 2}]);
     assert_eq!(validated(&grows, None, new.clone()), "");
     assert_eq!(validated(&grows, Some(old), new), "Invalid spec[1].value");
     let rule = json!({"rule": "oldSelf.hasValue() || self == 0", "optionalOldSelf": true});

@@ -114,7 +114,9 @@ impl Validator {
         match (keyword, value) {
             (Keyword::Required(names), Value::Object(fields)) if self.spend(10 * names.len() as u64) => {
                 let missing = names.iter().filter(|name| !fields.contains_key(&***name));
-                missing.for_each(|name| causes.required(&path.field(name), ""));
+                for name in missing {
+                    causes.required(&path.field(name), "");
+                }
             }
             (Keyword::Closed, Value::Object(fields)) => {
                 for name in fields.keys().filter(|name| node.property(name).is_none()) {
@@ -159,7 +161,8 @@ impl Validator {
             _ => return,
         };
         // Every failure of allOf is reported, and comes first. Otherwise, only those of the closest branch are.
-        let (mut matched, mut reported) = (0, Causes::default());
+        let mut matched = 0;
+        let mut reported = Causes::default();
         for branch in branches {
             let mut found = Causes::default();
             self.walk(branch, None, value, path, &mut found);
@@ -257,7 +260,8 @@ pub fn embedded_resources(node: &Node, value: &Value, path: &Path, causes: &mut 
 
 fn embedded_type(resource: &Value, path: &Path, causes: &mut Causes) {
     for name in ["apiVersion", "kind"] {
-        let (path, value) = (path.field(name), &resource[name]);
+        let path = path.field(name);
+        let value = &resource[name];
         let is_kind = || names::problem(NameForm::ServiceLabel, &text(value).to_lowercase()).is_none();
         match value.as_str() {
             _ if value.is_null() => causes.required(&path, "an embedded resource needs it"),

@@ -78,7 +78,8 @@ pub(super) fn parse(mut request: Value) -> Result<(ContainerCreateBody, Vec<Stri
         .map_err(|error| format!("invalid create request: {error}"))?;
     let known = json!(body);
     let unknown = ["", "/HostConfig"].into_iter().flat_map(|place| {
-        let (fields, known) = (request.pointer(place).and_then(Value::as_object), known.pointer(place));
+        let fields = request.pointer(place).and_then(Value::as_object);
+        let known = known.pointer(place);
         fields
             .into_iter()
             .flatten()

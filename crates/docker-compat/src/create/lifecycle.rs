@@ -27,7 +27,9 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         }
     };
     draft.spec()["restartPolicy"] = json!(policy);
-    retries.into_iter().for_each(|count| draft.annotate(RETRIES, count));
+    for count in retries {
+        draft.annotate(RETRIES, count);
+    }
     if switch(&mut draft.host.auto_remove) {
         if policy != "Never" {
             return Err("--rm and --restart cannot be used together: omit one".into());

@@ -99,7 +99,9 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
     match set(&mut draft.config.user).map(|user| numbers(&user).ok_or(user)) {
         Some(Ok((user, group))) => {
             context["runAsUser"] = json!(user);
-            group.into_iter().for_each(|group| context["runAsGroup"] = json!(group));
+            for group in group {
+                context["runAsGroup"] = json!(group);
+            }
             if user > 0 {
                 context["runAsNonRoot"] = json!(true);
             }
@@ -180,17 +182,20 @@ fn device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> R
         return Err(format!("duplicate mount point {target}: remove the --device or the other mount"));
     }
     let push = |list: &mut Value, item| {
-        list.as_array_mut().into_iter().for_each(|list| list.push(Value::clone(item)))
+        for list in list.as_array_mut() {
+            list.push(Value::clone(item));
+        }
     };
-    let (source, mount) =
-        (json!({"name": volume, "hostPath": {"path": path}}), json!({"name": volume, "mountPath": target}));
+    let source = json!({"name": volume, "hostPath": {"path": path}});
+    let mount = json!({"name": volume, "mountPath": target});
     push(&mut draft.spec()["volumes"], &source);
     push(&mut draft.container()["volumeMounts"], &mount);
     Ok(Device { volume, permissions })
 }
 
 fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
-    let (host, mut limits) = (&mut draft.host, json!({}));
+    let host = &mut draft.host;
+    let mut limits = json!({});
     let period = positive(&mut host.cpu_period, "--cpu-period")?.unwrap_or(CPU_PERIOD);
     // -1 is no quota.
     let quota = set(&mut host.cpu_quota).and_then(|quota| u64::try_from(quota).ok());
@@ -204,7 +209,9 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
         limits["cpu"] = json!(format!("{}m", millis.max(1)));
     }
     let memory = positive(&mut host.memory, "--memory")?;
-    memory.into_iter().for_each(|bytes| limits["memory"] = json!(bytes.to_string()));
+    for bytes in memory {
+        limits["memory"] = json!(bytes.to_string());
+    }
     process.memory_swap = set(&mut host.memory_swap);
     if process
         .memory_swap
@@ -222,7 +229,9 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     process.cpuset_cpus = set(&mut host.cpuset_cpus);
     process.oom_score_adj =
         set(&mut host.oom_score_adj).map(|score| i32::try_from(score).unwrap_or(i32::MAX));
-    set(&mut host.pids_limit).into_iter().for_each(|limit| draft.annotate(PIDS_LIMIT, limit));
+    for limit in set(&mut host.pids_limit) {
+        draft.annotate(PIDS_LIMIT, limit);
+    }
     // Zero requests: a limit reserves nothing, so unused capacity stays available to other pods.
     draft.container()["resources"] = json!({"limits": limits, "requests": {"cpu": "0", "memory": "0"}});
     Ok(())

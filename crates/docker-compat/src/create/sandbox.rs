@@ -128,8 +128,8 @@ pub(crate) fn endpoint(
 /// `special` is the network mode of a container that has no address of its own.
 fn publish(draft: &mut Draft<'_>, special: Option<&String>) -> Result<(), String> {
     let mut bindings = draft.host.port_bindings.take().unwrap_or_default();
-    let (mut exposed, publish_all) =
-        (list(&mut draft.config.exposed_ports), switch(&mut draft.host.publish_all_ports));
+    let mut exposed = list(&mut draft.config.exposed_ports);
+    let publish_all = switch(&mut draft.host.publish_all_ports);
     match special {
         Some(_) if bindings.is_empty() && !publish_all => return Ok(()),
         Some(mode) if mode.starts_with("container:") => {
@@ -147,7 +147,9 @@ fn publish(draft: &mut Draft<'_>, special: Option<&String>) -> Result<(), String
         }
         None => {}
     }
-    bindings.values_mut().flatten().for_each(|all| move_to_ipv4(draft, all));
+    for all in bindings.values_mut().flatten() {
+        move_to_ipv4(draft, all);
+    }
     let mut addresses = bindings.values().flatten().flatten().filter_map(|one| one.host_ip.as_deref());
     if let Some(address) = addresses.find(|address| address.parse::<Ipv6Addr>().is_ok()) {
         return Err(format!(
@@ -180,7 +182,8 @@ fn move_to_ipv4(draft: &mut Draft<'_>, all: &mut Vec<PortBinding>) {
 /// The host name, `/etc/hosts` and `/etc/resolv.conf`.
 fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> {
     let hostname = set(&mut draft.config.hostname);
-    let (mut aliases, mut dns) = (Vec::new(), json!({}));
+    let mut aliases = Vec::new();
+    let mut dns = json!({});
     for text in list(&mut draft.host.extra_hosts) {
         match text.split_once(['=', ':']).map(|(name, address)| (name, address.trim_matches(['[', ']']))) {
             Some((name, "host-gateway")) if network::is_name(name) => sandbox.gateway_names.push(name.into()),

@@ -27,9 +27,12 @@ pub struct VolumeRequest {
 struct Mounts(Vec<Mount>);
 
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
-    let binds = list(&mut draft.host.binds).into_iter().map(|text| match text.starts_with(['.', '~']) {
-        true => Err(format!("invalid bind mount {text:?}: its source must be an absolute path")),
-        false => mounts::volume(&text, "/"),
+    let binds = list(&mut draft.host.binds).into_iter().map(|text| {
+        if text.starts_with(['.', '~']) {
+            Err(format!("invalid bind mount {text:?}: its source must be an absolute path"))
+        } else {
+            mounts::volume(&text, "/")
+        }
     });
     let long = list(&mut draft.host.mounts).into_iter().map(|mount| mounts::of_request(&mount));
     let mut tmpfs: Vec<_> = draft.host.tmpfs.take().into_iter().flatten().collect();
@@ -72,8 +75,8 @@ fn inherited(other: &Object) -> Vec<Mount> {
             Some(path) => Source::Host { path: path.into(), must_exist: false },
             None => Source::Named(volume["persistentVolumeClaim"]["claimName"].as_str()?.into()),
         };
-        let (read_only, sub_path) =
-            (mounted["readOnly"] == true, mounted["subPath"].as_str().map(String::from));
+        let read_only = mounted["readOnly"] == true;
+        let sub_path = mounted["subPath"].as_str().map(String::from);
         Some(Mount {
             read_only,
             sub_path,
@@ -143,8 +146,11 @@ impl Mounts {
 
     /// Writes the mounts into the pod, and returns the volumes that it needs.
     fn apply(self, pod: &mut Object, new_name: impl Fn() -> String) -> Result<Vec<VolumeRequest>, String> {
-        let (mut volumes, mut mounts, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut filled, mut tmpfs) = (Vec::new(), Vec::new());
+        let mut volumes = Vec::new();
+        let mut mounts = Vec::new();
+        let mut wanted = Vec::new();
+        let mut filled = Vec::new();
+        let mut tmpfs = Vec::new();
         for (number, mount) in self.0.into_iter().enumerate() {
             let is_anonymous = mount.source == Source::Anonymous;
             let id = format!("{}{number}", if is_anonymous { ANONYMOUS_PREFIX } else { "v" });

@@ -34,7 +34,9 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
         "LogConfig": {"Type": "json-file", "Config": logs},
     });
     for part in [access(pod, spec, process, mounts), namespaces(pod)] {
-        part.as_object().into_iter().flatten().for_each(|(name, value)| config[name] = value.clone());
+        for (name, value) in part.as_object().into_iter().flatten() {
+            config[name] = value.clone();
+        }
     }
     config
 }
@@ -81,7 +83,8 @@ fn apparmor_option(profile: &Value) -> Option<String> {
 }
 
 fn namespaces(pod: &Object) -> Value {
-    let (spec, sandbox) = (&pod.0["spec"], Sandbox::of(pod).unwrap_or_default());
+    let spec = &pod.0["spec"];
+    let sandbox = Sandbox::of(pod).unwrap_or_default();
     let mode = |field: &str, other: &Option<String>, own: &str| match other {
         Some(uid) => format!("container:{}", uid.replace('-', "")),
         None => if spec[field] == true { "host" } else { own }.into(),

@@ -46,8 +46,9 @@ pub(super) fn translate(
                 files.stored.insert((kind, key.clone()), external(context, kind, &name).map_err(failed)?);
                 continue;
             }
-            let (file, variable, content) =
-                (keys.text("file"), keys.text("environment"), keys.text("content"));
+            let file = keys.text("file");
+            let variable = keys.text("environment");
+            let content = keys.text("content");
             let source = file.as_deref().map(Source::File).or(variable.as_deref().map(Source::Variable));
             if let Some(source) = source.filter(|_| kind == "Secret") {
                 let option = match source {
@@ -116,7 +117,8 @@ pub(super) fn mount(draft: &mut Draft<'_>, pod: &mut Object) -> Result<(), Strin
                     mode = mode.map(|mode| mode | READABLE_BY_ALL);
                 }
             }
-            let (id, mode) = (format!("{section}-{number}"), mode.unwrap_or(READABLE_BY_ALL));
+            let id = format!("{section}-{number}");
+            let mode = mode.unwrap_or(READABLE_BY_ALL);
             let volume = match kind {
                 "Secret" => json!({"name": id, "secret": {"secretName": name, "defaultMode": mode}}),
                 _ => json!({"name": id, "configMap": {"name": name, "defaultMode": mode}}),

@@ -54,7 +54,8 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
             ));
         }
     }
-    let (spec, selector) = (&mut pod.0["spec"], json!({"matchLabels": draft.labels()}));
+    let spec = &mut pod.0["spec"];
+    let selector = json!({"matchLabels": draft.labels()});
     require(spec, rules);
     if keys.peek("max_replicas_per_node") == 1 {
         keys.take("max_replicas_per_node");

@@ -38,7 +38,9 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
         let published = published.transpose()?;
         let address = keys.text("host_ip").filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
         // These only describe the port.
-        ["name", "app_protocol"].into_iter().for_each(|key| drop(keys.take(key)));
+        for key in ["name", "app_protocol"] {
+            keys.take(key);
+        }
         if keys.take("mode") == "host" || address.is_some() {
             let published = published
                 .ok_or(format!("port {target} is published on one node: give it a published port"))?;
@@ -51,7 +53,9 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
         let name = format!("{protocol}-{number}");
         let mut port =
             json!({"name": name, "protocol": protocol.to_uppercase(), "port": number, "targetPort": target});
-        published.into_iter().for_each(|number| port["nodePort"] = json!(number));
+        for number in published {
+            port["nodePort"] = json!(number);
+        }
         // A file may list a port for IPv4 and for IPv6.
         if !ports.on_all_nodes.contains(&port) {
             ports.on_all_nodes.push(port);

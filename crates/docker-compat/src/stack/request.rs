@@ -74,7 +74,8 @@ pub(super) fn pod(
     let mut request = config(&mut draft.keys)?;
     let mut host = host_config(&mut draft.keys)?;
     let requests = resources(&mut draft.deploy, &mut host)?;
-    (host["Mounts"], host["PortBindings"]) = (mounts(draft)?, json!(ports));
+    host["Mounts"] = mounts(draft)?;
+    host["PortBindings"] = json!(ports);
     let endpoints = endpoints(draft)?;
     if !endpoints.is_empty()
         && host["DnsSearch"].is_null()
@@ -84,7 +85,8 @@ pub(super) fn pod(
         let own = host["DnsOptions"].as_array().into_iter().flatten().cloned();
         host["DnsOptions"] = own.chain([json!("ndots:0")]).collect();
     }
-    (request["Image"], request["HostConfig"]) = (json!(image), host);
+    request["Image"] = json!(image);
+    request["HostConfig"] = host;
     let (digest, config) = (draft.context.image)(image).unwrap_or_default();
     let context = create::Context {
         name: &plain(draft.name),
@@ -98,7 +100,9 @@ pub(super) fn pod(
         new_volume_name: &|| "anonymous".into(),
     };
     let create::Translation { mut pod, warnings, .. } = create::translate(request, &context)?;
-    warnings.iter().for_each(|warning| draft.warn(warning));
+    for warning in warnings.iter() {
+        draft.warn(warning);
+    }
     pod.metadata_mut().remove("name");
     pod.0["metadata"]["annotations"].as_object_mut().map(|all| all.remove(CONTAINER));
     if !digest.is_empty() {
@@ -106,7 +110,9 @@ pub(super) fn pod(
     }
     let container = &mut pod.0["spec"]["containers"][0];
     container["imagePullPolicy"] = json!("IfNotPresent");
-    requests.into_iter().for_each(|(name, amount)| container["resources"]["requests"][name] = json!(amount));
+    for (name, amount) in requests {
+        container["resources"]["requests"][name] = json!(amount);
+    }
     if !endpoints.is_empty() {
         Sandbox { links: links(&mut draft.keys), ..Sandbox::of(&pod)? }.store_with(&mut pod, Some(endpoints));
     }
@@ -188,10 +194,15 @@ fn host_config(keys: &mut Keys) -> Result<Value, String> {
 /// Adds the limits to `host`, and returns the requests.
 fn resources(deploy: &mut Keys, host: &mut Value) -> Result<Vec<(&'static str, String)>, String> {
     let mut resources = deploy.section("resources");
-    let (mut limits, mut reservations) = (resources.section("limits"), resources.section("reservations"));
-    limits.number("cpus")?.into_iter().for_each(|cpus| host["NanoCpus"] = nano_cpus(cpus));
+    let mut limits = resources.section("limits");
+    let mut reservations = resources.section("reservations");
+    for cpus in limits.number("cpus")? {
+        host["NanoCpus"] = nano_cpus(cpus);
+    }
     for (key, field) in [("memory", "Memory"), ("pids", "PidsLimit")] {
-        limits.number::<i64>(key)?.into_iter().for_each(|limit| host[field] = json!(limit));
+        for limit in limits.number::<i64>(key)? {
+            host[field] = json!(limit);
+        }
     }
     let cpu =
         reservations.number::<f64>("cpus")?.map(|cpus| ("cpu", format!("{}m", (cpus * 1000.0).round())));
@@ -204,8 +215,9 @@ fn mounts(draft: &mut Draft<'_>) -> Result<Value, String> {
             "Type": keys.take("type"), "Source": keys.take("source"), "Target": keys.take("target"),
             "ReadOnly": keys.take("read_only"), "Consistency": keys.take("consistency"),
         });
-        let (mut bind, mut volume, mut tmpfs) =
-            (keys.section("bind"), keys.section("volume"), keys.section("tmpfs"));
+        let mut bind = keys.section("bind");
+        let mut volume = keys.section("volume");
+        let mut tmpfs = keys.section("tmpfs");
         // Containers have no SELinux label.
         bind.take("selinux");
         if bind.take("create_host_path") == false {
@@ -248,7 +260,8 @@ fn volumes(draft: &mut Draft<'_>, pod: &mut Object) {
 
 /// The network with the default route and the published ports comes first.
 fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
-    let (stack, name) = (draft.context.name, draft.name);
+    let stack = draft.context.name;
+    let name = draft.name;
     let mut names = vec![name.into(), format!("{stack}_{name}"), format!("tasks.{name}")];
     names.extend(draft.keys.text("container_name"));
     let mut mac = draft.keys.text("mac_address");
@@ -260,7 +273,8 @@ fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
         aliases.dedup();
         let priority =
             [keys.number::<i64>("gw_priority")?, keys.number("priority")?].map(Option::unwrap_or_default);
-        let (address, mac) = (keys.number("ipv4_address")?, keys.text("mac_address"));
+        let address = keys.number("ipv4_address")?;
+        let mac = keys.text("mac_address");
         let endpoint = Endpoint { network: network.name.clone(), aliases, address, mac };
         all.push(((network.is_internal, std::cmp::Reverse(priority)), endpoint));
     }

@@ -74,7 +74,9 @@ pub(super) fn translate(
         }
         all.volumes.insert(key, name);
     }
-    objects.iter_mut().for_each(|object| object.set_label(STACK, context.name));
+    for object in objects.iter_mut() {
+        object.set_label(STACK, context.name);
+    }
     Ok(all)
 }
 

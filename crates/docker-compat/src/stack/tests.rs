@@ -40,7 +40,8 @@ fn a_service_is_a_deployment_with_its_name_in_each_network() {
         "networks": {"back": {"aliases": ["api"]}, "default": null}, "expose": ["80"], "stop_grace_period": "1m30s",
         "deploy": {"replicas": 3, "resources": {"limits": {"cpus": 0.5}, "reservations": {"memory": "1024"}}},
     }));
-    let (workload, pod) = (&stack.services[0].workload, template(&stack));
+    let workload = &stack.services[0].workload;
+    let pod = template(&stack);
     assert_eq!(stack.warnings, [""; 0]);
     assert_eq!(
         (workload.kind(), workload.name(), workload.int("/spec/replicas")),

@@ -25,7 +25,8 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
             return Err(format!("deploy.mode {mode} is not supported for a job: use replicated-job"));
         }
     };
-    let (scale, replicas) = (draft.keys.number::<u32>("scale")?, draft.deploy.number("replicas")?);
+    let scale = draft.keys.number::<u32>("scale")?;
+    let replicas = draft.deploy.number("replicas")?;
     let replicas = replicas.or(scale).unwrap_or(1);
     let has_volume =
         pod.list("/spec/volumes").iter().any(|volume| volume.get("persistentVolumeClaim").is_some());
@@ -82,7 +83,8 @@ fn restart(draft: &mut Draft<'_>) -> Result<(String, Option<i32>), String> {
 }
 
 fn job(spec: &mut Value, replicas: u32, retries: i32) {
-    (spec["completions"], spec["parallelism"]) = (json!(replicas), json!(replicas));
+    spec["completions"] = json!(replicas);
+    spec["parallelism"] = json!(replicas);
     spec["backoffLimit"] = json!(retries);
     // The loss of a node is not a failure of the job.
     let rule =
@@ -121,7 +123,9 @@ fn update(
         true => spec["strategy"] = rolling,
         false => spec["updateStrategy"] = rolling,
     }
-    keys.duration("delay")?.into_iter().for_each(|delay| spec["minReadySeconds"] = json!(delay.as_secs()));
+    for delay in keys.duration("delay")? {
+        spec["minReadySeconds"] = json!(delay.as_secs());
+    }
     if is_deployment && keys.peek("failure_action") == "rollback" {
         keys.take("failure_action");
         workload.set_annotation(ROLLBACK, "true");

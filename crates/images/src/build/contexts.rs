@@ -31,7 +31,8 @@ pub(super) fn root(path: &str) -> Result<Node, StepError> {
 impl Build<'_> {
     /// An image whose only layer is a named context.
     pub(super) fn draft_of_directory(&self, path: &str) -> Result<Draft, StepError> {
-        let (mut draft, tree) = (Draft::default(), sources::tree(root(path)?, &Ignore::default())?);
+        let mut draft = Draft::default();
+        let tree = sources::tree(root(path)?, &Ignore::default())?;
         let made = self.cached(&draft, json!(["CONTEXT", self.sum(&tree, false)?]), || {
             let entry = |node: Node| Entry::Copy { mode: node.stat.mode() & 0o7777, owner: (0, 0), node };
             Ok(self

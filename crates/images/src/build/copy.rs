@@ -45,7 +45,9 @@ impl Build<'_> {
         let items = self.items(step, scope, sources, &scratch)?;
         let is_directory =
             to == "." || to.ends_with('/') || to.ends_with("/.") || flag(step, scope, "parents")?.is_some();
-        let (to, chown, chmod) = (draft.path(to), flag(step, scope, "chown")?, flag(step, scope, "chmod")?);
+        let to = draft.path(to);
+        let chown = flag(step, scope, "chown")?;
+        let chmod = flag(step, scope, "chmod")?;
         self.cached(draft, json!(["COPY", items, to, is_directory, chown, chmod]), || {
             let mut placing = self.placing(draft, chown.as_deref(), chmod.as_deref())?;
             let is_directory =
@@ -83,7 +85,8 @@ impl Build<'_> {
 
     /// Creates the working directory if it is missing, owned by the current `USER`.
     pub(super) fn make_workdir(&self, draft: &Draft) -> Result<Made, StepError> {
-        let (path, user) = (draft.path(""), draft.text("User"));
+        let path = draft.path("");
+        let user = draft.text("User");
         self.cached(draft, json!(["WORKDIR", path, user]), || {
             let mut placing = self.placing(draft, Some(user), None)?;
             placing.directory(&path)?;
@@ -99,18 +102,22 @@ impl Build<'_> {
         sources: &[String],
         scratch: &StagedTree,
     ) -> Result<Vec<Item>, StepError> {
-        let (from, is_add) = (flag(step, scope, "from")?, step.keyword == "ADD");
+        let from = flag(step, scope, "from")?;
+        let is_add = step.keyword == "ADD";
         let is_set = |name| flag(step, scope, name).map(|value| value.map(|value| value != "false"));
-        let (unpacks, has_parents) = (is_set("unpack")?, is_set("parents")? == Some(true));
+        let unpacks = is_set("unpack")?;
+        let has_parents = is_set("parents")? == Some(true);
         let without =
             step.flag("exclude").map(|pattern| scope.word(pattern)).collect::<Result<Vec<_>, _>>()?;
         let without = Ignore::parse(&without.join("\n"))?;
         let item = |name: &Path, node, unpacks| -> io::Result<Item> {
-            let (tree, keeps_owners) = (sources::tree(node, &without)?, self.keeps_owners(from.as_deref()));
+            let tree = sources::tree(node, &without)?;
+            let keeps_owners = self.keeps_owners(from.as_deref());
             Ok(Item { name: clean(name), keeps_owners, unpacks, sum: self.sum(&tree, keeps_owners)?, tree })
         };
-        let (root, mut heredocs, mut items) =
-            (self.files_from(from.as_deref())?, step.heredocs.iter(), Vec::new());
+        let root = self.files_from(from.as_deref())?;
+        let mut heredocs = step.heredocs.iter();
+        let mut items = Vec::new();
         for (own, source) in (0..).map(|number: u32| number.to_string()).zip(sources) {
             if let Some(heredoc) = opener(source).and_then(|_| heredocs.next()) {
                 let text = if heredoc.expands { scope.heredoc(&heredoc.body)? } else { heredoc.body.clone() };
@@ -214,7 +221,8 @@ impl Placing<'_> {
 
     /// Copies a file to `to`, or a directory's contents into `to`.
     fn place(&mut self, tree: &Tree, to: &Path, keeps_owners: bool) -> Result<(), StepError> {
-        let (top, none) = (&tree[0].1, Path::new(""));
+        let top = &tree[0].1;
+        let none = Path::new("");
         if !top.stat.is_dir() {
             let (real, there) = self.root.resolve(to)?;
             return self.put(top, real, there.as_ref(), keeps_owners);

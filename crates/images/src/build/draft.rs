@@ -155,7 +155,8 @@ impl Draft {
 
     pub fn set_variable(&mut self, name: &str, value: &str) {
         self.args.remove(name);
-        let (mut lines, start) = (self.list("Env"), format!("{name}="));
+        let mut lines = self.list("Env");
+        let start = format!("{name}=");
         match lines.iter_mut().find(|line| line.starts_with(&start)) {
             Some(line) => *line = start + value,
             None => lines.push(start + value),

@@ -67,7 +67,8 @@ struct Mounts {
 
 impl Build<'_> {
     pub(super) fn run(&self, draft: &Draft, step: &Instruction, scope: &Scope) -> Result<Made, StepError> {
-        let (scratch, mut mounts) = (self.store.scratch()?, Mounts::default());
+        let scratch = self.store.scratch()?;
+        let mut mounts = Mounts::default();
         for (number, text) in step.flag("mount").enumerate() {
             self.mount(
                 draft,
@@ -127,7 +128,8 @@ impl Build<'_> {
         mounts: &mut Mounts,
     ) -> Result<(), StepError> {
         mounts.inputs.push(json!(options.0));
-        let (kind, from) = (options.get("type").unwrap_or("bind"), options.get("from"));
+        let kind = options.get("type").unwrap_or("bind");
+        let from = options.get("from");
         let mut target = options.get("target").map(|target| draft.path(target));
         let owner = (options.number("uid", 10, 0)?, options.number("gid", 10, 0)?);
         let source = match kind {
@@ -252,7 +254,8 @@ fn size(text: &str) -> Option<u64> {
 
 /// Copies through a tar archive, so that the files are the same as COPY would produce.
 fn copy(tree: Tree, to: &Path, keeps_owners: bool) -> io::Result<()> {
-    let (name, archive) = (Path::new(to.file_name().unwrap_or_default()), to.with_extension("tar"));
+    let name = Path::new(to.file_name().unwrap_or_default());
+    let archive = to.with_extension("tar");
     let entries = tree.into_iter().map(|(path, node)| {
         let entry = if keeps_owners {
             Entry::of(node)

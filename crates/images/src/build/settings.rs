@@ -14,18 +14,23 @@ impl Draft {
     }
 
     pub(super) fn set(&mut self, step: &Instruction) -> Result<(), String> {
-        let (scope, rest) = (self.scope(step.escape), step.rest.as_str());
+        let scope = self.scope(step.escape);
+        let rest = step.rest.as_str();
         match step.keyword {
             "ENV" => scope.pairs(rest)?.iter().for_each(|(name, value)| self.set_variable(name, value)),
             "LABEL" => {
-                scope.pairs(rest)?.iter().for_each(|(name, value)| self.insert("Labels", name, json!(value)))
+                for (name, value) in scope.pairs(rest)?.iter() {
+                    self.insert("Labels", name, json!(value));
+                }
             }
             "VOLUME" => scope.list(rest)?.iter().for_each(|path| self.insert("Volumes", path, json!({}))),
             "EXPOSE" => {
                 for word in scope.word(rest)?.split_whitespace() {
                     let ports = ports(word)
                         .ok_or(format!("invalid port {word}: use a form such as 80, 53/udp or 8000-8010"))?;
-                    ports.iter().for_each(|port| self.insert("ExposedPorts", port, json!({})));
+                    for port in ports.iter() {
+                        self.insert("ExposedPorts", port, json!({}));
+                    }
                 }
             }
             "MAINTAINER" => self.author = Some(rest.into()),

@@ -48,7 +48,8 @@ impl Sums {
 pub type Tree = Vec<(PathBuf, Node)>;
 
 pub fn tree(top: Node, without: &Ignore) -> io::Result<Tree> {
-    let (mut all, mut next) = (vec![(PathBuf::new(), top)], 0);
+    let mut all = vec![(PathBuf::new(), top)];
+    let mut next = 0;
     while let Some((path, node)) = all.get(next) {
         let inside = node.children()?.into_iter().map(|child| (path.join(child.name()), child));
         all.extend(inside.filter(|(path, _)| !without.hides(path)).collect::<Vec<_>>());
@@ -88,7 +89,8 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
 
 impl Build<'_> {
     pub(super) fn sum(&self, tree: &Tree, with_owners: bool) -> io::Result<Digest> {
-        let (mut hasher, now) = (Sha256::new(), self.machine.now().as_second());
+        let mut hasher = Sha256::new();
+        let now = self.machine.now().as_second();
         // Only a directory's contents are copied, so its own metadata is not hashed.
         for (path, node) in tree.iter().skip(usize::from(tree[0].1.stat.is_dir())) {
             let stat = &node.stat;

@@ -47,10 +47,12 @@ impl Document {
             return Err(refused("mediaType does not match the request's Content-Type"));
         }
         let guess = if document.manifests.is_some() { OCI_INDEX } else { OCI_MANIFEST };
-        document.media_type = match () {
-            () if !own.is_empty() => own,
-            () if known(said) => said.into(),
-            () => guess.into(),
+        document.media_type = if !own.is_empty() {
+            own
+        } else if known(said) {
+            said.into()
+        } else {
+            guess.into()
         };
         let is_index = [OCI_INDEX, DOCKER_INDEX].contains(&document.media_type.as_str());
         match (is_index, &document.manifests, &document.config, &document.layers) {

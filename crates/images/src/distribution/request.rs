@@ -98,7 +98,8 @@ impl Call {
                 })
             }
             ([name @ .., "blobs", "uploads", id], verb) => {
-                let (repository, id) = (repository(name)?, (*id).to_string());
+                let repository = repository(name)?;
+                let id = (*id).to_string();
                 match verb {
                     None if method == Method::PATCH => Ok(Call::Append { repository, id }),
                     Some(Verb::Get) => Ok(Call::UploadStatus { repository, id }),
@@ -192,7 +193,8 @@ mod tests {
     #[test]
     fn a_path_is_read_from_its_end() {
         let digest = Digest::of(b"");
-        let (repository, last) = ("blobs/tags/list/manifests".to_string(), Some("b".to_string()));
+        let repository = "blobs/tags/list/manifests".to_string();
+        let last = Some("b".to_string());
         let tags = Call::Tags { repository: repository.clone(), page: Page { count: Some(2), last } };
         assert_eq!(parsed(&Method::GET, &format!("/v2/{repository}/tags/list?n=2&last=b")), Ok(tags));
         let name = ManifestName::Digest(digest);

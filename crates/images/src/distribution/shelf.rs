@@ -33,7 +33,8 @@ impl Entry {
             return None;
         }
         let digest_at = |pointer: &str| image.text(pointer).parse::<Digest>().ok();
-        let (mut blobs, mut manifests) = (BTreeMap::new(), BTreeSet::new());
+        let mut blobs = BTreeMap::new();
+        let mut manifests = BTreeSet::new();
         for blob in image.list("/spec/blobs") {
             let digest = blob["digest"].as_str()?.parse().ok()?;
             blobs.insert(digest, blob["size"].as_u64()?);

@@ -45,14 +45,15 @@ impl Ignore {
 
 /// Parses a pattern in Docker's syntax, including `\` escapes, `[^…]`, and `**` within a name.
 pub fn pattern(text: &str) -> Result<Pattern, String> {
-    let (mut out, mut chars) = (String::new(), text.chars().peekable());
+    let mut out = String::new();
+    let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         match c {
             '\\' => out += &Pattern::escape(&chars.next().unwrap_or(c).to_string()),
             '^' if out.ends_with('[') => out.push('!'),
             '*' if chars.next_if_eq(&'*').is_some() => {
-                let (begins, ends) =
-                    (out.is_empty() || out.ends_with('/'), chars.peek().is_none_or(|c| *c == '/'));
+                let begins = out.is_empty() || out.ends_with('/');
+                let ends = chars.peek().is_none_or(|c| *c == '/');
                 out += if begins && ends {
                     "**"
                 } else if begins {

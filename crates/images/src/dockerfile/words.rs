@@ -14,7 +14,8 @@ pub type Variables = BTreeMap<String, String>;
 
 /// Splits off the first word, unexpanded, from the rest. Whitespace within quotes does not end a word.
 pub fn first(text: &str, escape: char) -> (&str, &str) {
-    let (mut quote, mut is_escaped) = (None, false);
+    let mut quote = None;
+    let mut is_escaped = false;
     for (at, c) in text.char_indices() {
         match c {
             _ if std::mem::take(&mut is_escaped) => {}
@@ -163,7 +164,8 @@ fn replaced(mut value: &str, pattern: &str, new: &str, all: bool) -> String {
             out.push(c);
             value = &value[c.len_utf8()..];
         } else if all {
-            (out, value) = (out + new, rest);
+            out = out + new;
+            value = rest;
         } else {
             return out + new + rest;
         }

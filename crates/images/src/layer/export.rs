@@ -68,7 +68,8 @@ struct Export<W: Write> {
 
 impl<W: Write> Export<W> {
     fn tree(&mut self, file: OwnedFd, path: &Path, depth: usize) -> io::Result<()> {
-        let (is_of_kernel, file) = (is_of_kernel(&file)?, File::from(file));
+        let is_of_kernel = is_of_kernel(&file)?;
+        let file = File::from(file);
         let stat = file.metadata().map_err(at(path))?;
         let file = OwnedFd::from(file);
         match is_of_kernel {
@@ -102,14 +103,16 @@ impl<W: Write> Export<W> {
         let header = |kind| {
             header(kind, stat.mode() & 0o7777, (stat.uid(), stat.gid()), stat.mtime().max(0).cast_unsigned())
         };
-        let (tar, inode) = (&mut self.tar, (stat.dev(), stat.ino()));
+        let tar = &mut self.tar;
+        let inode = (stat.dev(), stat.ino());
         match stat.file_type() {
             kind if kind.is_dir() => {
                 tar.append_data(&mut header(EntryType::Directory), path.join(""), io::empty())
             }
             kind if kind.is_fifo() => tar.append_data(&mut header(EntryType::Fifo), path, io::empty()),
             kind if kind.is_symlink() => {
-                let (mut header, target) = (header(EntryType::Symlink), readlinkat(file, "")?);
+                let mut header = header(EntryType::Symlink);
+                let target = readlinkat(file, "")?;
                 // Unlike `append_link`, this does not normalize the target.
                 match header.set_link_name_literal(target.as_encoded_bytes()) {
                     Ok(()) => tar.append_data(&mut header, path, io::empty()),
@@ -131,7 +134,8 @@ impl<W: Write> Export<W> {
                 tar.append_pax_extensions(
                     keys.iter().zip(&xattrs).map(|(key, (_, value))| (key.as_str(), &value[..])),
                 )?;
-                let (mut header, mut bytes) = (header(EntryType::Regular), opened.take(stat.len()));
+                let mut header = header(EntryType::Regular);
+                let mut bytes = opened.take(stat.len());
                 header.set_size(stat.len());
                 tar.append_data(&mut header, path, &mut bytes)?;
                 match bytes.limit() {

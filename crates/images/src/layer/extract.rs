@@ -112,7 +112,8 @@ impl Extract<'_> {
             }),
             EntryType::Link => {
                 let first = self.checked(Path::new(&target()?))?;
-                let (from, first) = (self.parent(&first)?, first.file_name().unwrap_or_default());
+                let from = self.parent(&first)?;
+                let first = first.file_name().unwrap_or_default();
                 replace(&parent, name, |new| Ok(linkat(&from, first, &parent, new, AtFlags::empty())?))
             }
             _ => Err(io::Error::other("unknown type of archive entry")),
@@ -344,7 +345,8 @@ mod tests {
     #[test]
     fn an_incomplete_file_replaces_nothing_and_a_complete_one_is_not_setuid() {
         let directory = tempfile::tempdir().unwrap();
-        let (top, whole) = (directory.path().join("top"), archive(&[(EntryType::Regular, "top", "new")]));
+        let top = directory.path().join("top");
+        let whole = archive(&[(EntryType::Regular, "top", "new")]);
         fs::write(&top, "old").unwrap();
         assert!(download(&whole[..514], directory.path()).is_err());
         assert_eq!(

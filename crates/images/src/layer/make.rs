@@ -47,7 +47,9 @@ pub(super) fn file(
 /// Writes runs of zeros as holes, because a sparse file is expanded in an archive and may be far larger than
 /// the disk.
 pub(super) fn fill(file: &mut File, bytes: &mut impl Read) -> io::Result<u64> {
-    let (mut buffer, mut length, mut ends_in_hole) = ([0; 32 << 10], 0, false);
+    let mut buffer = [0; 32 << 10];
+    let mut length = 0;
+    let mut ends_in_hole = false;
     loop {
         let count = match bytes.read(&mut buffer) {
             Ok(0) => break,

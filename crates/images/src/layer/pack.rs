@@ -49,7 +49,8 @@ pub fn xattrs(node: &Node) -> io::Result<Vec<(OsString, Vec<u8>)>> {
 }
 
 pub fn write<W: Write>(entries: &Entries, to: W) -> io::Result<W> {
-    let (mut tar, mut linked) = (Builder::new(to), BTreeMap::new());
+    let mut tar = Builder::new(to);
+    let mut linked = BTreeMap::new();
     for (path, entry) in entries {
         let name = path.file_name().unwrap_or_default();
         let written = match entry {
@@ -100,7 +101,8 @@ fn copy(
         }
         kind if kind.is_fifo() => tar.append_data(&mut header(EntryType::Fifo), path, io::empty()),
         kind if kind.is_symlink() => {
-            let (mut header, target) = (header(EntryType::Symlink), node.target()?);
+            let mut header = header(EntryType::Symlink);
+            let target = node.target()?;
             // Store the target verbatim if it fits in the header.
             match header.set_link_name_literal(target.as_encoded_bytes()) {
                 Ok(()) => tar.append_data(&mut header, path, io::empty()),
@@ -108,7 +110,8 @@ fn copy(
             }
         }
         kind if kind.is_file() => {
-            let (mut header, mut bytes) = (header(EntryType::Regular), node.open()?.take(node.stat.len()));
+            let mut header = header(EntryType::Regular);
+            let mut bytes = node.open()?.take(node.stat.len());
             header.set_size(node.stat.len());
             tar.append_data(&mut header, path, &mut bytes)?;
             if bytes.limit() == 0 {

@@ -23,7 +23,8 @@ impl<'a, R> Padded<'a, R> {
 
 impl<R: Read> Read for Padded<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let (mut count, is_data) = (self.inner.read(buffer)?, self.between_entries.get().is_none());
+        let mut count = self.inner.read(buffer)?;
+        let is_data = self.between_entries.get().is_none();
         if count == 0 && !is_data {
             count = buffer.len().min(self.block_end.saturating_sub(self.position) as usize);
             buffer[..count].fill(0);

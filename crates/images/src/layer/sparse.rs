@@ -29,7 +29,9 @@ pub(super) struct Expanded<R> {
 
 impl<R: Read> Expanded<R> {
     pub fn new(mut data: R, size: u64) -> io::Result<Self> {
-        let (mut read, mut parts, mut end) = (0, VecDeque::new(), 0);
+        let mut read = 0;
+        let mut parts = VecDeque::new();
+        let mut end = 0;
         let count = number(&mut data, &mut read)?;
         if count > PARTS_MAX {
             return Err(malformed());

@@ -93,7 +93,8 @@ impl<'a> Tree<'a> {
 
     /// Resolves the symlinks in a directory path. Creates missing directories if `makes` is set.
     fn resolve(&mut self, path: &Path, makes: bool) -> io::Result<PathBuf> {
-        let (mut real, mut links) = (PathBuf::new(), 0);
+        let mut real = PathBuf::new();
+        let mut links = 0;
         let mut rest: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
         while let Some(name) = rest.pop() {
             match name.as_encoded_bytes() {

@@ -66,7 +66,9 @@ impl Node {
     }
 
     pub fn child(&self, name: &OsStr) -> io::Result<Option<Node>> {
-        let (path, mut layers, mut top) = (self.path.join(name), Vec::new(), None);
+        let path = self.path.join(name);
+        let mut layers = Vec::new();
+        let mut top = None;
         if path.iter().count() > DEPTH_MAX {
             return Err(Errno::ENAMETOOLONG.into());
         }
@@ -75,8 +77,8 @@ impl Node {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 found => File::from(found?).metadata()?,
             };
-            let (is_whiteout, is_dir) =
-                (stat.file_type().is_char_device() && stat.rdev() == 0, stat.is_dir());
+            let is_whiteout = stat.file_type().is_char_device() && stat.rdev() == 0;
+            let is_dir = stat.is_dir();
             if is_whiteout || top.is_some() && !is_dir {
                 break;
             }
@@ -112,7 +114,9 @@ impl Node {
 
     /// Resolves a path from this root. Returns the resolved path and the file there, if any.
     pub fn resolve(&self, path: &Path) -> io::Result<(PathBuf, Option<Node>)> {
-        let (mut real, mut way, mut links) = (PathBuf::new(), Vec::<Option<Node>>::new(), 0);
+        let mut real = PathBuf::new();
+        let mut way = Vec::<Option<Node>>::new();
+        let mut links = 0;
         let mut rest: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
         while let Some(name) = rest.pop() {
             match name.as_encoded_bytes() {

@@ -22,7 +22,8 @@ pub fn of(headers: &HeaderMap) -> Option<Challenge> {
 
 /// Returns the first supported challenge in the header.
 pub fn parse(header: &str) -> Option<Challenge> {
-    let (mut scheme, mut parameters) = (String::new(), Vec::new());
+    let mut scheme = String::new();
+    let mut parameters = Vec::new();
     for part in parts(header) {
         let (begins, rest) = match part.split_once(' ') {
             // "Bearer realm=…": a scheme before its first parameter.
@@ -34,7 +35,8 @@ pub fn parse(header: &str) -> Option<Challenge> {
             if let Some(found) = challenge(&scheme, &parameters) {
                 return Some(found);
             }
-            (scheme, parameters) = (next.to_lowercase(), Vec::new());
+            scheme = next.to_lowercase();
+            parameters = Vec::new();
         }
         if let Some((name, value)) = rest.split_once('=') {
             parameters.push((name.trim().to_lowercase(), unquoted(value.trim())));
@@ -45,7 +47,10 @@ pub fn parse(header: &str) -> Option<Challenge> {
 
 /// Splits at commas outside quotes.
 fn parts(header: &str) -> Vec<&str> {
-    let (mut parts, mut from, mut quoted, mut escaped) = (Vec::new(), 0, false, false);
+    let mut parts = Vec::new();
+    let mut from = 0;
+    let mut quoted = false;
+    let mut escaped = false;
     for (at, c) in header.char_indices() {
         match c {
             _ if escaped => escaped = false,
@@ -93,7 +98,8 @@ mod tests {
     #[test]
     fn challenges_are_read_with_commas_in_their_values() {
         let bearer = |realm: &str, service: Option<&str>, scope: Option<&str>| {
-            let (service, scope) = (service.map(String::from), scope.map(String::from));
+            let service = service.map(String::from);
+            let scope = scope.map(String::from);
             Some(Challenge::Bearer { realm: realm.into(), service, scope })
         };
         for (header, meant) in [

@@ -222,9 +222,10 @@ impl Http {
         sent.store(0, Ordering::Relaxed);
         let (sender, body) = Channel::<Bytes, io::Error>::new(4);
         let request = request.header(CONTENT_LENGTH, size).body(body.boxed()).map_err(malformed)?;
-        let (mut answer, mut feeding) =
-            (std::pin::pin!(ask(request)), std::pin::pin!(feed(file, sender, sent)));
-        let (mut before, mut fed) = (0, false);
+        let mut answer = std::pin::pin!(ask(request));
+        let mut feeding = std::pin::pin!(feed(file, sender, sent));
+        let mut before = 0;
+        let mut fed = false;
         loop {
             let patience = if fed { SETTLING } else { SILENCE };
             tokio::select! {
@@ -244,7 +245,8 @@ impl Http {
 
 /// Streams a file into a request body, counting the bytes in `sent`.
 async fn feed(file: File, mut to: Sender<Bytes, io::Error>, sent: &AtomicU64) {
-    let (mut file, mut buffer) = (tokio::fs::File::from_std(file), vec![0; 128 << 10]);
+    let mut file = tokio::fs::File::from_std(file);
+    let mut buffer = vec![0; 128 << 10];
     loop {
         match file.read(&mut buffer).await {
             Ok(0) => return,
@@ -290,7 +292,8 @@ impl<'a> Paced<'a> {
             let Ok(bytes) = frame.into_data() else { continue };
             self.came += bytes.len() as u64;
             if self.came >= LEAST {
-                (self.came, self.time) = (0, Box::pin(sleep(LEAST_IN)));
+                self.came = 0;
+                self.time = Box::pin(sleep(LEAST_IN));
             }
             return Ok(Some(bytes));
         }
@@ -299,7 +302,8 @@ impl<'a> Paced<'a> {
 
 /// Reads a whole body. Fails if it is larger than `limit` bytes.
 pub async fn whole(body: Incoming, at: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
-    let (mut bytes, mut body) = (Vec::new(), Paced::new(body, at));
+    let mut bytes = Vec::new();
+    let mut body = Paced::new(body, at);
     while let Some(piece) = body.piece().await? {
         bytes.extend_from_slice(&piece);
         if bytes.len() as u64 > limit {
@@ -340,14 +344,12 @@ fn cause(error: &dyn std::error::Error) -> String {
         deepest = source;
     }
     let text = deepest.to_string();
-    match () {
-        () if text.contains("InvalidContentType") => {
-            "the server does not use TLS: to use plain HTTP, set an http:// URL in its hosts.toml".into()
-        }
-        () if text.contains("invalid HTTP version") => {
-            "the server does not use plain HTTP: if it uses TLS, set an https:// URL in its hosts.toml".into()
-        }
-        () => text,
+    if text.contains("InvalidContentType") {
+        "the server does not use TLS: to use plain HTTP, set an http:// URL in its hosts.toml".into()
+    } else if text.contains("invalid HTTP version") {
+        "the server does not use plain HTTP: if it uses TLS, set an https:// URL in its hosts.toml".into()
+    } else {
+        text
     }
 }
 

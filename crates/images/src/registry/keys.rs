@@ -63,7 +63,8 @@ impl Key {
     /// Whether the credentials apply to this registry and repository path.
     pub fn fits(&self, registry: &str, path: &str) -> bool {
         let (host, prefix) = self.place.split_once('/').unwrap_or((&self.place, ""));
-        let (patterns, parts) = (host.split(['.', ':']), registry.split(['.', ':']));
+        let patterns = host.split(['.', ':']);
+        let parts = registry.split(['.', ':']);
         let is_host = patterns.clone().count() == parts.clone().count()
             && patterns.zip(parts).all(|(pattern, part)| is_like(pattern, part));
         is_host
@@ -81,7 +82,9 @@ fn keys(entries: BTreeMap<String, Entry>) -> Vec<Key> {
 }
 
 fn key(place: &str, entry: Entry) -> Option<Key> {
-    let (mut user, mut password, mut identity) = (entry.username, entry.password, entry.identitytoken);
+    let mut user = entry.username;
+    let mut password = entry.password;
+    let mut identity = entry.identitytoken;
     if user == TOKEN_USER && identity.is_empty() {
         identity = std::mem::take(&mut password);
     }

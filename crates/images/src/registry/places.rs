@@ -76,7 +76,8 @@ struct Options {
 
 /// Mirrors first, then the registry itself.
 pub fn places(directory: &Path, registry: &str) -> Result<Vec<Place>, PlacesError> {
-    let (own, default) = (directory.join(registry), directory.join("_default"));
+    let own = directory.join(registry);
+    let default = directory.join("_default");
     let places = match configured(&own, registry)? {
         Some(places) => return Ok(places),
         None => configured(&default, registry)?,

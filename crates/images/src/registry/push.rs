@@ -161,9 +161,8 @@ impl Registry {
         }
         let challenge = challenge::of(answer.headers())
             .ok_or_else(|| nonsense("the response has no supported authentication challenge"))?;
-        let refused = |error: RegistryError| match error.is_denial() {
-            true => RegistryError::NoSuchUser { registry: name.clone() },
-            false => error,
+        let refused = |error: RegistryError| {
+            if error.is_denial() { RegistryError::NoSuchUser { registry: name.clone() } } else { error }
         };
         let authorization = all.authorization(server, &challenge, Some(key)).await.map_err(refused)?;
         let headers = authorization.map(|value| (hyper::header::AUTHORIZATION, value));

@@ -53,7 +53,8 @@ impl Registry {
 
     pub(super) fn denied(&self, server: &Server) -> RegistryError {
         let registry = if server.place.is_mirror { server.place.authority() } else { &self.name };
-        let (registry, path) = (registry.to_string(), self.path.clone());
+        let registry = registry.to_string();
+        let path = self.path.clone();
         match (self.pushes, server.keys.is_empty()) {
             (false, true) => RegistryError::Anonymous { registry, path },
             (false, false) => RegistryError::Unauthorized { registry, path },

@@ -52,9 +52,10 @@ fn respond(request: &str, port: u16) -> Vec<u8> {
     let manifest_path = format!("/v2/team/app/manifests/{}", Digest::of(&manifest()));
     if let Some(query) = path.strip_prefix("/token?") {
         assert_eq!(query, "scope=repository:team/app:pull&service=a,%20b");
-        return match header("authorization") == Some("Basic dXNlcjpzZWNyZXQ=") {
-            true => answer("200 OK", br#"{"access_token": "T"}"#),
-            false => answer("401 Unauthorized", b""),
+        return if header("authorization") == Some("Basic dXNlcjpzZWNyZXQ=") {
+            answer("200 OK", br#"{"access_token": "T"}"#)
+        } else {
+            answer("401 Unauthorized", b"")
         };
     }
     if path == "/store" {

@@ -258,7 +258,8 @@ impl Load<'_> {
     /// The image of an entry of `index.json`, for each architecture that it offers. `docker save` lists all platforms of an
     /// index but includes only those that were pulled.
     fn variants(&self, entry: &Descriptor, architectures: &[String]) -> Result<Option<Loaded>, ArchiveError> {
-        let (mut found, mut missing) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut missing = None;
         for architecture in architectures {
             let Some(manifest) = self.choose(std::slice::from_ref(entry), architecture, INDEX_DEPTH_MAX)?
             else {
@@ -312,7 +313,8 @@ impl Load<'_> {
         let digest = descriptor.digest;
         let manifest = Manifest::parse(&digest, &self.document(descriptor)?)?;
         let config = ImageConfig::parse(&manifest.config.digest, &self.document(&manifest.config)?)?;
-        let (layers, diff_ids) = (manifest.layers.len(), config.diff_ids.len());
+        let layers = manifest.layers.len();
+        let diff_ids = config.diff_ids.len();
         if layers != diff_ids {
             return Err(ManifestError::LayerCount { digest, layers, diff_ids }.into());
         }
@@ -377,7 +379,9 @@ fn resolved(folder: &str, target: &str) -> String {
 
 fn copy_hashed(reader: &mut impl Read, path: &Path) -> Result<(Digest, u64), ArchiveError> {
     let mut file = File::create_new(path).map_err(ArchiveError::Store)?;
-    let (mut hasher, mut size, mut buffer) = (Sha256::new(), 0, vec![0; 128 << 10]);
+    let mut hasher = Sha256::new();
+    let mut size = 0;
+    let mut buffer = vec![0; 128 << 10];
     loop {
         let count = match reader.read(&mut buffer) {
             Ok(0) => break,

@@ -31,7 +31,8 @@ impl ImageStore {
         if entries.is_empty() {
             return Ok(None);
         }
-        let (mut upload, mut diff) = (self.upload()?, Sha256::new());
+        let mut upload = self.upload()?;
+        let mut diff = Sha256::new();
         let mut gzip = GzEncoder::new(Sink(|bytes: &[u8]| upload.write(bytes)), Compression::fast());
         let both = Sink(|bytes: &[u8]| {
             diff.update(bytes);
@@ -47,7 +48,8 @@ impl ImageStore {
     /// Stores a JSON document. Returns its digest and size.
     pub(crate) fn put_document(&self, document: &impl Serialize) -> io::Result<(Digest, u64)> {
         let bytes = serde_json::to_vec(document)?;
-        let (digest, size) = (Digest::of(&bytes), bytes.len() as u64);
+        let digest = Digest::of(&bytes);
+        let size = bytes.len() as u64;
         if !self.renew(&digest) {
             self.put(&digest, size, bytes.as_slice()).map_err(io::Error::other)?;
         }

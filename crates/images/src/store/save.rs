@@ -32,7 +32,9 @@ pub struct Saving {
 impl ImageStore {
     /// Plans an archive of these images. All their blobs must be in the store.
     pub fn save(&self, images: &[Saved]) -> Result<Saving, ManifestError> {
-        let (mut index, mut listed, mut blobs) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut index = Vec::new();
+        let mut listed = Vec::new();
+        let mut blobs = BTreeMap::new();
         for Saved { manifest: digest, names } in images {
             let (document, manifest) = self.with_manifest(digest)?;
             let kind = if manifest.media_type.is_empty() { OCI_MANIFEST } else { &manifest.media_type };
@@ -44,9 +46,10 @@ impl ImageStore {
                 }
                 entry
             };
-            match names.is_empty() {
-                true => index.push(described(None)),
-                false => index.extend(names.iter().map(|name| described(Some(name)))),
+            if names.is_empty() {
+                index.push(described(None));
+            } else {
+                index.extend(names.iter().map(|name| described(Some(name))));
             }
             let layers: Vec<String> = manifest.layers.iter().map(|layer| path(&layer.digest)).collect();
             listed

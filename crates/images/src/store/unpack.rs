@@ -51,7 +51,8 @@ impl ImageStore {
     pub fn unpacked(&self, manifest: &Digest) -> Result<(Vec<PathBuf>, ImageConfig), UnpackError> {
         let document = self.manifest(manifest)?;
         let config = self.config(&document)?;
-        let (layers, diff_ids) = (document.layers.len(), config.diff_ids.len());
+        let layers = document.layers.len();
+        let diff_ids = config.diff_ids.len();
         if layers != diff_ids {
             return Err(ManifestError::LayerCount { digest: *manifest, layers, diff_ids }.into());
         }
@@ -91,7 +92,8 @@ impl ImageStore {
 
     /// `below` lists the lower layers' directories, lowest first.
     fn unpack_layer(&self, blob: &Digest, ids: &LayerIds, below: &[PathBuf]) -> Result<PathBuf, UnpackError> {
-        let (blob, diff_id) = (*blob, ids.diff);
+        let blob = *blob;
+        let diff_id = ids.diff;
         let lock = self.unpacking().entry(diff_id).or_default().clone();
         let _one = lock.lock();
         let _last = Forget { store: self, diff_id: &diff_id, lock: &lock };
@@ -149,7 +151,8 @@ impl LayerIds {
     /// The possible directory names: for a layer that is independent of its lower layers, for one that
     /// depends on them, and the legacy name, which made no such distinction.
     pub fn names(&self) -> [String; 3] {
-        let (diff, chain) = (self.diff.hex(), self.chain.hex());
+        let diff = self.diff.hex();
+        let chain = self.chain.hex();
         [format!("diff-{diff}"), format!("chain-{chain}"), diff]
     }
 }

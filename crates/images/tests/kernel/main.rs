@@ -74,7 +74,8 @@ fn layers_show_what_the_same_archives_do_in_order() {
     let place = in_own_mounts();
     let store = ImageStore::open(&place.path().join("data")).unwrap();
     for seed in 0..60 {
-        let (mut model, mut random) = (Model::new(), model::Random(seed));
+        let mut model = Model::new();
+        let mut random = model::Random(seed);
         let layers: Vec<Vec<u8>> = (0..4).map(|_| model.random_layer(&mut random)).collect();
         let found = seen(place.path(), &store, &layers);
         model::compare(&found, &model.seen(), &format!("seed {seed}"));
@@ -124,7 +125,8 @@ fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
     let from = place.path().join("from");
     std::fs::create_dir(&from).unwrap();
     let long = "n".repeat(120);
-    let (sparse, odd) = (from.join(&long), from.join("odd"));
+    let sparse = from.join(&long);
+    let odd = from.join("odd");
     let file = std::fs::File::create(&sparse).unwrap();
     file.write_all_at(b"begin", 0).unwrap();
     file.write_all_at(b"middle", 20 << 20).unwrap();
@@ -135,7 +137,9 @@ fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
         ("user.lines", b"a\n\n=b\n".as_slice()),
         ("security.capability", b"\x01\0\0\x02\n\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"),
     ];
-    values.iter().for_each(|(name, value)| xattr::set(&odd, name, value).unwrap());
+    for (name, value) in values.iter() {
+        xattr::set(&odd, name, value).unwrap();
+    }
     for (format, more) in [("gnu", None), ("posix", Some("--xattrs-include=*"))] {
         let mut tar = std::process::Command::new("tar");
         tar.args(["--sparse", &format!("--format={format}"), "-c", "."]).args(more);
@@ -145,7 +149,8 @@ fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
         let (directories, _) = store.unpacked(&store_image(&store, &[archive.stdout])).unwrap();
         let unpacked = directories[0].join(&long);
         assert!(std::fs::read(&unpacked).unwrap() == std::fs::read(&sparse).unwrap(), "{format}");
-        let (found, wanted) = (unpacked.metadata().unwrap(), sparse.metadata().unwrap());
+        let found = unpacked.metadata().unwrap();
+        let wanted = sparse.metadata().unwrap();
         assert!(found.blocks() * 512 < 1 << 20, "{format}: {} blocks", found.blocks());
         if more.is_some() {
             assert_eq!(found.modified().unwrap(), wanted.modified().unwrap());

@@ -68,7 +68,8 @@ pub type Seen = BTreeMap<String, Node>;
 
 /// Lists a directory recursively.
 pub fn seen(root: &Path) -> Seen {
-    let (mut found, mut names) = (Seen::new(), BTreeMap::new());
+    let mut found = Seen::new();
+    let mut names = BTreeMap::new();
     let mut rest = vec![root.to_path_buf()];
     while let Some(directory) = rest.pop() {
         for entry in std::fs::read_dir(directory).unwrap().flatten() {
@@ -173,7 +174,8 @@ impl Model {
             let before = (self.names.clone(), self.files.len(), self.own.clone());
             let applied = fits && self.apply(entry);
             if !applied {
-                (self.names, self.own) = (before.0, before.2);
+                self.names = before.0;
+                self.own = before.2;
                 self.files.truncate(before.1);
             }
             paths.extend(Some(entry.path.clone()).filter(|_| applied && entry.what != What::Directory));
@@ -261,7 +263,8 @@ impl Model {
 
     /// Resolves the symlinks in a directory path, creating missing directories.
     fn resolve(&mut self, path: &str) -> Option<String> {
-        let (mut real, mut links) = (String::new(), 0);
+        let mut real = String::new();
+        let mut links = 0;
         let mut rest: Vec<String> = path.split('/').rev().map(String::from).collect();
         while let Some(name) = rest.pop() {
             if name.is_empty() {
@@ -286,7 +289,9 @@ impl Model {
                 }
                 Some(_) if self.own.contains(&here) => return None,
                 _ => {
-                    let (what, xattrs, first_name) = (What::Directory, BTreeMap::new(), String::new());
+                    let what = What::Directory;
+                    let xattrs = BTreeMap::new();
+                    let first_name = String::new();
                     self.insert(&here, Node { what, mode: 0o755, owner: 0, time: 0, xattrs, first_name });
                     real = here;
                 }

@@ -78,7 +78,8 @@ impl History {
         let delay = ORDER_BACK_OFF[self.failed_orders.min(ORDER_BACK_OFF.len() - 1)];
         let remaining = current.map(|current| current.not_after - now).filter(|remaining| *remaining > 0);
         self.delay(now, remaining.map_or(delay, |remaining| delay.min((remaining / 2).max(HOUR))));
-        (self.failed_orders, self.failed_setups) = (self.failed_orders + 1, 0);
+        self.failed_orders = self.failed_orders + 1;
+        self.failed_setups = 0;
         self.reason = "the previous order was interrupted".into();
     }
 
@@ -96,7 +97,8 @@ impl History {
         if let Some(oldest) = self.issued_at.iter().nth_back(MAX_DUPLICATES - 1) {
             self.retry_at = oldest + period;
         }
-        (self.failed_orders, self.retry_after) = (0, 0);
+        self.failed_orders = 0;
+        self.retry_after = 0;
         self.reason = format!(
             "{MAX_DUPLICATES} certificates for these names were issued recently, and CAs limit duplicates: check what \
              deletes or overwrites the Secret"
@@ -110,7 +112,8 @@ impl History {
     }
 
     fn delay(&mut self, now: i64, delay: i64) {
-        (self.updated_at, self.retry_at) = (now, now + delay);
+        self.updated_at = now;
+        self.retry_at = now + delay;
     }
 }
 

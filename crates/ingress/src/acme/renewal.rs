@@ -69,7 +69,8 @@ impl Certificate {
 
     pub fn renews_at(&self, window: Option<&Window>) -> i64 {
         let Some(window) = window else { return self.not_after - self.margin() };
-        let (start, end) = (window.start.as_second(), window.end.as_second());
+        let start = window.start.as_second();
+        let end = window.end.as_second();
         // Serial numbers are random, so this spreads renewals, and every leader picks the same time.
         let id = self.id.as_deref().unwrap_or("").bytes();
         let offset = id.fold(0, |offset, byte| (offset * 131 + i64::from(byte)) % (end - start).max(1));

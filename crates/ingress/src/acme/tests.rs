@@ -69,7 +69,8 @@ impl Mock {
     }
 
     fn answer(&self, request: &Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-        let (target, mut seen) = (request.uri().to_string(), self.seen.lock());
+        let target = request.uri().to_string();
+        let mut seen = self.seen.lock();
         let (status, headers, body) = (self.respond)(&target, &seen);
         seen.push(target);
         let response = Response::builder().status(status).header("replay-nonce", "n");
@@ -107,7 +108,8 @@ fn renewal_follows_the_ca_and_else_the_lifetime() {
 
 #[test]
 fn failing_orders_stay_below_the_limits_of_lets_encrypt() {
-    let (mut history, mut times) = (History::default(), Vec::new());
+    let mut history = History::default();
+    let mut times = Vec::new();
     while history.next_order_at() < 365 * DAY {
         let now = history.next_order_at();
         history.order_started(None, now);
@@ -136,7 +138,8 @@ fn new_settings_end_the_back_off_but_not_the_delay_of_the_ca() {
 
 #[test]
 fn duplicates_are_limited_and_regular_renewals_are_not() {
-    let (mut duplicates, mut regular) = (History::default(), History::default());
+    let mut duplicates = History::default();
+    let mut regular = History::default();
     for count in 0..3 {
         assert!(duplicates.next_order_at() <= count);
         duplicates.issued(&lasting(90), count);
@@ -147,21 +150,24 @@ fn duplicates_are_limited_and_regular_renewals_are_not() {
 
 #[test]
 fn only_an_overdue_certificate_is_ordered_without_a_self_check_and_only_three_times() {
-    let (mut history, current) = (History::default(), lasting(90));
+    let mut history = History::default();
+    let current = lasting(90);
     assert!(!history.may_order_unchecked(None, 0));
     assert_eq!(
         [74, 75, 90].map(|day| history.may_order_unchecked(Some(&current), day * DAY)),
         [false, true, false]
     );
-    (0..3).for_each(|_| history.order_started(Some(&current), 75 * DAY));
+    for _ in 0..3 {
+        history.order_started(Some(&current), 75 * DAY);
+    }
     assert!(!history.may_order_unchecked(Some(&current), 80 * DAY));
     assert!(history.retention_s(Some(&current), 75 * DAY) as i64 > 15 * DAY);
 }
 
 #[test]
 fn the_identifier_of_a_certificate_keeps_the_sign_byte_of_its_serial_number() {
-    let (key, mut fields) =
-        (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::new(["a.test".into()]).unwrap());
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut fields = rcgen::CertificateParams::new(["a.test".into()]).unwrap();
     fields.serial_number = Some(vec![0x87, 0x65, 0x43, 0x21].into());
     fields.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(b"key".into());
     fields.use_authority_key_identifier_extension = true;
@@ -192,7 +198,8 @@ fn no_proxy_and_loopback_are_direct_and_an_invalid_proxy_is_reported() {
 async fn renewal_information_is_used_if_valid_and_polled_as_the_ca_requests() {
     let (http, _) = Mock::start(Arc::new(|target, _| {
         let suggest = |start, end| json!({"suggestedWindow": {"start": start, "end": end}}).to_string();
-        let (early, late) = ("1970-01-02T00:00:00Z", "1970-01-03T01:00:00+01:00");
+        let early = "1970-01-02T00:00:00Z";
+        let late = "1970-01-03T01:00:00+01:00";
         match target {
             "/dir" => (200, vec![], directory()),
             "/without" => (200, vec![], "{}".into()),

@@ -44,7 +44,8 @@ impl Requests {
 
     /// Whether a request has been in flight since the last call with the same `seen`, which starts at 0.
     pub fn was_busy(&self, seen: &mut u64) -> bool {
-        let (is_busy, finished) = (self.is_busy(), self.0.finished.load(Relaxed));
+        let is_busy = self.is_busy();
+        let finished = self.0.finished.load(Relaxed);
         std::mem::replace(seen, finished) != finished || is_busy
     }
 }

@@ -48,10 +48,12 @@ fn one_regular_expression_enables_them_for_its_host() {
     let regex = ingress(&[("use-regex", "true")], &["a.test Prefix /x", "a.test Exact /y"]);
     for order in [[&plain, &regex], [&regex, &plain]] {
         let mut routes = Routes::default();
-        order.into_iter().for_each(|ingress| assert_eq!(add(&mut routes, ingress), ""));
-        ["/v12", "/a+b", "/X1", "/y"]
-            .into_iter()
-            .for_each(|path| assert!(routes.find("a.test", path).is_some(), "{path}"));
+        for ingress in order {
+            assert_eq!(add(&mut routes, ingress), "");
+        }
+        for path in ["/v12", "/a+b", "/X1", "/y"] {
+            assert!(routes.find("a.test", path).is_some(), "{path}");
+        }
         assert!(routes.find("b.test", "/v12").is_none() && routes.find("a.test", "/y/z").is_none());
     }
 }
@@ -61,7 +63,8 @@ fn a_default_backend_is_rewritten_like_the_root_path_of_its_rules() {
     for (target, rules, expected) in
         [("/", &[" Prefix /a"][..], None), ("/b", &[" Prefix /a"], Some("/b")), ("/b", &[], None)]
     {
-        let (mut routes, mut ingress) = (Routes::default(), ingress(&[("rewrite-target", target)], rules));
+        let mut routes = Routes::default();
+        let mut ingress = ingress(&[("rewrite-target", target)], rules);
         ingress.0["spec"]["defaultBackend"] = json!({"service": {"name": "rest"}});
         add(&mut routes, &ingress);
         assert_eq!(routes.find("", "/x").unwrap().rewrite.as_deref(), expected);

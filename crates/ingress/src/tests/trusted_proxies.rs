@@ -20,7 +20,8 @@ async fn behind(ranges: &str, headers: bool, protocol: bool, annotations: &[(&st
 
 /// The response, or nothing if the connection is reset.
 async fn exchange(front: &Front, parts: &[&[u8]]) -> String {
-    let (mut stream, mut response) = (front.send("").await, String::new());
+    let mut stream = front.send("").await;
+    let mut response = String::new();
     stream.set_nodelay(true).unwrap();
     for part in parts {
         let _ = stream.write_all(part).await;
@@ -100,8 +101,8 @@ async fn redirects_and_source_ranges_believe_only_trusted_proxies() {
 #[tokio::test]
 async fn proxy_protocol_headers_name_the_client_however_they_are_split() {
     let front = behind("127.0.0.1", false, true, &[]).await;
-    let (addresses, ipv6) =
-        ([192, 0, 2, 1, 192, 0, 2, 2], "2001:db8::1".parse::<std::net::Ipv6Addr>().unwrap().octets());
+    let addresses = [192, 0, 2, 1, 192, 0, 2, 2];
+    let ipv6 = "2001:db8::1".parse::<std::net::Ipv6Addr>().unwrap().octets();
     for (header, expected) in [
         (V1.to_vec(), origin("192.0.2.1", "http", 80)),
         (b"PROXY TCP6 2001:db8::1 ::1 1 443\r\n".to_vec(), origin("2001:db8::1", "https", 443)),

@@ -82,7 +82,8 @@ pub(super) fn rlimits(wanted: &Resources, host: &HostFacts) -> Result<Vec<PosixR
 }
 
 pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleError> {
-    let (wanted, host) = (&input.spec.resources, input.host);
+    let wanted = &input.spec.resources;
+    let host = input.host;
     let signed = |limit: u64| i64::try_from(limit).unwrap_or(i64::MAX);
     let mut resources = LinuxResources::default();
     resources.set_devices(Some(device_rules(input)?));
@@ -117,7 +118,8 @@ pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleErr
 fn device_rules(input: &BundleInput) -> Result<Vec<LinuxDeviceCgroup>, OciSpecError> {
     let all = LinuxDeviceCgroupBuilder::default().allow(input.spec.security.privileged).access("rwm").build();
     let granted = input.granted.iter().map(|granted| {
-        let (device, rule) = (&granted.device, LinuxDeviceCgroupBuilder::default().allow(true));
+        let device = &granted.device;
+        let rule = LinuxDeviceCgroupBuilder::default().allow(true);
         rule.typ(device.typ())
             .major(device.major())
             .minor(device.minor())
@@ -135,8 +137,9 @@ fn cpuset(list: &str, online: &str) -> Result<String, BundleError> {
         })
     }
     let is_online = |(first, last)| ranges(online).flatten().any(|(from, to)| from <= first && last <= to);
-    match online.is_empty() || ranges(list).all(|range| range.is_some_and(is_online)) {
-        true => Ok(list.into()),
-        false => Err(BundleError::NoSuchCpus { wanted: list.into(), online: online.into() }),
+    if online.is_empty() || ranges(list).all(|range| range.is_some_and(is_online)) {
+        Ok(list.into())
+    } else {
+        Err(BundleError::NoSuchCpus { wanted: list.into(), online: online.into() })
     }
 }

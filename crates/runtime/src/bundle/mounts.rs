@@ -70,7 +70,8 @@ impl BindMount {
     }
 
     fn is_below(&self, other: &Self) -> bool {
-        let (own, other) = (Path::new(&self.target), Path::new(&other.target));
+        let own = Path::new(&self.target);
+        let other = Path::new(&other.target);
         own != other && own.starts_with(other)
     }
 
@@ -115,8 +116,8 @@ pub(crate) fn late_mounts(input: &BundleInput) -> Result<LateMounts, BundleError
     for bind in &all {
         let is_covered = all.iter().any(|dev| dev.is_dev() && bind.is_below(dev));
         if bind.is_withheld() || bind.is_shared() || is_covered {
-            let (allows_devices, replaces) =
-                (allows_devices(input, bind), !bind.is_withheld() && !is_covered);
+            let allows_devices = allows_devices(input, bind);
+            let replaces = !bind.is_withheld() && !is_covered;
             late.binds.push(LateBind { bind: (*bind).clone(), allows_devices, replaces });
         } else if bind.propagation == Propagation::Private {
             let mut nested = all.iter().filter(|other| other.is_below(bind));
@@ -141,7 +142,8 @@ fn binds<'a>(input: &BundleInput<'a>) -> Result<Vec<&'a BindMount>, BundleError>
             None => valid.push(bind),
             Some(_) if bind.origin == Origin::Implicit => {}
             Some(outer) => {
-                let (target, shared) = (bind.target.clone(), outer.target.clone());
+                let target = bind.target.clone();
+                let shared = outer.target.clone();
                 return Err(BundleError::BelowShared { target, shared });
             }
         }

@@ -18,7 +18,8 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 const TERM: &str = "TERM=xterm";
 
 pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
-    let (spec, image) = (input.spec, input.image);
+    let spec = input.spec;
+    let image = input.image;
     let security = &spec.security;
     let user = user::resolve(input.root, security, &image.user)?;
     // The kernel reads the highest ID as "unchanged", which would leave the process as root.

@@ -35,7 +35,8 @@ fn config_of(change: impl FnOnce(&mut ContainerSpec, &mut HostFacts)) -> Result<
     };
     // A directory without /etc: the image has no user database.
     let root = OwnedFd::from(std::fs::File::open("/proc/self/ns").unwrap());
-    let (propagation, origin) = (Propagation::default(), Origin::HostPath);
+    let propagation = Propagation::default();
+    let origin = Origin::HostPath;
     let binds =
         [BindMount { source: "/src".into(), target: "/dst".into(), read_only: true, propagation, origin }];
     let config = config(&BundleInput {
@@ -106,7 +107,8 @@ fn swap_ulimits_and_cpus_follow_the_spec_and_the_host() {
             host.unified_cgroups = false;
             let limit = |name: &str| crate::spec::Rlimit { name: name.into(), soft: 5, hard: u64::MAX };
             spec.resources.rlimits = vec![limit("nofile"), limit("core")];
-            (spec.resources.memory_limit_bytes, spec.resources.swap_bytes) = (Some(100), swap_bytes);
+            spec.resources.memory_limit_bytes = Some(100);
+            spec.resources.swap_bytes = swap_bytes;
             spec.resources.cpuset = Some(cpuset.into());
             spec.resources.memory_reservation_bytes = Some(20);
             assert_eq!(host.unmet_limits(&spec.resources).len(), 2);

@@ -91,7 +91,12 @@ fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
     const ACCESS_MKNOD: i32 = 1;
     const TYPE_BLOCK: i32 = 1;
     const TYPE_CHARACTER: i32 = 2;
-    let (result, argument, access, kind, major, minor) = (0, 1, 2, 3, 4, 5);
+    let result = 0;
+    let argument = 1;
+    let access = 2;
+    let kind = 3;
+    let major = 4;
+    let minor = 5;
     let load = |register: u8, offset| instruction(LOAD_WORD, argument << 4 | register, offset, 0);
     let exit_with = |value| [instruction(SET, result, 0, value), instruction(0x95, 0, 0, 0)];
     let mut code = vec![load(access, 0), load(kind, 0), load(major, 4), load(minor, 8)];
@@ -123,6 +128,7 @@ fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
 
 /// The little-endian encoding, where `registers` has the source in its upper half and the destination in its lower.
 fn instruction(opcode: u8, registers: u8, offset: i16, value: i32) -> [u8; 8] {
-    let ([a, b], [c, d, e, f]) = (offset.to_le_bytes(), value.to_le_bytes());
+    let [a, b] = offset.to_le_bytes();
+    let [c, d, e, f] = value.to_le_bytes();
     [opcode, registers, a, b, c, d, e, f]
 }

@@ -59,10 +59,12 @@ impl Cgroups {
             directory.and_then(|directory| fs::read_to_string(directory.join(file)).ok()).unwrap_or_default()
         };
         let named = |v2, v1| if self.unified { v2 } else { v1 };
-        let (cpu, memory) = (read("cpu", "cpu.stat"), read("memory", "memory.stat"));
-        let (cpu_ns, throttled_ns) = match self.unified {
-            true => (field(&cpu, "usage_usec") * 1000, field(&cpu, "throttled_usec") * 1000),
-            false => (number(&read("cpuacct", "cpuacct.usage")), field(&cpu, "throttled_time")),
+        let cpu = read("cpu", "cpu.stat");
+        let memory = read("memory", "memory.stat");
+        let (cpu_ns, throttled_ns) = if self.unified {
+            (field(&cpu, "usage_usec") * 1000, field(&cpu, "throttled_usec") * 1000)
+        } else {
+            (number(&read("cpuacct", "cpuacct.usage")), field(&cpu, "throttled_time"))
         };
         let memory_bytes = number(&read("memory", named("memory.current", "memory.usage_in_bytes")));
         let limit = number(&read("memory", named("memory.max", "memory.limit_in_bytes")));

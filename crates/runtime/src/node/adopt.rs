@@ -75,7 +75,8 @@ async fn clear_unknown(inner: &Arc<Inner>, uid: &PodUid, paths: &PodPaths) {
     if let Ok(shim) = Shim::connect(&paths.run, |_| {}) {
         shim.kill().await;
     }
-    let (inner, uid_too) = (Arc::clone(inner), uid.clone());
+    let inner = Arc::clone(inner);
+    let uid_too = uid.clone();
     if let Err(error) = blocking(move || sandbox::clear(&inner, &uid_too)).await {
         tracing::error!(%uid, %error, "cannot clean up a pod's leftovers");
     }
@@ -115,7 +116,8 @@ fn apply(pod: &Pod, reports: Vec<ContainerReport>) {
 
 /// Connects the pod to the shim that listens in its run directory.
 pub(super) fn connect(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> io::Result<()> {
-    let (weak, uid) = (Arc::downgrade(inner), uid.clone());
+    let weak = Arc::downgrade(inner);
+    let uid = uid.clone();
     let shim = Shim::connect(&pod.paths.run, move |news| handle_shim_event(&weak, &uid, news))?;
     pod.set_shim(Some(Arc::new(shim)));
     Ok(())
@@ -124,7 +126,8 @@ pub(super) fn connect(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -> io::R
 /// Moves the pod's shim into its own cgroup. Shims started by older agents do not have one.
 pub(super) async fn move_shim_to_own_cgroup(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
     let Some(pid) = pod.shim().map(|shim| shim.pid) else { return };
-    let (inner, uid_too) = (Arc::clone(inner), uid.clone());
+    let inner = Arc::clone(inner);
+    let uid_too = uid.clone();
     if let Err(error) = blocking(move || inner.cgroups.take_shim(&uid_too, pid)).await {
         tracing::warn!(%uid, %error, "cannot move a shim out of the agent's cgroup: stopping the agent's systemd unit may kill its pod");
     }
@@ -154,7 +157,9 @@ async fn kill_remaining(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
         .into_iter()
         .filter(|_| spec.shared_pid || spec.host_pid || spec.joined.pid.is_some());
     for ended in containers.filter(|container| matches!(container.status, ContainerStatus::Exited(_))) {
-        let (inner, uid_too, name) = (Arc::clone(inner), uid.clone(), ended.name.clone());
+        let inner = Arc::clone(inner);
+        let uid_too = uid.clone();
+        let name = ended.name.clone();
         if let Err(error) = blocking(move || inner.cgroups.kill_container(&uid_too, &name)).await {
             tracing::warn!(%uid, container = %ended.name, %error, "cannot kill the remaining processes of an exited container");
         }
@@ -210,7 +215,8 @@ async fn handle_lost_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
         shim.kill().await;
     }
     pod.set_shim(None);
-    let (inner_too, uid_too) = (Arc::clone(inner), uid.clone());
+    let inner_too = Arc::clone(inner);
+    let uid_too = uid.clone();
     let killed = blocking(move || {
         inner_too.cgroups.kill_pod(&uid_too)?;
         inner_too.cgroups.remove_pod(&uid_too)

@@ -53,7 +53,8 @@ impl Runtime {
             return Err(ExecError::NotRunning);
         }
         let shim = pod.shim().ok_or(ExecError::NotRunning)?;
-        let ((stdout, their_stdout), (stderr, their_stderr)) = (open_pipe()?, open_pipe()?);
+        let (stdout, their_stdout) = open_pipe()?;
+        let (stderr, their_stderr) = open_pipe()?;
         let call = Call::Attach { name: name.clone(), stdin };
         let fds = match shim.call_with(call, &[their_stdout, their_stderr]).await {
             Ok((_, fds)) => fds,
@@ -70,14 +71,13 @@ impl Runtime {
             end: AttachedEnd { pod, name: name.clone(), attempt: state.attempt },
         };
         if let Some(input) = fds.into_iter().next() {
-            let pipe = match nix::unistd::isatty(&input).unwrap_or(false) {
-                true => {
-                    let terminal = Terminal(input);
-                    let pipe = terminal.input()?;
-                    attached.terminal = Some(terminal);
-                    pipe
-                }
-                false => pipe::Sender::from_owned_fd(input)?,
+            let pipe = if nix::unistd::isatty(&input).unwrap_or(false) {
+                let terminal = Terminal(input);
+                let pipe = terminal.input()?;
+                attached.terminal = Some(terminal);
+                pipe
+            } else {
+                pipe::Sender::from_owned_fd(input)?
             };
             attached.stdin = stdin.then(|| Input { pipe, shim, name: name.clone() });
         }

@@ -28,7 +28,9 @@ impl Runtime {
             io::Error::other("the container has no filesystem: it has not started, or its pod has terminated")
         };
         let pod = self.inner.find(uid).ok_or_else(gone)?;
-        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
+        let name = name.clone();
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
             let state = pod.container(&name).ok_or_else(gone)?;

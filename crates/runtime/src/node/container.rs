@@ -78,8 +78,11 @@ impl Runtime {
                 discard(&self.inner, &pod, &spec.name, spec.keeps_files).await?;
             }
         }
-        let (name, attempt, image) = (spec.name.clone(), spec.attempt, spec.image);
-        let (image_name, status) = (spec.image_name.clone(), ContainerStatus::Creating);
+        let name = spec.name.clone();
+        let attempt = spec.attempt;
+        let image = spec.image;
+        let image_name = spec.image_name.clone();
+        let status = ContainerStatus::Creating;
         pod.put(ContainerState { name: name.clone(), attempt, image, image_name, status });
         match run(&self.inner, &pod, uid, &spec).await {
             Ok(started) => {
@@ -96,13 +99,17 @@ impl Runtime {
     }
 
     pub async fn counters(&self, uid: &PodUid, name: &ContainerName) -> crate::cgroup::Counters {
-        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
+        let name = name.clone();
         blocking(move || inner.cgroups.counters(&uid, &name)).await
     }
 
     /// A container's current resource usage.
     pub async fn usage(&self, uid: &PodUid, name: &ContainerName) -> Usage {
-        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
+        let name = name.clone();
         blocking(move || inner.cgroups.usage(&uid, &name)).await
     }
 
@@ -113,7 +120,8 @@ impl Runtime {
         shares: u64,
         containers: Vec<(ContainerName, u64)>,
     ) -> Result<(), CgroupError> {
-        let (inner, uid) = (Arc::clone(&self.inner), uid.clone());
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
         blocking(move || {
             inner.cgroups.weigh_pod(&uid, shares)?;
             containers
@@ -174,7 +182,9 @@ impl Runtime {
         }
         // Some main processes survived SIGKILL. Kill everything else in their cgroups, and wait once more.
         for (name, _) in &left {
-            let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+            let inner = Arc::clone(&self.inner);
+            let uid = uid.clone();
+            let name = name.clone();
             blocking(move || inner.cgroups.kill_container(&uid, &name)).await.map_err(PrepareError::from)?;
         }
         tokio::time::timeout(KILL_WAIT, ends(&pod, &left)).await.map_err(|_| StopError::Unkillable)
@@ -337,7 +347,9 @@ async fn discard(
     keeps_files: bool,
 ) -> Result<(), PrepareError> {
     if let Some(shim) = pod.shim() {
-        let (inner_too, uid, name_too) = (Arc::clone(inner), pod.spec().uid, name.clone());
+        let inner_too = Arc::clone(inner);
+        let uid = pod.spec().uid;
+        let name_too = name.clone();
         blocking(move || inner_too.cgroups.remove_nested(&uid, &name_too)).await;
         let call = Call::Delete { name: name.clone(), limit_ms: inner.limit_ms() };
         match shim.call(call).await {
@@ -347,6 +359,8 @@ async fn discard(
             }
         }
     }
-    let (inner, spec, name) = (Arc::clone(inner), pod.spec(), name.clone());
+    let inner = Arc::clone(inner);
+    let spec = pod.spec();
+    let name = name.clone();
     blocking(move || prepare::discard(&inner, &spec, &name, keeps_files)).await
 }

@@ -84,14 +84,16 @@ fn take_excess(
     is_wanted: impl Fn(&DeletedPod) -> bool,
 ) -> Vec<DeletedPod> {
     pods.sort_by_key(|pod| Reverse(pod.removed_at));
-    let (mut bytes, mut count) = (0u64, 0);
+    let mut bytes = 0u64;
+    let mut count = 0;
     let mut stays = |pod: &DeletedPod| {
         // A time in the future, after the clock was corrected, must not keep logs forever.
         let age = Duration::from_nanos(now.nanos().abs_diff(pod.removed_at.nanos()));
         let total = bytes.saturating_add(pod.bytes);
         let stays = is_wanted(pod) && age < limits.age && count < limits.pods && total <= limits.bytes;
         if stays {
-            (bytes, count) = (total, count + 1);
+            bytes = total;
+            count = count + 1;
         }
         stays
     };
@@ -119,7 +121,8 @@ impl Runtime {
     /// Erases the kept logs that have expired or are no longer wanted. Returns the number of pods.
     pub async fn prune_deleted_logs(&self, is_wanted: impl Fn(&DeletedPod) -> bool) -> usize {
         let excess = self.inner.deleted.take_excess(self.inner.config.log_retention, is_wanted);
-        let (inner, count) = (Arc::clone(&self.inner), excess.len());
+        let inner = Arc::clone(&self.inner);
+        let count = excess.len();
         if count > 0 {
             blocking(move || erase(&inner.paths, &excess)).await;
         }
@@ -129,7 +132,8 @@ impl Runtime {
 
 /// Keeps the logs of a pod whose shim has exited. Blocks.
 pub(super) fn keep(inner: &Inner, state: PodState) {
-    let (limits, uid) = (inner.config.log_retention, state.spec.uid.clone());
+    let limits = inner.config.log_retention;
+    let uid = state.spec.uid.clone();
     if limits.age.is_zero() {
         return;
     }
@@ -182,16 +186,19 @@ fn trim(directory: &Path, last: u32) -> io::Result<u64> {
     crate::logs::prune(directory, last, None)?;
     let mut bytes = 0;
     for name in files::names(directory)? {
-        match name.ends_with(".log") || name.ends_with(".log.1") {
-            true => bytes += directory.join(name).symlink_metadata()?.len(),
-            false => files::remove_file(&directory.join(name))?,
+        if name.ends_with(".log") || name.ends_with(".log.1") {
+            bytes += directory.join(name).symlink_metadata()?.len();
+        } else {
+            files::remove_file(&directory.join(name))?
         }
     }
     Ok(bytes)
 }
 
 fn erase(paths: &Paths, pods: &[DeletedPod]) {
-    pods.iter().for_each(|pod| remove(&paths.deleted_pod(&pod.uid)));
+    for pod in pods.iter() {
+        remove(&paths.deleted_pod(&pod.uid));
+    }
 }
 
 /// A failed removal is retried at the next start.

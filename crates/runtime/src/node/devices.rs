@@ -43,7 +43,8 @@ pub(super) fn granted(wanted: &Device) -> Result<Vec<GrantedDevice>, PrepareErro
 
 /// Symlinks are not followed. A device that cannot be read has just been removed, and is left out.
 fn below(top: &Path) -> Vec<LinuxDevice> {
-    let (mut devices, mut directories) = (Vec::new(), vec![top.to_owned()]);
+    let mut devices = Vec::new();
+    let mut directories = vec![top.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
             let (Ok(name), Ok(file)) = (entry.file_name().into_string(), entry.metadata()) else { continue };

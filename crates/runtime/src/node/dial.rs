@@ -17,7 +17,8 @@ impl Runtime {
     /// Connects to a port of the pod's loopback.
     pub async fn dial(&self, uid: &PodUid, port: u16) -> io::Result<TcpStream> {
         let pod = self.inner.find(uid).ok_or_else(|| io::Error::other("no such pod on this node"))?;
-        let (inner, spec) = (Arc::clone(&self.inner), pod.spec());
+        let inner = Arc::clone(&self.inner);
+        let spec = pod.spec();
         let stream = blocking(move || namespaces::in_network(&inner.paths, &spec, || connect(port))).await?;
         stream.set_nonblocking(true)?;
         stream.set_nodelay(true)?;

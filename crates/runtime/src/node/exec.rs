@@ -73,7 +73,9 @@ impl Runtime {
         name: &ContainerName,
         exec: ExecSpec,
     ) -> Result<ExecSession, ExecError> {
-        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
+        let name = name.clone();
         #[expect(
             clippy::disallowed_methods,
             reason = "the task is awaited here, unless the caller is cancelled"
@@ -98,11 +100,13 @@ impl Inner {
         }
         let shim = pod.shim().ok_or(ExecError::NotRunning)?;
         let paths = pod.paths.container(name, state.attempt);
-        let (tty, cwd) = (exec.tty, exec.cwd.clone());
+        let tty = exec.tty;
+        let cwd = exec.cwd.clone();
         let (session, code) = shim.session();
         let end = ExecEnd { shim: Arc::clone(&shim), session, code: Some(code) };
         let process = paths.bundle.join(format!("exec-{session}.json"));
-        let (wants_input, write_to) = (exec.stdin, process.clone());
+        let wants_input = exec.stdin;
+        let write_to = process.clone();
         let (ours, theirs) = open_pipes(wants_input && !tty)?;
         blocking(move || write_process(&paths, &write_to, &exec)).await?;
         let limit_ms = self.limit_ms();

@@ -104,7 +104,9 @@ impl Runtime {
         name: &ContainerName,
     ) -> Result<FileSystem, FileSystemError> {
         let pod = self.inner.find(uid).ok_or(FileSystemError::NotRunning)?;
-        let (inner, uid, name) = (Arc::clone(&self.inner), uid.clone(), name.clone());
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
+        let name = name.clone();
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
             running(&inner, &pod, &uid, &name)
@@ -130,7 +132,8 @@ impl Runtime {
     /// Opens the files of a container in any state. The image is the recorded one, not that of `spec`.
     pub async fn files(&self, uid: &PodUid, spec: ContainerSpec) -> Result<FileSystem, FileSystemError> {
         let pod = self.inner.find(uid).ok_or(FileSystemError::NoFiles)?;
-        let (inner, uid) = (Arc::clone(&self.inner), uid.clone());
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
             match running(&inner, &pod, &uid, &spec.name) {

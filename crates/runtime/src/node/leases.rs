@@ -62,8 +62,9 @@ fn publish(inner: &Inner, deadlines: Deadlines) -> io::Result<()> {
     let mut command = Command::new(executable::path(&inner.executable));
     command.arg0("skein").args(["shim", guard::ARGUMENT]).env_clear().stdin(Stdio::null());
     let output = command.arg(&inner.paths.run).arg(&inner.config.cgroup_parent).output()?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
     }
 }

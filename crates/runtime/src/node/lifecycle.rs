@@ -62,7 +62,8 @@ impl Runtime {
     /// Prepares a container's root file system and volumes without a sandbox or a process. It is recorded like one
     /// that has exited, so its files can be read and written, and its first start keeps them.
     pub async fn create_container(&self, pod_spec: PodSpec, spec: ContainerSpec) -> Result<(), PrepareError> {
-        let (inner, uid) = (Arc::clone(&self.inner), pod_spec.uid.clone());
+        let inner = Arc::clone(&self.inner);
+        let uid = pod_spec.uid.clone();
         let pod = inner.find_or_insert(&uid, || Pod::new(pod_spec, inner.paths.pod(&uid)));
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
@@ -129,7 +130,8 @@ impl Runtime {
         let destination = process.clone();
         blocking(move || write_process(&paths, &destination, &exec)).await?;
         let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
-        let (session, limit_ms) = (DETACHED_SESSION, self.inner.limit_ms());
+        let session = DETACHED_SESSION;
+        let limit_ms = self.inner.limit_ms();
         let call = Call::Exec { name: name.clone(), session, process: process.clone(), limit_ms, tty: false };
         let started = shim.call_with(call, &[null()?, null()?, null()?]).await;
         files::remove_file(&process)?;

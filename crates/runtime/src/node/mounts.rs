@@ -161,7 +161,8 @@ pub(crate) fn unmount(target: &Path) -> io::Result<()> {
 /// The mount table escapes whitespace and backslashes as three octal digits.
 fn unescape(field: &[u8]) -> PathBuf {
     use std::os::unix::ffi::OsStringExt;
-    let (mut bytes, mut rest) = (Vec::new(), field);
+    let mut bytes = Vec::new();
+    let mut rest = field;
     while let Some((first, after)) = rest.split_first() {
         let octal = after.get(..3).filter(|_| *first == b'\\');
         let octal = octal.and_then(|digits| std::str::from_utf8(digits).ok());

@@ -29,7 +29,8 @@ impl Runtime {
     /// Fails the pending requests of a pod's NFS mounts whose servers are down, which discards unsent writes. A killed
     /// process that has such writes cannot exit otherwise.
     pub async fn abort_nfs_requests(&self, uid: &PodUid) {
-        let (inner, uid) = (Arc::clone(&self.inner), uid.clone());
+        let inner = Arc::clone(&self.inner);
+        let uid = uid.clone();
         blocking(move || abort(&inner, &uid)).await;
     }
 }
@@ -124,7 +125,8 @@ fn run(inner: &Inner, job: &Job) -> Result<(), String> {
 
 /// Reads the helper's output up to its last line.
 fn listen(mut output: ChildStdout) -> Result<(), String> {
-    let (mut said, mut chunk) = (Vec::new(), [0; 512]);
+    let mut said = Vec::new();
+    let mut chunk = [0; 512];
     let cut_short = loop {
         if said.ends_with(b"\n.\n") {
             break None;

@@ -92,15 +92,18 @@ pub(super) fn prepare(
     }
     make_directories(&pod_paths, &paths, spec).map_err(at("create the container's directories"))?;
     let stop_signal = spec.stop_signal.or(image.stop_signal).unwrap_or(libc::SIGTERM);
-    let (image_name, attempt) = (spec.image_name.clone(), spec.attempt);
+    let image_name = spec.image_name.clone();
+    let attempt = spec.attempt;
     let targets =
         spec.mounts.iter().map(|mount| &mount.target).chain(spec.devices.iter().map(|one| &one.target));
     let mounts = targets.chain(&spec.message_path).cloned().collect();
-    let (added_groups, keeps_files) = (spec.security.added_groups.clone(), spec.keeps_files);
+    let added_groups = spec.security.added_groups.clone();
+    let keeps_files = spec.keeps_files;
     let record =
         Record { attempt, image: spec.image, image_name, stop_signal, mounts, added_groups, keeps_files };
     durable::write_json(&paths.record(), &record).map_err(at("record the container"))?;
-    let (logs, (size, count)) = (pod_paths.logs(&spec.name), inner.log_limits(spec));
+    let logs = pod_paths.logs(&spec.name);
+    let (size, count) = inner.log_limits(spec);
     let budget = spec.keeps_files.then(|| size.saturating_mul(count.into()));
     crate::logs::prune(&logs, attempt, budget).map_err(at("remove the container's old logs"))?;
     let root = mount_root(&layers, &paths, spec, &image)?;

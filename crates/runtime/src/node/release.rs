@@ -31,7 +31,8 @@ pub(super) async fn release(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) ->
     files::replace(&pod.paths.released(), b"", 0o600).map_err(at(uid, "mark it as terminated"))?;
     end_shim(inner, pod, uid).await?;
     adopt::record_missing_exits(inner, pod, uid);
-    let (inner_too, uid_too) = (Arc::clone(inner), uid.clone());
+    let inner_too = Arc::clone(inner);
+    let uid_too = uid.clone();
     blocking(move || give_back(&inner_too, &uid_too)).await?;
     pod.set_released(true);
     Ok(())

@@ -79,7 +79,8 @@ impl Runtime {
 
     /// Rewrites a pod's /etc/hosts after its addresses have changed, in place, since its containers have mounted it.
     pub async fn update_hosts(&self, spec: &PodSpec) -> Result<(), SandboxError> {
-        let (path, own) = (self.inner.paths.pod(&spec.uid).etc("hosts"), spec.clone());
+        let path = self.inner.paths.pod(&spec.uid).etc("hosts");
+        let own = spec.clone();
         let write = move || {
             std::fs::write(path, hosts(&own, &std::fs::read_to_string("/etc/hosts").unwrap_or_default()))
         };
@@ -98,10 +99,12 @@ impl Runtime {
         if let Some(pod) = &pod {
             pod.copies.end(Duration::ZERO).await;
             end_shim(inner, pod, uid).await?;
-            let (inner, state) = (Arc::clone(inner), pod.state());
+            let inner = Arc::clone(inner);
+            let state = pod.state();
             blocking(move || deleted::keep(&inner, state)).await;
         }
-        let (inner_too, uid_too) = (Arc::clone(inner), uid.clone());
+        let inner_too = Arc::clone(inner);
+        let uid_too = uid.clone();
         blocking(move || clear(&inner_too, &uid_too)).await?;
         inner.forget(uid);
         Ok(())
@@ -144,9 +147,11 @@ fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
 
 /// A pod on the host's network gets the node's entries first. Programs recognize a generated file by its first line.
 fn hosts(spec: &PodSpec, machines: &str) -> String {
-    let mut text = match spec.host_network {
-        true => format!("# Kubernetes-managed hosts file (host network).\n{}\n", machines.trim_end()),
-        false => "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".into(),
+    let mut text = if spec.host_network {
+        format!("# Kubernetes-managed hosts file (host network).\n{}\n", machines.trim_end())
+    } else {
+        "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
+            .into()
     };
     for (address, names) in &spec.hosts {
         // Writing to a String cannot fail.
@@ -198,7 +203,8 @@ pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -
             let _ = shim.call(call).await;
         }
     }
-    let (inner_too, uid_too) = (Arc::clone(inner), uid.clone());
+    let inner_too = Arc::clone(inner);
+    let uid_too = uid.clone();
     blocking(move || {
         nfs::despite_dead_servers(&inner_too, &uid_too, || inner_too.cgroups.kill_pod(&uid_too))
     })

@@ -161,7 +161,8 @@ fn source(
     spec: &ContainerSpec,
     index: usize,
 ) -> Result<PathBuf, VolumeError> {
-    let (wish, group) = (&spec.mounts[index], spec.volume_group);
+    let wish = &spec.mounts[index];
+    let group = spec.volume_group;
     let io = |source| VolumeError::Io { target: wish.target.clone(), source };
     match &wish.source {
         MountSource::HostPath { path, .. } => Ok(path.clone()),

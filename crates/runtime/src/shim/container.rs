@@ -52,11 +52,13 @@ impl Container {
         let (out, out_write) = output_pipe()?;
         let (err, err_write) = output_pipe()?;
         let output = Output { file, pipes: [Some(out), Some(err)], lines: Default::default() };
-        let (stdin, input) = match create.stdin && !create.tty {
-            true => pipe2(OFlag::O_CLOEXEC).map(|(read, write)| (read, Some(write)))?,
-            false => (File::open("/dev/null")?.into(), None),
+        let (stdin, input) = if create.stdin && !create.tty {
+            pipe2(OFlag::O_CLOEXEC).map(|(read, write)| (read, Some(write)))?
+        } else {
+            (File::open("/dev/null")?.into(), None)
         };
-        let (output, viewers) = (Some(output), Viewers::default());
+        let output = Some(output);
+        let viewers = Viewers::default();
         let container = Self { create, pid: None, started_at: None, exit: None, output, input, viewers };
         Ok((container, [stdin, out_write, err_write]))
     }

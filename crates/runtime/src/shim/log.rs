@@ -141,7 +141,8 @@ mod tests {
     use super::*;
 
     fn lines(pieces: &[&[u8]]) -> String {
-        let (mut lines, mut out) = (Lines::default(), Vec::new());
+        let mut lines = Lines::default();
+        let mut out = Vec::new();
         let now = Timestamp::from_nanos(0);
         for piece in pieces {
             lines.feed(Stream::Stdout, now, piece, &mut out);

@@ -108,7 +108,8 @@ pub(super) fn spawn(
     let child = command.spawn()?;
     let deadline = clock::monotonic() + Duration::from_millis(plan.limit_ms);
     let pid = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
-    let (kind, limit_ms) = (plan.kind, plan.limit_ms);
+    let kind = plan.kind;
+    let limit_ms = plan.limit_ms;
     Ok((pid, Operation { kind, asker, deadline, limit_ms, timed_out: false, log, pid_file, console }))
 }
 

@@ -293,7 +293,9 @@ impl Server {
         if self.containers.contains_key(&create.name) {
             return Err(Refusal::Exists);
         }
-        let (name, bundle, limit_ms) = (create.name.clone(), create.bundle.clone(), create.limit_ms);
+        let name = create.name.clone();
+        let bundle = create.bundle.clone();
+        let limit_ms = create.limit_ms;
         let io = |error: io::Error| Refusal::Io(error.to_string());
         if create.shared_pid && self.pause.is_none() {
             self.pause = Some(Pause::begin(&self.dir.join(SHARED_PID)).map_err(io)?);
@@ -301,7 +303,8 @@ impl Server {
         let tty = create.tty;
         let (container, stdio) = Container::new(create).map_err(io)?;
         let kind = Kind::Create { name: name.clone() };
-        let (id, stdio) = (container.id(), Some(stdio));
+        let id = container.id();
+        let stdio = Some(stdio);
         let spawned = self.spawn(asker, Plan { kind, id, input: Some(&bundle), stdio, tty, limit_ms });
         self.containers.insert(name, container);
         spawned
@@ -373,7 +376,8 @@ impl Server {
                 Answer::Pid(pid.as_raw())
             }
             (Kind::Exec { session }, Some(pid)) => {
-                let (connection, session) = (operation.asker.0, *session);
+                let connection = operation.asker.0;
+                let session = *session;
                 self.sessions.insert(pid, Session { connection, session });
                 if !self.connections.contains_key(&connection) {
                     let _ = kill(pid, Signal::SIGKILL);
@@ -414,7 +418,8 @@ impl Server {
             return;
         };
         let exit = container.ended(end.code, end.signal, &mut self.buffer);
-        let (name, attempt) = (container.create.name.clone(), container.create.attempt);
+        let name = container.create.name.clone();
+        let attempt = container.create.attempt;
         let message = Message::Exited { name, attempt, exit };
         let connections: Vec<u64> = self.connections.keys().copied().collect();
         for connection in connections {

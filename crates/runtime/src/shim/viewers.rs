@@ -73,7 +73,9 @@ impl Viewers {
 
     /// Ends a stream. Its clients see EOF after the pending output.
     pub fn end(&mut self, stream: usize) {
-        self.all.iter_mut().filter(|viewer| viewer.stream == stream).for_each(|viewer| viewer.last = true);
+        for viewer in self.all.iter_mut().filter(|viewer| viewer.stream == stream) {
+            viewer.last = true;
+        }
         self.flush();
     }
 

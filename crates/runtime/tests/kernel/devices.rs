@@ -39,7 +39,8 @@ fn dev(host: &Host, disk: &File) -> PathBuf {
 
 async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
     let (path, disk) = disk(host);
-    let (dev, number) = (dev(host, &disk), disk.metadata().unwrap().rdev());
+    let dev = dev(host, &disk);
+    let number = disk.metadata().unwrap().rdev();
     let make = format!("mknod /dev/made b {} {}", libc::major(number), libc::minor(number));
     let script = format!(
         "exec 2>&1; {make}; for disk in /host/disk /host/sub/disk /dev/one /dev/made; do head -c 6 $disk; done; \
@@ -48,7 +49,8 @@ async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
     let mounts = [(dev.clone(), "/host"), (dev.join("disk"), "/dev/one"), (dev.join("zero"), "/dev/random")];
     let mounts = Vec::from(mounts.map(|(source, target)| host_path(&source, target)));
     let confined = |spec: &mut ContainerSpec| {
-        (spec.mounts, spec.security.add_capabilities) = (mounts.clone(), vec!["MKNOD".into()]);
+        spec.mounts = mounts.clone();
+        spec.security.add_capabilities = vec!["MKNOD".into()];
     };
     let (log, _) = host.output("p1", confined, &script).await;
     assert!(log.matches("Operation not permitted").count() == 4 && log.ends_with("\n3\n4\n"), "{log}");
@@ -67,7 +69,8 @@ async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
     }
     let empty = host.tmpfs("empty");
     let privileged = |spec: &mut ContainerSpec| {
-        (spec.mounts, spec.security.privileged) = (mounts.clone(), true);
+        spec.mounts = mounts.clone();
+        spec.security.privileged = true;
         spec.mounts.push(host_path(&empty, "/dev/net"));
     };
     let (log, _) = host.output("p2", privileged, &format!("{script}; head -c 6 {}", path.display())).await;
@@ -99,14 +102,16 @@ fn a_volume_at_dev_shows_new_devices_keeps_terminals_and_is_not_changed() {
         let (_, disk) = disk(host);
         let dev = dev(host, &disk);
         for (pod, privileged, said) in [("p1", false, "not permitted"), ("p2", true, "secret")] {
-            let (uid, before) = (host.pod(pod).await, snapshot(&dev));
+            let uid = host.pod(pod).await;
+            let before = snapshot(&dev);
             let mut spec =
                 host.shell("main", "tty; touch /dev/shm/own; echo up > /dev/console; exec sleep 1000");
             spec.mounts = vec![host_path(&dev, "/dev")];
             if privileged {
                 spec.mounts[0].propagation = Propagation::Bidirectional;
             }
-            (spec.tty, spec.security.privileged) = (true, privileged);
+            spec.tty = true;
+            spec.security.privileged = privileged;
             spec.message_path = Some("/dev/termination-log".into());
             host.runtime().start_container(&uid, spec.clone()).await.unwrap();
             assert_eq!(host.until_logged(&uid, "main", "up").await.replace('\r', ""), "/dev/pts/0\nup\n");

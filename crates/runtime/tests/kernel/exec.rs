@@ -25,7 +25,8 @@ fn exec_has_input_output_code_and_the_same_confinement() {
             if let Some(mut stdin) = session.stdin.take() {
                 stdin.write_all(input.as_bytes()).await.unwrap();
             }
-            let (mut out, mut err) = (String::new(), String::new());
+            let mut out = String::new();
+            let mut err = String::new();
             session.stdout.read_to_string(&mut out).await.unwrap();
             session.stderr.read_to_string(&mut err).await.unwrap();
             (out, err, session.wait().await.unwrap())

@@ -214,7 +214,8 @@ impl Host {
 
     pub async fn open(&mut self) -> Result<(), OpenError> {
         let (runtime, events) = Runtime::open(self.config.clone()).await?;
-        (self.runtime, self.events) = (Some(runtime), Some(events));
+        self.runtime = Some(runtime);
+        self.events = Some(events);
         Ok(())
     }
 
@@ -336,7 +337,8 @@ impl Host {
 
     /// Mounts a tmpfs that belongs to the host, not to a pod.
     pub fn tmpfs(&self, name: &str) -> PathBuf {
-        let (parent, path) = (self.dir.join("host"), self.dir.join("host").join(name));
+        let parent = self.dir.join("host");
+        let path = self.dir.join("host").join(name);
         for path in (!parent.exists()).then_some(&parent).into_iter().chain([&path]) {
             fs::create_dir_all(path).unwrap();
             mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();

@@ -9,7 +9,8 @@ use crate::harness::{container, on_host};
 fn who_fails_without_a_message_is_told_by_the_end_of_its_output() {
     on_host(async |host| {
         let from_log = |spec: &mut ContainerSpec| {
-            (spec.message_path, spec.message_from_log) = (Some("/dev/termination-log".into()), true);
+            spec.message_path = Some("/dev/termination-log".into());
+            spec.message_from_log = true;
         };
         let (_, failed) = host.output("p1", from_log, "seq 200; exit 3").await;
         let last: Vec<String> = (121..=200).map(|number| format!("{number}\n")).collect();

@@ -34,7 +34,8 @@ fn containers_of_a_pod_share_network_name_ipc_and_volumes() {
         }
         host.run(&uid, first.clone()).await;
         host.run(&uid, second).await;
-        let (one, two) = (host.log(&uid, "first").await, host.log(&uid, "second").await);
+        let one = host.log(&uid, "first").await;
+        let two = host.log(&uid, "second").await;
         let shared = one.lines().take(9).collect::<Vec<_>>();
         assert_eq!(shared, two.lines().take(9).collect::<Vec<_>>());
         assert!(one.contains("web-0\n") && one.contains("LOOPBACK,UP"), "{one}");
@@ -177,7 +178,8 @@ fn volumes_of_every_kind_and_sub_paths_that_cannot_escape() {
 fn many_pods_leave_nothing() {
     on_host(async |host| {
         let count = std::env::var("SKEIN_TEST_PODS").map_or(20, |text| text.parse().unwrap());
-        let (mut pods, mut took) = (Vec::new(), Vec::new());
+        let mut pods = Vec::new();
+        let mut took = Vec::new();
         for round in 0..count {
             let begun = runtime::clock::monotonic();
             let uid = host.pod(&format!("p{round}")).await;

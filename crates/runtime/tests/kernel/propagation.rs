@@ -23,7 +23,8 @@ fn later_mounts_propagate_as_each_volume_specifies() {
         let mut spec = host.shell("main", script);
         spec.mounts =
             modes.map(|(name, mode)| propagating(&host.tmpfs(name), &format!("/{name}"), mode)).into();
-        (spec.security.privileged, spec.working_dir) = (true, Some("/c".into()));
+        spec.security.privileged = true;
+        spec.working_dir = Some("/c".into());
         host.runtime().start_container(&uid, spec).await.unwrap();
         host.until_logged(&uid, "main", "/c\n").await;
         for (name, _) in modes {
@@ -41,7 +42,8 @@ fn later_mounts_propagate_as_each_volume_specifies() {
 fn removing_a_pod_leaves_the_hosts_mounts_and_files_alone() {
     on_host(async |host| {
         host.share_mounts();
-        let (uid, data) = (host.pod("p1").await, host.tmpfs("data"));
+        let uid = host.pod("p1").await;
+        let data = host.tmpfs("data");
         for directory in ["plain", "part"] {
             fs::create_dir(data.join(directory)).unwrap();
         }
@@ -60,7 +62,9 @@ fn removing_a_pod_leaves_the_hosts_mounts_and_files_alone() {
         mounter.mounts = vec![volume, propagating(&data, "/data", Bidirectional)];
         mounter.security.privileged = true;
         assert_eq!(host.run(&uid, mounter).await.code, 0);
-        files.iter().for_each(|file| fs::write(file, "").unwrap());
+        for file in files.iter() {
+            fs::write(file, "").unwrap();
+        }
         assert_eq!(host.exec(&uid, "reader", |_| {}, "ls /v/tree/disk").await, "file\n");
         // These propagate into the pod's directory: below the subPath's bind mount, and on top of `stack`.
         for later in ["data/part/later", "data/plain"] {
@@ -80,7 +84,8 @@ fn removing_a_pod_leaves_the_hosts_mounts_and_files_alone() {
 #[test]
 fn a_bidirectional_mount_that_cannot_work_is_refused() {
     on_host(async |host| {
-        let (uid, data) = (host.pod("p1").await, host.tmpfs("data"));
+        let uid = host.pod("p1").await;
+        let data = host.tmpfs("data");
         let refusal = async |privileged: bool, more: Option<Mount>| {
             let mut spec = host.shell("main", "true");
             spec.mounts = more.into_iter().chain([propagating(&data, "/data", Bidirectional)]).collect();

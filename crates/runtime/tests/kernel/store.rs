@@ -103,11 +103,11 @@ fn wrong_archives_are_refused_with_the_reason() {
     });
     assert!(matches!(index, ArchiveError::WrongSize { .. }), "{index}");
     let json = refuse(&|archive| {
-        archive.files.iter_mut().for_each(|f| {
+        for f in archive.files.iter_mut() {
             if f.0 == "index.json" {
                 f.1.pop();
             }
-        })
+        }
     });
     assert!(matches!(json, ArchiveError::BadIndex { .. }), "{json}");
     let mut tar = tar::Builder::new(small().tar()[..small().tar().len() - 1024].to_vec());
@@ -121,7 +121,8 @@ fn wrong_archives_are_refused_with_the_reason() {
 fn blobs_from_peers_are_verified() {
     let dir = Dir::new("put");
     let store = dir.open();
-    let (bytes, digest) = (b"hello".as_slice(), Digest::of(b"hello"));
+    let bytes = b"hello".as_slice();
+    let digest = Digest::of(b"hello");
     assert!(matches!(store.put(&digest, 5, b"hellO".as_slice()), Err(PutError::WrongDigest { .. })));
     assert!(matches!(store.put(&digest, 4, bytes), Err(PutError::WrongSize { .. })));
     assert!(matches!(store.put(&digest, 6, bytes), Err(PutError::WrongSize { .. })));
@@ -260,7 +261,8 @@ fn an_image_of_127_layers_runs() {
 #[test]
 fn an_archive_written_by_skopeo_loads() {
     let dir = Dir::new("skopeo");
-    let (ours, theirs) = (dir.0.join("ours.tar"), dir.0.join("theirs.tar"));
+    let ours = dir.0.join("ours.tar");
+    let theirs = dir.0.join("theirs.tar");
     std::fs::write(&ours, small().tar()).unwrap();
     let mut skopeo = std::process::Command::new("skopeo");
     skopeo.args(["--insecure-policy", "copy", "--quiet"]);

@@ -48,7 +48,8 @@ fn clients_come_and_go_at_a_containers_first_process() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let mut spec = host.shell("main", "while read line; do echo got $line; done; echo over; exit 3");
-        (spec.stdin, spec.stdin_once) = (true, true);
+        spec.stdin = true;
+        spec.stdin_once = true;
         host.runtime().start_container(&uid, spec).await.unwrap();
         let name = container("main");
         let mut watching = host.runtime().attach(&uid, &name, false).await.unwrap();
@@ -72,7 +73,8 @@ fn a_container_with_a_terminal_is_attached_to_and_logged() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let mut spec = host.shell("main", "read x; tty; stty size; read y; exit 4");
-        (spec.stdin, spec.tty) = (true, true);
+        spec.stdin = true;
+        spec.tty = true;
         host.runtime().start_container(&uid, spec).await.unwrap();
         let name = container("main");
         let mut client = host.runtime().attach(&uid, &name, true).await.unwrap();
@@ -96,7 +98,8 @@ fn a_user_without_capabilities_can_reopen_its_terminal() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         let mut spec = host.shell("main", "set -e; echo reopened > /dev/stdout; exec sleep 1000");
-        (spec.tty, spec.security.user) = (true, Some("web".into()));
+        spec.tty = true;
+        spec.security.user = Some("web".into());
         spec.security.drop_capabilities = vec!["ALL".into()];
         host.runtime().start_container(&uid, spec).await.unwrap();
         host.until_logged(&uid, "main", "reopened").await;

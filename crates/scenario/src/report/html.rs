@@ -29,7 +29,9 @@ pub fn render(report: &Report) -> String {
         (false, false) => verdict(Verdict::Failed),
     };
     let faults = report.events.iter().filter(|event| event.kind == super::EventKind::Fault).count();
-    let (duration, seed, nodes) = (timestamp(report.duration_ms), report.seed, report.nodes.len());
+    let duration = timestamp(report.duration_ms);
+    let seed = report.seed;
+    let nodes = report.nodes.len();
     format!(
         "<!doctype html>\n<html lang='en'><meta charset='utf-8'>\
          <meta name='viewport' content='width=device-width,initial-scale=1'>\

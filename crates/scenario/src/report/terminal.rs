@@ -52,8 +52,11 @@ pub(super) fn label(kind: EventKind) -> &'static str {
 pub fn summary(report: &Report) {
     print("");
     for probe in &report.probes {
-        let (total, longest) = (span(probe.total_outage_ms), span(probe.longest_outage_ms));
-        let (name, failed, requests) = (&probe.name, probe.failed, probe.requests);
+        let total = span(probe.total_outage_ms);
+        let longest = span(probe.longest_outage_ms);
+        let name = &probe.name;
+        let failed = probe.failed;
+        let requests = probe.requests;
         print(&format!("probe {name}: {failed} of {requests} failed, outage {total}, longest {longest}"));
     }
     for row in &report.failover {
@@ -68,15 +71,19 @@ pub fn summary(report: &Report) {
             Verdict::Inconclusive => paint(YELLOW, "?"),
         };
         print(&format!("{mark} {:14} {}", check.name, check.summary));
-        check.details.iter().take(DETAILS).for_each(|detail| print(&format!("    {detail}")));
+        for detail in check.details.iter().take(DETAILS) {
+            print(&format!("    {detail}"));
+        }
         if check.details.len() > DETAILS {
             print(&format!("    and {} more in the report", check.details.len() - DETAILS));
         }
     }
-    let result = match () {
-        () if report.interrupted => "was interrupted".to_owned(),
-        () if report.passed => paint(GREEN, "passed"),
-        () => paint(RED, "FAILED"),
+    let result = if report.interrupted {
+        "was interrupted".to_owned()
+    } else if report.passed {
+        paint(GREEN, "passed")
+    } else {
+        paint(RED, "FAILED")
     };
     print(&format!("\n{} {result} (seed {})", report.name, report.seed));
 }

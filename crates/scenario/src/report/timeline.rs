@@ -95,7 +95,8 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
     let used = |lane: usize| visible.iter().any(|mark| mark.lane == lane);
     let short = report.duration_ms <= STRIP_MS;
     let shown = (0..lanes.len()).filter(|&lane| is_probe(lane) || used(lane) || (short && lane > 0));
-    let (mut body, mut top) = (String::new(), AXIS);
+    let mut body = String::new();
+    let mut top = AXIS;
     for lane in shown {
         let name: String = lanes[lane].chars().take(13).collect();
         let class = if is_probe(lane) { "up" } else { "lane" };
@@ -112,7 +113,8 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
     let step =
         [1000, 2000, 5000, 10_000, 15_000].into_iter().find(|step| length / step <= 12).unwrap_or(30_000);
     let ticks = (start.div_ceil(step)..=end / step).map(|tick| {
-        let (x, seconds) = (x(tick * step), tick * step / 1000);
+        let x = x(tick * step);
+        let seconds = tick * step / 1000;
         format!(
             "<line x1='{x:.1}' x2='{x:.1}' y1='12' y2='{top}'/>\
              <text x='{x:.1}' y='10' text-anchor='middle'>{}:{:02}</text>",

@@ -76,7 +76,9 @@ fn expand(tree: &str, before: &str, paths: &mut Vec<String>) {
     let Some((head, inner)) = tree.trim().split_once('{') else {
         return paths.push(format!("{before}{}", tree.trim()));
     };
-    let (before, mut depth, mut begin) = (format!("{before}{}", head.trim()), 0, 0);
+    let before = format!("{before}{}", head.trim());
+    let mut depth = 0;
+    let mut begin = 0;
     for (at, c) in inner.char_indices() {
         match c {
             '{' => depth += 1,
@@ -93,7 +95,8 @@ fn expand(tree: &str, before: &str, paths: &mut Vec<String>) {
 /// Groups of modules that all lead to each other.
 pub fn circles(uses: &BTreeMap<Module, BTreeSet<Module>>) -> BTreeSet<BTreeSet<Module>> {
     let reached = |from: &Module| {
-        let (mut seen, mut next) = (BTreeSet::new(), vec![from.clone()]);
+        let mut seen = BTreeSet::new();
+        let mut next = vec![from.clone()];
         while let Some(module) = next.pop() {
             let new = uses.get(&module).into_iter().flatten().filter(|used| !seen.contains(*used));
             next.extend(new.cloned().collect::<Vec<_>>());

@@ -15,14 +15,16 @@ pub fn unread(code: &str) -> Vec<String> {
     let cluster_own = ["Node", "Event", "EndpointSlice", "Lease"];
     let kinds = KINDS.iter().filter(|kind| !cluster_own.contains(&kind.kind) && !kind.idle);
     let mut types: Vec<&str> = kinds.map(|kind| kind.type_name).collect();
-    let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut found = Vec::new();
     while let Some(name) = types.pop() {
         let Some(kind) = Schema::get().lookup(name).filter(|_| seen.insert(name)) else { continue };
         let fields = kind.fields.values().filter(|field| !OURS.contains(&field.name.as_str()));
         for field in fields.filter(|field| field.idle.is_none()) {
-            match is_named(code, &field.name) {
-                true => types.extend(type_of(&field.shape)),
-                false => found.push(format!("{name}.{}", field.name)),
+            if is_named(code, &field.name) {
+                types.extend(type_of(&field.shape))
+            } else {
+                found.push(format!("{name}.{}", field.name))
             }
         }
     }
@@ -39,7 +41,8 @@ fn type_of(shape: &Shape) -> Option<&str> {
 
 fn is_named(code: &str, field: &str) -> bool {
     let quoted = |(at, _): (usize, &str)| {
-        let (before, after) = (&code[..at], &code[at + field.len()..]);
+        let before = &code[..at];
+        let after = &code[at + field.len()..];
         before.ends_with(['"', '/', '.']) && after.starts_with(['"', '/', '.', '[', '\\', ' '])
     };
     code.match_indices(field).any(quoted) || code.contains(&format!(".{}()", accessor(field)))

@@ -21,7 +21,8 @@ fn no_field_or_kind_is_looked_up_by_a_string() {
         is_lookup(r#"spec["replicas"]"#) && is_lookup("pod.text(path)") && !is_lookup(r#"for name in ["a"]"#)
     );
     assert!(is_lookup("Kind::by_name(name)") && !is_lookup("roster.by_name(name)"));
-    let (files, mut found) = (rust_files(), Vec::new());
+    let files = rust_files();
+    let mut found = Vec::new();
     for prefix in TYPED {
         let own: Vec<&File> = files.iter().filter(|file| file.path.starts_with(prefix)).collect();
         assert!(!own.is_empty(), "no files match {prefix}");

@@ -24,15 +24,17 @@ pub enum Isolated {
 /// `script` changes one of skein's tables.
 pub fn isolate(script: &str) -> Isolated {
     let script = script.trim_end();
-    let (family, number) = match script.starts_with("add table arp ") {
-        true => ("arp", libc::NFPROTO_ARP),
-        false => ("inet", libc::NFPROTO_INET),
+    let (family, number) = if script.starts_with("add table arp ") {
+        ("arp", libc::NFPROTO_ARP)
+    } else {
+        ("inet", libc::NFPROTO_INET)
     };
     let is_drill = script.starts_with(&format!("add table {family} {}", drill::TABLE));
     let name = if is_drill { drill::TABLE } else { NAME };
-    match script.ends_with(&format!("delete table {family} {NAME}")) {
-        true => Isolated::Deletion(number as u8),
-        false => Isolated::Script(format!("{script}; list table {family} {name}")),
+    if script.ends_with(&format!("delete table {family} {NAME}")) {
+        Isolated::Deletion(number as u8)
+    } else {
+        Isolated::Script(format!("{script}; list table {family} {name}"))
     }
 }
 

@@ -39,7 +39,9 @@ pub fn list(routing: &Routing) -> io::Result<Vec<AddressInfo>> {
 
 /// Reads a message about an address.
 pub fn read_address(message: AddressMessage) -> Option<AddressInfo> {
-    let (mut local, mut other, mut label) = (None, None, String::new());
+    let mut local = None;
+    let mut other = None;
+    let mut label = String::new();
     for attribute in message.attributes {
         match attribute {
             AddressAttribute::Local(address) => local = Some(address),

@@ -82,7 +82,8 @@ fn read_neighbour(message: &NeighbourMessage) -> Option<NeighbourInfo> {
 
 /// The address and the MAC in a message about an entry; it may lack either.
 pub fn read_entry(message: &NeighbourMessage) -> (Option<Ipv4Addr>, Option<Mac>) {
-    let (mut address, mut mac) = (None, None);
+    let mut address = None;
+    let mut mac = None;
     for attribute in &message.attributes {
         match attribute {
             NeighbourAttribute::Destination(destination) => address = ipv4(destination),

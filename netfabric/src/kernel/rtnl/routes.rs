@@ -132,7 +132,10 @@ fn destination(message: &RouteMessage) -> Option<Ipv4Net> {
 pub fn read_route(message: &RouteMessage) -> Option<RouteInfo> {
     let header = &message.header;
     let to = read_target(message).filter(|_| u8::from(header.protocol) == ROUTE_PROTOCOL)?;
-    let (mut link, mut via, mut source, mut metric) = (None, None, None, 0);
+    let mut link = None;
+    let mut via = None;
+    let mut source = None;
+    let mut metric = 0;
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Oif(index) => link = Some(*index),

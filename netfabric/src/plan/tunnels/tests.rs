@@ -32,7 +32,8 @@ fn in_phase(phase: usize) -> Desired {
     let tunnel = |slot: &Slot| {
         let key = |number: u8| [number + 10 * *slot as u8; 32];
         let peers = nodes().map(|(name, number)| (name, PublicKey(key(number)))).collect();
-        let (private_key, public_key) = (PrivateKey(key(171)), PublicKey(key(1)));
+        let private_key = PrivateKey(key(171));
+        let public_key = PublicKey(key(1));
         Tunnel { slot: *slot, port: 7444 + *slot as u16, private_key, public_key, peers }
     };
     let numbers = nodes().map(|(name, number)| (name, number.into())).collect();
@@ -42,7 +43,9 @@ fn in_phase(phase: usize) -> Desired {
 
 fn settle(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
     let actions: Vec<Action> = plan(desired, observed).steps.into_iter().map(|step| step.action).collect();
-    actions.iter().for_each(|action| observed.absorb(action));
+    for action in actions.iter() {
+        observed.absorb(action);
+    }
     assert_eq!(plan(desired, observed).steps, [], "the second pass");
     actions
 }
@@ -85,7 +88,8 @@ fn no_phase_recreates_an_interface_or_leaves_a_peer_without_an_entry() {
 
 #[test]
 fn a_peer_without_a_key_gets_no_clear_text() {
-    let (mut state, mut observed) = (in_phase(ON), empty_machine());
+    let mut state = in_phase(ON);
+    let mut observed = empty_machine();
     state.encryption.tunnels[0].peers.remove(&"b".into());
     settle(&state, &mut observed);
     assert_eq!((observed.forwarding.len(), observed.tunnels[&First.link()].peers.len()), (2, 1));
@@ -94,7 +98,8 @@ fn a_peer_without_a_key_gets_no_clear_text() {
 
 #[test]
 fn the_key_of_a_removed_node_is_deleted() {
-    let (mut state, mut observed) = (in_phase(ON), settled(ON));
+    let mut state = in_phase(ON);
+    let mut observed = settled(ON);
     state.peers.remove(0);
     settle(&state, &mut observed);
     assert_eq!(Vec::from_iter(observed.tunnels[&First.link()].peers.keys()), [&PublicKey([3; 32])]);

@@ -42,7 +42,9 @@ pub fn stand_in(desired: &Desired) -> Chain {
 /// Service's own ports.
 pub fn ranges(desired: &Desired) -> Chain {
     let mut sharers: BTreeMap<Ipv4Addr, usize> = BTreeMap::new();
-    desired.balanced().for_each(|(_, balancer)| *sharers.entry(balancer.address).or_default() += 1);
+    for (_, balancer) in desired.balanced() {
+        *sharers.entry(balancer.address).or_default() += 1;
+    }
     let mut rules = Vec::new();
     for (service, Balancer { address, sources, .. }) in desired.balanced() {
         let Some(sources) = sources else { continue };
@@ -59,7 +61,8 @@ pub fn ranges(desired: &Desired) -> Chain {
 /// its rules, so no entries need to be deleted. If `clients` is full, no rule matches and normal load
 /// balancing applies.
 pub fn sticky(frontend: Frontend, vip: Ipv4Addr, endpoints: &BTreeSet<Endpoint>, seconds: u32) -> Chain {
-    let (mut known, mut new) = (Vec::new(), Vec::new());
+    let mut known = Vec::new();
+    let mut new = Vec::new();
     for (index, endpoint) in endpoints.iter().enumerate() {
         // A key cannot hold a constant, but a masked field can be one.
         let pair = fnv64(&[&endpoint.address.octets(), &vip.octets()]) as u32;

@@ -7,7 +7,8 @@ use crate::desired::Desired;
 use crate::table::Chain;
 
 pub fn chains(desired: &Desired) -> [Chain; 3] {
-    let (port, outside) = (desired.vxlan_port, super::tunnels::outside(desired));
+    let port = desired.vxlan_port;
+    let outside = super::tunnels::outside(desired);
     // Reassembly precedes `guard`, which sees only the interface of the last fragment to arrive.
     let fragments = r#"iifname "skp*" ip frag-off & 0x3fff != 0 iifname . ip saddr != @pod_sources counter name spoofed drop"#;
     // `pass` stops a pod's VXLAN to a peer's underlay address, but does not know the peer's other addresses.

@@ -18,7 +18,8 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
     let mut chains = BTreeMap::new();
     let mut entry = vec!["ct direction reply return".to_string(), "ct state related return".into()];
     for (direction, side) in [(Direction::Egress, "saddr"), (Direction::Ingress, "daddr")] {
-        let (mut arms, mut rendered) = (BTreeMap::new(), Vec::<(&[Allowed], String)>::new());
+        let mut arms = BTreeMap::new();
+        let mut rendered = Vec::<(&[Allowed], String)>::new();
         for filter in desired.filters.iter().filter(|filter| filter.direction == direction) {
             let name = match rendered.iter().find(|(allowed, _)| *allowed == filter.allowed) {
                 Some((_, name)) => name.clone(),
@@ -69,10 +70,9 @@ fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
             _ => {}
         }
         let mut by_protocol: BTreeMap<u8, Vec<_>> = BTreeMap::new();
-        ports
-            .iter()
-            .flatten()
-            .for_each(|(protocol, range)| by_protocol.entry(*protocol).or_default().push(range.clone()));
+        for (protocol, range) in ports.iter().flatten() {
+            by_protocol.entry(*protocol).or_default().push(range.clone());
+        }
         let all = by_protocol.iter().map(|(protocol, ports)| match &ports[..] {
             [only] => format!("meta l4proto {protocol} th dport {} ", span(only)),
             _ => format!("meta l4proto {protocol} th dport {} ", merged(ports, u32::from)),

@@ -11,7 +11,8 @@ pub fn outside(desired: &Desired) -> &'static str {
 }
 
 pub fn chains(desired: &Desired) -> Vec<Chain> {
-    let (encryption, vxlan) = (&desired.encryption, desired.vxlan_port);
+    let encryption = &desired.encryption;
+    let vxlan = desired.vxlan_port;
     if encryption.tunnels.is_empty() {
         return Vec::new();
     }

@@ -13,7 +13,9 @@ fn a_voter_feeds_few_and_sends_others_to_those_that_have_caught_up() {
     let full = |place: fn(u64) -> Place| {
         let mut feeder = Feeder::default();
         let fed = (0..limits::VOTER_FEEDS as u64).map(|from| NodeId(100 + from));
-        fed.clone().for_each(|from| ask(&mut feeder, from.0, place(14)).unwrap());
+        for from in fed.clone() {
+            ask(&mut feeder, from.0, place(14)).unwrap();
+        }
         assert_eq!(ask(&mut feeder, 9, at(12, 3)), Err(Reason::Full));
         said(&mut feeder, 1, &voter());
         (feeder, fed.collect::<Vec<_>>())
@@ -37,7 +39,9 @@ fn who_lags_for_long_gives_its_place_to_somebody_who_asks() {
         feeder.subscribe(Millis(now), (NodeId(from), 1), (FULL, at(11, 3)), &voter())
     };
     let fed = 100..100 + limits::LONE_VOTER_FEEDS as u64;
-    fed.clone().for_each(|from| ask(&mut feeder, 1, from).unwrap());
+    for from in fed.clone() {
+        ask(&mut feeder, 1, from).unwrap();
+    }
     // All subscribers keep acknowledging. One stays behind, and the others are up to date.
     for now in (0..timing::FEED_HELD_MS).step_by(1_000) {
         for from in fed.clone() {
@@ -99,7 +103,9 @@ fn a_feeder_that_votes_keeps_those_that_have_caught_up_and_sends_the_others_to_t
             feeder.subscribe(Millis(1), (NodeId(from), 1), (FULL, at(11, 3)), &store.stock(all)).unwrap();
         }
         said(&mut feeder, 1, &store.stock(all));
-        (120..140).for_each(|id| feeder.acknowledged(Millis(2), NodeId(id), 1, (all, true)));
+        for id in 120..140 {
+            feeder.acknowledged(Millis(2), NodeId(id), 1, (all, true));
+        }
         // The oldest of the caught-up subscribers are kept.
         let best: Vec<NodeId> = (120..120 + places as u64).map(NodeId).collect();
         let votes = Stock { leads, votes: true, others, ..store.stock(all) };
@@ -201,7 +207,9 @@ fn who_votes_has_a_place_at_a_leader_that_is_full_and_takes_it_from_nobody() {
         feeder.subscribe(Millis(1), (NodeId(from), 1), (FULL, at(12, 3)), &leader())
     };
     let fed = 100..100 + limits::LEADER_FEEDS as u64;
-    fed.for_each(|from| ask(&mut feeder, from).unwrap());
+    for from in fed {
+        ask(&mut feeder, from).unwrap();
+    }
     assert_eq!(ask(&mut feeder, 9), Err(Reason::Full));
     assert_eq!(ask(&mut feeder, 3), Ok(()));
     said(&mut feeder, 1, &leader());

@@ -52,18 +52,15 @@ fn what_was_found_is_durable_once_the_log_is_started() {
             let disk = MemDisk::new();
             let mut log = log_with(&disk, 5);
             let last = batch(5, vec![entry(6, 2, size)]);
-            match failed {
-                true => {
-                    // A larger batch first starts a new segment, which takes three syncs.
-                    disk.fail_sync(Some(if log.fits(&last) { 0 } else { 3 }));
-                    log.append(last).unwrap_err();
-                    disk.fail_sync(None);
-                }
-                false => {
-                    let (bytes, _) = last.encode(log.next_sequence, &log.chain, log.current().salt);
-                    let name = log.current().name();
-                    log.disk.write_at(&name, log.end, &bytes).unwrap();
-                }
+            if failed {
+                // A larger batch first starts a new segment, which takes three syncs.
+                disk.fail_sync(Some(if log.fits(&last) { 0 } else { 3 }));
+                log.append(last).unwrap_err();
+                disk.fail_sync(None);
+            } else {
+                let (bytes, _) = last.encode(log.next_sequence, &log.chain, log.current().salt);
+                let name = log.current().name();
+                log.disk.write_at(&name, log.end, &bytes).unwrap();
             }
             drop(log);
             let found = reopen(&disk).unwrap();

@@ -126,7 +126,9 @@ fn a_repeated_request_that_failed_gets_its_first_answer_from_a_snapshot_too() {
 fn a_request_below_the_window_is_never_applied() {
     let mut f = fixture();
     let last = limits::SESSION_WINDOW as u64 + 10;
-    (1..=last).filter(|n| *n != 5).for_each(|n| drop(f.again(n, vec![], vec![put("a", &n.to_string())])));
+    for n in (1..=last).filter(|n| *n != 5) {
+        drop(f.again(n, vec![], vec![put("a", &n.to_string())]));
+    }
     let revision = f.state.revision;
     assert_eq!(f.again(3, vec![], vec![put("a", "x")]), Outcome::SequenceBelowWindow);
     assert_eq!(f.again(5, vec![], vec![put("a", "x")]), Outcome::SequenceBelowWindow);
@@ -159,7 +161,8 @@ fn another_epochs_command_is_refused() {
 
 #[test]
 fn equal_commands_give_equal_hashes_and_others_do_not() {
-    let (mut one, mut two) = (fixture(), fixture());
+    let mut one = fixture();
+    let mut two = fixture();
     one.transact(vec![], vec![put("a", "1")]);
     two.transact(vec![], vec![put("a", "1")]);
     assert_eq!(one.state.hash, two.state.hash);

@@ -72,7 +72,8 @@ fn same(objects: &Objects, model: &BTreeMap<Vec<u8>, u64>) {
 fn what_is_written_read_and_removed_at_random_is_what_a_map_of_the_standard_library_has() {
     for seed in 0..8 {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut objects, mut model) = (Objects::default(), BTreeMap::new());
+        let mut objects = Objects::default();
+        let mut model = BTreeMap::new();
         let mut earlier: Vec<(Objects, BTreeMap<Vec<u8>, u64>)> = Vec::new();
         for step in 0..20_000u64 {
             // The tree alternately grows and shrinks, and only shrinks at the end.
@@ -105,7 +106,9 @@ fn what_is_written_read_and_removed_at_random_is_what_a_map_of_the_standard_libr
         }
         assert!(objects.is_empty() && objects.root.is_none());
         // Earlier versions are unchanged.
-        earlier.iter().for_each(|(objects, model)| same(objects, model));
+        for (objects, model) in earlier.iter() {
+            same(objects, model);
+        }
     }
 }
 
@@ -136,7 +139,8 @@ fn transactions_whose_keys_share_a_revision_leave_leaves_more_than_half_full_too
     let pairs = pairs.flat_map(|(revision, number)| [2 * number, 2 * number + 1].map(|key| (key, revision)));
     for transactions in [many.collect::<Vec<_>>(), pairs.collect()] {
         let entries = transactions.iter().map(|(number, revision)| entry(&key(*number), *revision));
-        let (made, full) = (leaves(&entries.collect()), 40_000 / ENTRIES);
+        let made = leaves(&entries.collect());
+        let full = 40_000 / ENTRIES;
         assert!(made < full * 7 / 4, "{made} leaves, {full} when all are full");
     }
 }
@@ -156,7 +160,9 @@ fn keys_that_come_from_both_sides_of_a_border_need_no_leaf_each() {
 #[test]
 fn what_is_left_of_many_lies_in_few_leaves() {
     let mut objects = of(0..20_000);
-    (0..20_000).filter(|number| number % 16 != 0).for_each(|number| drop(objects.remove(&key(number))));
+    for number in (0..20_000).filter(|number| number % 16 != 0) {
+        objects.remove(&key(number));
+    }
     assert_eq!(objects.len(), 1_250);
     assert!(leaves(&objects) < 1_250 / 8 + 2, "a quarter full at least, but for the last");
 }

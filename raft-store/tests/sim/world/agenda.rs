@@ -61,7 +61,10 @@ fn events_come_by_time_and_those_of_one_time_in_their_order() {
     use rand::{Rng, SeedableRng};
 
     let mut rng = SmallRng::seed_from_u64(1);
-    let (mut agenda, mut now, mut made, mut waiting) = (Agenda::new(), 0, 0, BTreeSet::new());
+    let mut agenda = Agenda::new();
+    let mut now = 0;
+    let mut made = 0;
+    let mut waiting = BTreeSet::new();
     for round in 0..20_000 {
         for _ in 0..rng.random_range(0..3) * u64::from(round < 15_000) {
             let ahead = if rng.random_bool(0.2) { 5_000 } else { 20 };

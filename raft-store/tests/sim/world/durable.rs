@@ -31,7 +31,8 @@ impl World {
                 panic!("C5: node {id} promises term {term} and entry {index}, and its disk: {error}")
             }
         };
-        let (has_term, has_index) = (left.status().term, left.status().last_index);
+        let has_term = left.status().term;
+        let has_index = left.status().last_index;
         assert!(has_term >= term, "C5: node {id} promises term {term}, and its disk has {has_term}");
         assert!(has_index >= index, "C5: node {id} promises entry {index}, and its disk ends at {has_index}");
         // An outdated log tail may have the same length, so check the entry's term too.

@@ -74,22 +74,26 @@ impl World {
         is_feed: bool,
         bulk: bool,
     ) -> Option<&'static str> {
-        match () {
-            () if self.nodes.get(&to).is_none() => Some("message: to nobody"),
-            () if is_feed && self.muted.contains(&from) => Some("message: a feed's, lost"),
-            () if !self.reaches(from, to) && self.reaches(to, from) => {
-                Some("message: lost where only the other way is open")
-            }
-            () if !self.reaches(from, to) => Some("message: lost where both ways are cut"),
-            () if !bulk && self.rng.random_bool(faults.loss) => Some("message: lost by chance"),
-            () => None,
+        if self.nodes.get(&to).is_none() {
+            Some("message: to nobody")
+        } else if is_feed && self.muted.contains(&from) {
+            Some("message: a feed's, lost")
+        } else if !self.reaches(from, to) && self.reaches(to, from) {
+            Some("message: lost where only the other way is open")
+        } else if !self.reaches(from, to) {
+            Some("message: lost where both ways are cut")
+        } else if !bulk && self.rng.random_bool(faults.loss) {
+            Some("message: lost by chance")
+        } else {
+            None
         }
     }
 
     /// A snapshot has its own connection, and arrives either whole or not at all. Its sender may miss the
     /// confirmation and send it again.
     fn send_bulk(&mut self, faults: &Faults, from: u64, to: u64, bytes: Vec<u8>) {
-        let (time, peer) = (self.now + self.delay(faults), to);
+        let time = self.now + self.delay(faults);
+        let peer = to;
         let breaks = faults.broken > 0.0 && self.rng.random_bool(faults.broken);
         let fate = if breaks { self.rng.random_range(0..3) } else { 3 };
         match fate {

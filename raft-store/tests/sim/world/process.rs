@@ -10,9 +10,10 @@ impl World {
         self.count(&format!("death before {step}"));
         self.nodes[&id].disk.fail_step(None);
         self.nodes[&id].disk.fail_read(None);
-        match self.rng.random_bool(0.5) {
-            true => self.crash(id),
-            false => self.kill(id),
+        if self.rng.random_bool(0.5) {
+            self.crash(id);
+        } else {
+            self.kill(id);
         }
         let back = self.now + self.rng.random_range(1..800);
         self.at(back, Event::Restart(id));
@@ -26,7 +27,9 @@ impl World {
         let now = self.clock(id);
         let Some(replica) = &mut self.nodes.get_mut(&id).unwrap().replica else { return };
         let effects = replica.outbox(now);
-        effects.into_iter().for_each(|effect| self.effect(id, effect));
+        for effect in effects {
+            self.effect(id, effect);
+        }
         self.crash(id);
     }
 

@@ -31,7 +31,9 @@ impl World {
         let Some(replica) = &mut node.replica else { return };
         if begins {
             if between > 0.0 && self.rng.random_bool(between) {
-                effects.into_iter().for_each(|effect| self.effect(id, effect));
+                for effect in effects {
+                    self.effect(id, effect);
+                }
                 self.crash(id);
                 self.count("death between messages and disk");
                 let back = self.now + self.rng.random_range(1..60);
@@ -41,17 +43,18 @@ impl World {
                 replica.handle(now, Input::Tick);
             }
         }
-        let (syncs, before) = (node.disk.syncs(), is_slow.then(|| node.disk.image()));
-        let persisted = match begins && self.rng.random_bool(0.5) {
-            true => replica.persist(now),
-            false => Ok(Vec::new()),
-        };
+        let syncs = node.disk.syncs();
+        let before = is_slow.then(|| node.disk.image());
+        let persisted =
+            if begins && self.rng.random_bool(0.5) { replica.persist(now) } else { Ok(Vec::new()) };
         if let Ok(said) = &persisted
             && !said.is_empty()
         {
             if between > 0.0 && self.rng.random_bool(between) {
                 let effects = joined(effects, persisted.unwrap_or_default());
-                effects.into_iter().for_each(|effect| self.effect(id, effect));
+                for effect in effects {
+                    self.effect(id, effect);
+                }
                 self.crash(id);
                 self.count("death between a promise and what is applied");
                 let back = self.now + self.rng.random_range(1..60);
@@ -65,14 +68,18 @@ impl World {
         let late = match advanced {
             Ok(late) => late,
             Err(Fatal::Log(error)) if has_failed(&node.disk, &error) => {
-                effects.into_iter().for_each(|effect| self.effect(id, effect));
+                for effect in effects {
+                    self.effect(id, effect);
+                }
                 return self.died_at_a_step(id);
             }
             Err(fatal) => panic!("node {id}: {fatal}"),
         };
         match before.filter(|_| node.disk.syncs() > syncs) {
             Some(disk) => {
-                effects.into_iter().for_each(|effect| self.effect(id, effect));
+                for effect in effects {
+                    self.effect(id, effect);
+                }
                 self.stall(id, late, disk);
             }
             None => {
@@ -90,13 +97,16 @@ impl World {
         if !self.blind && self.checks.is_due(NodeId(id), &effects, self.now) {
             crate::changes::look(self);
             let replica = self.nodes[&id].replica.as_ref().unwrap();
-            let (status, view) = (replica.status(), replica.view());
+            let status = replica.status();
+            let view = replica.view();
             self.checks.status(NodeId(id), &status, self.now);
             if status.caught_up {
                 self.checks.served(NodeId(id), view.revision());
             }
         }
-        effects.into_iter().for_each(|effect| self.effect(id, effect));
+        for effect in effects {
+            self.effect(id, effect);
+        }
         self.plan_next(id, self.clock(id));
     }
 

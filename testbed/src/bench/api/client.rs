@@ -100,7 +100,8 @@ impl Client {
             upload.send_data(object.into(), true)?;
         }
         let response = response.await?;
-        let (status, body) = (response.status(), Body(response.into_body()));
+        let status = response.status();
+        let body = Body(response.into_body());
         if status == expected {
             return Ok(body);
         }

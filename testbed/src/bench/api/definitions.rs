@@ -27,9 +27,11 @@ fn schema(seed: usize) -> Value {
 
 /// Creates the definitions and an object of each, and returns their total size in bytes.
 pub async fn populate(endpoint: &Endpoint) -> Result<usize, RequestError> {
-    let (client, mut bytes) = (Client::connect(endpoint).await?, 0);
+    let client = Client::connect(endpoint).await?;
+    let mut bytes = 0;
     for number in 0..COUNT {
-        let (group, plural) = (format!("group{}.test", number / 10), format!("kind{number}s"));
+        let group = format!("group{}.test", number / 10);
+        let plural = format!("kind{number}s");
         let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema(number)}});
         let names = json!({"plural": plural, "kind": format!("Kind{number}")});
         let spec = json!({"group": group, "scope": "Cluster", "names": names, "versions": [version]});

@@ -124,11 +124,13 @@ pub async fn round(
             connections.push(Client::connect(endpoint).await?);
         }
 
-        let (start, mut tasks) = (clock::now(), JoinSet::new());
+        let start = clock::now();
+        let mut tasks = JoinSet::new();
         for (number, client) in connections.into_iter().enumerate() {
             clock::spawn_in(&mut tasks, repeat(client, number, operation, path.clone(), start + length));
         }
-        let (mut latencies, mut completed) = (Vec::new(), vec![0; clients]);
+        let mut latencies = Vec::new();
+        let mut completed = vec![0; clients];
         while let Some(result) = tasks.join_next().await {
             let (number, own) = result??;
             completed[number] = own.len();
@@ -161,7 +163,8 @@ async fn repeat(
 ) -> Result<(usize, Vec<u32>), RequestError> {
     let mut latencies = Vec::new();
     while clock::now() < deadline {
-        let (sequence, start) = (latencies.len(), clock::now());
+        let sequence = latencies.len();
+        let start = clock::now();
         match operation {
             Operation::Get => {
                 let name = name(0, (sequence * 37 + number * 101) % READ_OBJECTS);
@@ -312,7 +315,8 @@ mod tests {
 
     #[test]
     fn events_are_counted_across_chunk_boundaries() {
-        let (mut progress, mut buffer) = (Progress::new(2, "1"), Vec::new());
+        let mut progress = Progress::new(2, "1");
+        let mut buffer = Vec::new();
         for chunk in added(&["bench-0-0", ROOT_CA, "bench-1-0", "bench-0-1", LAST]).chunks(100) {
             assert!(!progress.finished);
             buffer.extend(chunk);

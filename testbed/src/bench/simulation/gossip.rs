@@ -63,13 +63,19 @@ pub fn run(nodes: usize) -> Result<(), String> {
             world.at(after, node, event);
         }
     }
-    (0..period).for_each(|_| world.tick());
-    let (began, since) = (cpu_time(), world.now);
-    (0..QUIET_MS).for_each(|_| world.tick());
+    for _ in 0..period {
+        world.tick();
+    }
+    let began = cpu_time();
+    let since = world.now;
+    for _ in 0..QUIET_MS {
+        world.tick();
+    }
     let mut times = Vec::new();
     for dead in 0..DEATHS {
         world.cores[dead] = None;
-        let (id, start) = (NodeId(world.ids[dead]), world.now);
+        let id = NodeId(world.ids[dead]);
+        let start = world.now;
         while !world.suspects[dead + 1..].iter().all(|suspects| suspects.contains(&id)) {
             if world.now - start > LIMIT_MS {
                 return Err(format!("a death was not known everywhere after {LIMIT_MS} ms"));
@@ -101,7 +107,9 @@ impl World {
     /// Advances by one millisecond.
     fn tick(&mut self) {
         while let Some(due) = self.events.remove(&self.now) {
-            due.into_iter().for_each(|(node, event)| self.handle(node, event));
+            for (node, event) in due {
+                self.handle(node, event);
+            }
         }
         self.now += 1;
     }
@@ -137,7 +145,8 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Send { to, bytes } => {
-                    (self.packets, self.bytes) = (self.packets + 1, self.bytes + bytes.len());
+                    self.packets = self.packets + 1;
+                    self.bytes = self.bytes + bytes.len();
                     if !self.random.random_bool(LOSS) {
                         self.at(DELAY_MS, to.0 as usize - 1, Event::Input(Input::Datagram(bytes)));
                     }

@@ -45,7 +45,8 @@ pub fn cpu_time() -> Duration {
 
 /// Calls `at_peak` while all pods run.
 pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), String> {
-    let (mut leader, deployments) = (Leader::new().map_err(|error| error.to_string())?, pods / REPLICAS);
+    let mut leader = Leader::new().map_err(|error| error.to_string())?;
+    let deployments = pods / REPLICAS;
     let pods = deployments * REPLICAS;
     println!("one leader, {nodes} nodes, {deployments} Deployments and Services, {pods} pods");
     leader.propose(Command::OpenSession { session: SESSION })?;
@@ -91,9 +92,11 @@ pub fn run(nodes: usize, pods: usize, at_peak: impl FnOnce()) -> Result<(), Stri
         "",
         Default::default(),
     );
-    let (view, began) = (leader.replica.view(), cpu_time());
+    let view = leader.replica.view();
+    let began = cpu_time();
     leader.control = Control::new(&view, 2, "", Default::default());
-    (leader.planning, leader.longest) = (cpu_time() - began, cpu_time() - began);
+    leader.planning = cpu_time() - began;
+    leader.longest = cpu_time() - began;
     leader.settle()?;
     leader.report("a new leader loads and checks everything");
     Ok(())
@@ -104,8 +107,10 @@ impl Leader {
         let mut replica =
             Replica::create_first(MemDisk::new(), Config::new(NodeId(1), ClusterId([1; 16]), 1))?;
         replica.advance(Millis(1))?;
-        let (view, zero) = (replica.view(), Duration::ZERO);
-        let (control, seen) = (Control::new(&view, 1, "", Default::default()), view.revision());
+        let view = replica.view();
+        let zero = Duration::ZERO;
+        let control = Control::new(&view, 1, "", Default::default());
+        let seen = view.revision();
         Ok(Leader {
             replica,
             control,
@@ -162,14 +167,19 @@ impl Leader {
 
     /// Plans once and applies the result. Returns whether anything was written.
     fn round(&mut self) -> Result<bool, String> {
-        let (view, began) = (self.replica.view(), cpu_time());
+        let view = self.replica.view();
+        let began = cpu_time();
         let changes = view.changes(std::mem::replace(&mut self.seen, view.revision()));
-        changes.map_err(|_| "the history was compacted")?.for_each(|change| self.control.observe(change));
+        for change in changes.map_err(|_| "the history was compacted")? {
+            self.control.observe(change);
+        }
         let start: Timestamp = START.parse().unwrap_or_default();
         let now = Now { millis: self.millis, wall: start + Duration::from_millis(self.millis) };
         let batches = self.control.plan(&view, now, false);
-        let (took, has_writes) = (cpu_time() - began, !batches.is_empty());
-        (self.planning, self.longest) = (self.planning + took, self.longest.max(took));
+        let took = cpu_time() - began;
+        let has_writes = !batches.is_empty();
+        self.planning = self.planning + took;
+        self.longest = self.longest.max(took);
         for batch in batches {
             let revision = self.transact(batch.transaction, Some(view.epoch()))?;
             self.control.record_result(batch.id, BatchResult::Applied(revision));
@@ -203,7 +213,8 @@ impl Leader {
             *counts.entry(Pod::of(&pod).spec().node_name().into()).or_default() += 1;
         }
         let misplaced = dead.into_iter().chain([""]).filter_map(|node| counts.get(node)).sum::<usize>();
-        let (active, most) = (counts.values().sum::<usize>(), counts.values().copied().max().unwrap_or(0));
+        let active = counts.values().sum::<usize>();
+        let most = counts.values().copied().max().unwrap_or(0);
         if (active, misplaced) != (pods, 0) || most > 2 * pods / nodes {
             return Err(format!(
                 "{active} of {pods} pods are active, {misplaced} have no live node, and one node has {most}"
@@ -221,7 +232,8 @@ fn objects<'a>(view: &'a raft_store::View, kind: &Kind) -> impl Iterator<Item = 
 /// An object with the metadata and defaults that the API server would set.
 fn object(kind: &Kind, namespace: &str, name: &str, body: Value) -> Object {
     let mut object = Object(body);
-    (object.0["apiVersion"], object.0["kind"]) = (kind.api_version().into(), kind.kind.into());
+    object.0["apiVersion"] = kind.api_version().into();
+    object.0["kind"] = kind.kind.into();
     let uid = format!("{}-{name}", kind.plural);
     object.0["metadata"] = json!({"name": name, "uid": uid, "creationTimestamp": START, "generation": 1});
     if kind.namespaced {
@@ -243,7 +255,8 @@ fn node(number: usize) -> Object {
 }
 
 fn changed_node(leader: &Leader, number: usize, change: impl FnOnce(&mut Object)) -> Result<Object, String> {
-    let (view, key) = (leader.replica.view(), keys::object(Node::KIND, "", node(number).name()));
+    let view = leader.replica.view();
+    let key = keys::object(Node::KIND, "", node(number).name());
     let stored = view.get(key.as_bytes()).and_then(|entry| Object::from_slice(entry.value()).ok());
     let mut node = stored.ok_or("a node is missing")?;
     change(&mut node);
@@ -261,7 +274,8 @@ fn deployment(namespace: &str, name: &str, replicas: usize) -> Object {
 
 /// A Deployment and its Service.
 fn application(number: usize) -> [Object; 2] {
-    let (namespace, name) = (format!("team-{}", number / DEPLOYMENTS_PER_NAMESPACE), format!("app-{number}"));
+    let namespace = format!("team-{}", number / DEPLOYMENTS_PER_NAMESPACE);
+    let name = format!("app-{number}");
     let address = std::net::Ipv4Addr::from(0x0a2b_0100 + number as u32);
     let service = json!({"spec": {"selector": {"app": name}, "clusterIP": address, "ports": [{"port": 80}]}});
     [deployment(&namespace, &name, REPLICAS), object(Service::KIND, &namespace, &name, service)]

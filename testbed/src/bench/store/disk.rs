@@ -26,7 +26,8 @@ impl Syncs {
         fs::write(&path, vec![0; FILE as usize])?;
         let file = OpenOptions::new().write(true).open(&path)?;
         file.sync_all()?;
-        let (begun, mut times) = (clock::now(), Vec::new());
+        let begun = clock::now();
+        let mut times = Vec::new();
         while begun.elapsed() < FOR {
             let offset = (times.len() * RECORD) as u64 % FILE;
             let before = clock::now();

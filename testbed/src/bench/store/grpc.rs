@@ -61,7 +61,8 @@ impl Client {
         for objects in objects.chunks(TRANSACTION) {
             let mut message = head();
             for (key, value) in objects {
-                let (mut put, mut operation) = (BytesMut::new(), BytesMut::new());
+                let mut put = BytesMut::new();
+                let mut operation = BytesMut::new();
                 put_object(&mut put, key, value);
                 put_bytes(&mut operation, 2, &put);
                 // The success branch. It always runs, because there are no compares.

@@ -126,14 +126,16 @@ pub fn round<S: System + Sync>(
             fill(&connections[0]).await?;
         }
         let round = ROUND.fetch_add(1, Ordering::Relaxed);
-        let (begun, warm) = (clock::now(), length / 5);
+        let begun = clock::now();
+        let warm = length / 5;
         let mut tasks = JoinSet::new();
         for number in 0..clients {
             let client = connections[number % connections.len()].clone();
             let asking = ask(client, work, (round, number as u64), begun + warm, begun + warm + length);
             clock::spawn_in(&mut tasks, asking);
         }
-        let (mut times, mut failed) = (Vec::new(), 0);
+        let mut times = Vec::new();
+        let mut failed = 0;
         while let Some(done) = tasks.join_next().await {
             let asked = done.map_err(std::io::Error::other)?;
             times.extend(asked.times);
@@ -156,11 +158,14 @@ pub fn reads_beside_writes<S: System + Sync>(
 ) -> Result<Figures, BenchError> {
     let leader = system.leader()?;
     outside(system, async move || {
-        let (writing, reading) = (system.connect(leader).await?, system.connect(host).await?);
+        let writing = system.connect(leader).await?;
+        let reading = system.connect(host).await?;
         fill(&writing).await?;
         let round = ROUND.fetch_add(1, Ordering::Relaxed);
-        let (begun, warm) = (clock::now(), length / 5);
-        let (from, until) = (begun + warm, begun + warm + length);
+        let begun = clock::now();
+        let warm = length / 5;
+        let from = begun + warm;
+        let until = begun + warm + length;
         let mut tasks = JoinSet::new();
         for number in 0..writers {
             clock::spawn_in(&mut tasks, ask(writing.clone(), Work::Put, (round, number as u64), from, until));

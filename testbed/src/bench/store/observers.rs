@@ -126,9 +126,10 @@ impl Kind {
 /// Mounts a tmpfs as a host's data directory.
 fn in_memory(host: &Host) -> Result<(), BenchError> {
     let own_disk = ["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", "/var/lib/skein"];
-    match host.run(own_disk)?.success() {
-        true => Ok(()),
-        false => Err(io::Error::other("a host's tmpfs cannot be mounted").into()),
+    if host.run(own_disk)?.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other("a host's tmpfs cannot be mounted").into())
     }
 }
 
@@ -240,7 +241,8 @@ struct Cores {
 
 impl Cores {
     fn of_this_machine() -> Result<Cores, BenchError> {
-        let (disk, count) = (disk_core(), std::thread::available_parallelism()?.get());
+        let disk = disk_core();
+        let count = std::thread::available_parallelism()?.get();
         let set = |wanted: &dyn Fn(usize) -> bool| {
             let mut set = CpuSet::new();
             (0..count).filter(|core| wanted(*core)).try_for_each(|core| set.set(core)).map(|()| set)
@@ -281,7 +283,9 @@ fn sources(system: &ours::Ours) -> Result<String, BenchError> {
     let names: Vec<serde_json::Value> = (0..VOTERS)
         .map(|index| Ok(system.cluster.status(index)?["node"].clone()))
         .collect::<Result<_, BenchError>>()?;
-    let (mut by_leader, mut by_voters, mut by_others) = (0, 0, 0);
+    let mut by_leader = 0;
+    let mut by_voters = 0;
+    let mut by_others = 0;
     for index in VOTERS..ALL {
         let from = &system.cluster.status(index)?["feed"]["from"];
         match names.iter().position(|name| name == from) {
@@ -349,7 +353,8 @@ fn measure(
     let pids =
         (0..hosts).map(|index| agent(&system.cluster, index)).collect::<Result<Vec<i32>, BenchError>>()?;
     let used = || pids.iter().map(|pid| idle::cpu(*pid)).collect::<Vec<f64>>();
-    let (before, busy) = (used(), cores.ticks()?);
+    let before = used();
+    let busy = cores.ticks()?;
     let figures = load::round(system, Work::PutAgain, clients, length)?;
     let took: Vec<f64> = used().iter().zip(before).map(|(now, before)| now - before).collect();
     let busy = cores.ticks()?.share_since(&busy);
@@ -407,8 +412,9 @@ fn pin_process(pid: i32, cores: &CpuSet) -> Result<(), BenchError> {
 /// Steers a host's received packets to the cores in this mask.
 fn receive_on(host: &Host, mask: u64) -> Result<(), BenchError> {
     let set = format!("for queue in /sys/class/net/*/queues/rx-*; do echo {mask:x} > $queue/rps_cpus; done");
-    match host.run(["sh", "-c", set.as_str()])?.success() {
-        true => Ok(()),
-        false => Err(io::Error::other("cannot set the cores that receive a host's packets").into()),
+    if host.run(["sh", "-c", set.as_str()])?.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other("cannot set the cores that receive a host's packets").into())
     }
 }

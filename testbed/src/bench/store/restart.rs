@@ -90,7 +90,9 @@ fn touch_memory() -> f64 {
     const PAGES: usize = (2 << 30) / PAGE;
     let begun = clock::now();
     let mut memory = vec![0u8; PAGES * PAGE];
-    memory.chunks_mut(PAGE).for_each(|page| page[0] = 1);
+    for page in memory.chunks_mut(PAGE) {
+        page[0] = 1;
+    }
     std::hint::black_box(&memory);
     begun.elapsed().as_secs_f64() * 1e6 / PAGES as f64
 }

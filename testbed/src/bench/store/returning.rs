@@ -65,7 +65,9 @@ fn measure(
     let before = term()?;
     // Reset each member's peak memory counter (proc_pid_clear_refs(5)).
     system.pids().into_iter().try_for_each(|pid| std::fs::write(format!("/proc/{pid}/clear_refs"), "5"))?;
-    let (ended, longest_ms, writes) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let ended = AtomicBool::new(false);
+    let longest_ms = AtomicU64::new(0);
+    let writes = AtomicU64::new(0);
     let took = clock::threads(|scope| {
         let writing = scope.spawn(|| {
             load::outside(system, async || write(system, leader, (&ended, &longest_ms, &writes)).await)
@@ -75,7 +77,8 @@ fn measure(
         let written = writing.join().map_err(|_| std::io::Error::other("the writers failed"))?;
         written.and(took)
     })?;
-    let (longest_ms, writes) = (longest_ms.into_inner(), writes.into_inner());
+    let longest_ms = longest_ms.into_inner();
+    let writes = writes.into_inner();
     let most = system.memory("VmHWM:");
     println!(
         "{what} {:.1} s; meanwhile {} MB written, slowest write {longest_ms} ms; term {before} to {}; peak MB {most:.0?}",
@@ -96,7 +99,8 @@ async fn write(
     let mut next = 0;
     while !ended.load(Ordering::Relaxed) || !under_way.is_empty() {
         while under_way.len() < WRITERS && !ended.load(Ordering::Relaxed) {
-            let (client, key) = (client.clone(), format!("stream/beside/{:03}", next % KEYS));
+            let client = client.clone();
+            let key = format!("stream/beside/{:03}", next % KEYS);
             next += 1;
             clock::spawn_in(&mut under_way, async move {
                 let begun = clock::now();

@@ -77,7 +77,10 @@ async fn drive(
     mut asked: mpsc::UnboundedReceiver<Asked>,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let mut waiting: HashMap<u64, oneshot::Sender<Answer>> = HashMap::new();
-    let (mut input, mut output, mut batch, mut next) = (Vec::new(), Vec::new(), Vec::new(), 0u64);
+    let mut input = Vec::new();
+    let mut output = Vec::new();
+    let mut batch = Vec::new();
+    let mut next = 0u64;
     loop {
         tokio::select! {
             count = asked.recv_many(&mut batch, 1024) => {

@@ -26,7 +26,9 @@ impl Row<'_> {
     /// Measures and prints the row. The systems take turns going first.
     pub fn compare(&self, ours: Round, title: &str, peer: Option<Round>) -> Result<(), BenchError> {
         let Row { name, clients, rounds, disk } = *self;
-        let (mut own, mut other, mut syncs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut other = Vec::new();
+        let mut syncs = Vec::new();
         for round in 0..rounds {
             syncs.extend(disk.map(Syncs::measure).transpose()?);
             for step in 0..2 {
@@ -43,7 +45,8 @@ impl Row<'_> {
         if peer.is_some() {
             all += &format!(", {title} {:?}/s", rates(&other));
             let other = load::median(other);
-            let (ops, tail) = (own.rate / other.rate, own.p99 / other.p99);
+            let ops = own.rate / other.rate;
+            let tail = own.p99 / other.p99;
             println!("{name:<8} {clients:>7} | {own:>34} | {other:>34} | {ops:>5.2}x {tail:>5.2}x");
         } else {
             println!("{name:<8} {clients:>7} | {own:>34} |");

@@ -16,7 +16,8 @@ fn event(revision: u64, value: Option<u64>, time: u64) -> Event {
 }
 
 fn list(stale: bool, at: u64, item: (u64, u64), called: u64) -> List {
-    let (items, returned) = (vec![(1, item.0, item.1)], called + 1);
+    let items = vec![(1, item.0, item.1)];
+    let returned = called + 1;
     List { host: 1, stale, at_least: 0, unsure: false, at, items, called, returned }
 }
 

@@ -17,7 +17,8 @@ fn good() -> Histories {
     let writes =
         || Durability { acknowledged: (0..20).map(|n| (n, n)).collect(), found: Some((0..25).collect()) };
     let crossing = |at_ms, barrier| {
-        let (node, target) = ("host1".into(), "10.42.0.9".into());
+        let node = "host1".into();
+        let target = "10.42.0.9".into();
         Crossing { at_ms, barrier, node, target, control: true, crossed: false }
     };
     let other_ordinal = Instance { pod: "fenced-1".into(), ..instance("host3", 0, 30_000) };

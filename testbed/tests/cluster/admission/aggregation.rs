@@ -11,8 +11,10 @@ const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const THINGS: &str = "/apis/things.test/v1/namespaces/default/things";
 
 fn register(world: &World, group: &str, version: &str, service: &str, mut spec: Value) {
-    (spec["group"], spec["version"]) = (json!(group), json!(version));
-    (spec["groupPriorityMinimum"], spec["versionPriority"]) = (json!(100), json!(100));
+    spec["group"] = json!(group);
+    spec["version"] = json!(version);
+    spec["groupPriorityMinimum"] = json!(100);
+    spec["versionPriority"] = json!(100);
     spec["service"] = json!({"namespace": "default", "name": service});
     world
         .api(0)

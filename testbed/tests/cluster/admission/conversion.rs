@@ -34,8 +34,8 @@ pub fn versions_are_converted_by_the_webhook(world: &World, server: &Server) {
     pools["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {"clientConfig": client, "conversionReviewVersions": ["v1"]}});
     world.api(0).post(DEFINITIONS, &pools).unwrap();
 
-    let (api, [v1, v2]) =
-        (world.api(1), ["v1", "v2"].map(|name| format!("/apis/pools.test/{name}/namespaces/default/pools")));
+    let api = world.api(1);
+    let [v1, v2] = ["v1", "v2"].map(|name| format!("/apis/pools.test/{name}/namespaces/default/pools"));
     api.post(
         &v1,
         &json!({"metadata": {"name": "a"}, "spec": {"size": 1}, "status": {"selector": "app=pool"}}),

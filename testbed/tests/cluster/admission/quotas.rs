@@ -28,7 +28,8 @@ fn pods(world: &World, host: usize, path: &str) -> Vec<Value> {
 #[allow(clippy::disallowed_methods, reason = "the clients are joined at once")]
 pub fn are_exact_under_concurrent_writes(world: &World) {
     let path = &limit(world, 0, "race", json!({"requests.cpu": "250m", "count/secrets": "7"}));
-    let (mut gated, mut workload) = (pod("", "true", "Never"), app("web", 15));
+    let mut gated = pod("", "true", "Never");
+    let mut workload = app("web", 15);
     gated["metadata"] = json!({"generateName": "p-"});
     for spec in [&mut gated["spec"], &mut workload["spec"]["template"]["spec"]] {
         spec["schedulingGates"] = json!([{"name": "never"}]);

@@ -37,13 +37,16 @@ pub struct Server {
 
 impl Server {
     pub fn start(world: &World) -> Arc<Server> {
-        let (authority, key) = (pki::Authority::create("test").unwrap(), pki::new_key().unwrap());
-        let (request, now, day) =
-            (pki::signing_request(&key).unwrap(), jiff::Timestamp::now(), Duration::from_secs(86_400));
+        let authority = pki::Authority::create("test").unwrap();
+        let key = pki::new_key().unwrap();
+        let request = pki::signing_request(&key).unwrap();
+        let now = jiff::Timestamp::now();
+        let day = Duration::from_secs(86_400);
         let certificate =
             authority.sign_member(&request, "hook.default.svc", &[OUTSIDE.to_string()], now, day).unwrap();
         world.until("the front proxy's CA is published", || world.api(0).get(AUTHENTICATION).is_ok());
-        let (published, mut roots) = (world.api(0).get(AUTHENTICATION).unwrap(), RootCertStore::empty());
+        let published = world.api(0).get(AUTHENTICATION).unwrap();
+        let mut roots = RootCertStore::empty();
         roots
             .add(
                 pki::certificate_der(published["data"]["requestheader-client-ca-file"].as_str().unwrap())
@@ -66,7 +69,8 @@ impl Server {
         let shared = server.clone();
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
-                let (server, tls) = (shared.clone(), ServerConnection::new(config.clone()).unwrap());
+                let server = shared.clone();
+                let tls = ServerConnection::new(config.clone()).unwrap();
                 server.connections.fetch_add(1, SeqCst);
                 let mut stream = BufReader::new(StreamOwned::new(tls, socket));
                 std::thread::spawn(move || while server.serve(&mut stream).is_some() {});

@@ -35,7 +35,9 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
     std::fs::write(world.host(3).srv_path().join("s3.json"), identities.to_string()).unwrap();
     let _server = world.host(3).spawn(["sh", "-c", WEED]).unwrap();
     world.run(0, &["skein", "init"]);
-    (1..3).for_each(|index| world.join(0, index));
+    for index in 1..3 {
+        world.join(0, index);
+    }
     use_current_restic(&world, 1);
 
     std::fs::copy(archive, world.host(0).srv_path().join("postgres.tar")).unwrap();
@@ -104,7 +106,9 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
 #[test]
 fn the_current_restic_uses_another_nodes_directory_and_keeps_holes_and_attributes() {
     let world = World::of(2, "current-restic");
-    (0..2).for_each(|index| use_current_restic(&world, index));
+    for index in 0..2 {
+        use_current_restic(&world, index);
+    }
     // The leader prunes through the mesh, too.
     sh(&world, 0, "skein run --rm --node host1 -v data:/data small:1 touch /data/sparse");
     let python = |name: &str, code: &str| {
@@ -164,8 +168,8 @@ fn the_agents_memory_does_not_grow_with_a_volume() {
     };
     volume("data", &format!("{random}; {small}"));
     let measure = |line: &str| {
-        let (process, mut restic) =
-            (world.host(0).spawn(["sh", "-c", &format!("{line}; echo ended $?")]).unwrap(), 0);
+        let process = world.host(0).spawn(["sh", "-c", &format!("{line}; echo ended $?")]).unwrap();
+        let mut restic = 0;
         let has_ended = testbed::clock::poll(
             std::time::Duration::from_secs(1_500),
             std::time::Duration::from_secs(1),

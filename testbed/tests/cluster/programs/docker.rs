@@ -14,7 +14,9 @@ mkdir -p /srv/shop; cd /srv/shop; exec 2>&1";
 
 fn cluster(name: &str, programs: &[&str]) -> World {
     let world = World::of(2, name);
-    ["../compose/bin/docker"].iter().chain(programs).for_each(|program| copy(&world, program, 0));
+    for program in ["../compose/bin/docker"].iter().chain(programs) {
+        copy(&world, program, 0);
+    }
     world
 }
 
@@ -87,7 +89,8 @@ fn dockers_cli_logs_in_pushes_and_pulls() {
     write(world, "registry.yml", "version: 0.1\nstorage: {inmemory: {}}\nhttp: {addr: '127.0.0.1:5004'}\n");
     let _local = world.host(0).spawn(["docker-registry", "serve", "/srv/shop/registry.yml"]).unwrap();
     world.until("the local registry answers", || attempt(world, "curl -sf 127.0.0.1:5004/v2/").0);
-    let (folder, own) = ("/etc/skein/certs.d/localhost:5004", "localhost:5004/team/own:1");
+    let folder = "/etc/skein/certs.d/localhost:5004";
+    let own = "localhost:5004/team/own:1";
     run(world, &format!(r#"mkdir {folder}; echo 'server = "http://localhost:5004"' > {folder}/hosts.toml"#));
     run(world, &format!("docker tag small:1 {own}; docker push {own}; docker rmi {own}"));
     let text = run(world, &format!("docker pull {own}; docker run --rm {own} echo ran"));

@@ -23,9 +23,11 @@ fn command(arguments: &str) -> String {
 fn helm_installs_upgrades_rolls_back_and_uninstalls_through_a_leader_failure() {
     let world = World::of(3, "helm");
     let leader = world.status(0).unwrap()["leader"].clone();
-    let (leader, other) =
-        ((0..3).find(|index| leader == world.host(*index).name()).unwrap(), world.follower());
-    [leader, other].into_iter().for_each(|index| install_helm(&world, index));
+    let leader = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
+    let other = world.follower();
+    for index in [leader, other] {
+        install_helm(&world, index);
+    }
     let helm = |index: usize, arguments: &str| world.run(index, &["sh", "-c", &command(arguments)]);
     let web = || world.get(other, "deployment", "web");
     let container = || web()["spec"]["template"]["spec"]["containers"][0].clone();

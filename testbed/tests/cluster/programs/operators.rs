@@ -15,7 +15,8 @@ const TRAEFIK_KINDS: &str = "IngressRoute IngressRouteTCP IngressRouteUDP Middle
 fn start(world: &World, node: usize, name: &str, line: &str) {
     let mut pod = pod(name, line, "Always");
     let spec = &mut pod["spec"];
-    (spec["nodeName"], spec["serviceAccountName"]) = (json!(world.host(node).name()), json!("operator"));
+    spec["nodeName"] = json!(world.host(node).name());
+    spec["serviceAccountName"] = json!("operator");
     spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     spec["containers"][0]["image"] = json!("postgres-python:15");
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
@@ -75,7 +76,8 @@ fn operators_follow_custom_resources_through_a_killed_leader() {
     sh(world, node, "skein expose deployment/web --port=8080");
 
     let until = |what: &str, test: &dyn Fn() -> bool| {
-        let (limit, interval) = (std::time::Duration::from_secs(180), std::time::Duration::from_millis(200));
+        let limit = std::time::Duration::from_secs(180);
+        let interval = std::time::Duration::from_millis(200);
         let logs = "for p in kopf traefik; do skein logs --tail 30 $p 2>&1; done; true";
         let reached = testbed::clock::poll(limit, interval, || test().then_some(()));
         assert!(reached.is_some(), "{what}: {}", sh(world, node, logs));
@@ -89,7 +91,8 @@ fn operators_follow_custom_resources_through_a_killed_leader() {
             world.get(node, "greeting", name)["status"]["created"]["configMap"] == name
         });
         assert_eq!(world.get(node, "configmap", name)["data"]["text"], "bonjour");
-        let (host, address) = (format!("host: {name}"), format!("{}:8000", world.host(node).address()));
+        let host = format!("host: {name}");
+        let address = format!("{}:8000", world.host(node).address());
         until("Traefik serves the route", &|| curl(world, &["-H", &host, &address]) == "hello\n");
     };
     both_follow("before");

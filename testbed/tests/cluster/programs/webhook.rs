@@ -45,8 +45,8 @@ fn kopf_admits_the_pods_of_clients_and_controllers() {
     );
     kopf["metadata"]["labels"] = json!({"app": "kopf"});
     let spec = &mut kopf["spec"];
-    (spec["nodeName"], spec["volumes"]) =
-        (json!("host2"), json!([{"name": "srv", "hostPath": {"path": "/srv"}}]));
+    spec["nodeName"] = json!("host2");
+    spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     spec["containers"][0]["image"] = json!("postgres-python:15");
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
     world.apply(0, &kopf);
@@ -57,13 +57,15 @@ fn kopf_admits_the_pods_of_clients_and_controllers() {
     );
 
     let mut unsafe_pod = pod("p", "true", "Never");
-    (unsafe_pod["metadata"]["labels"], unsafe_pod["spec"]["hostIPC"]) = (json!({"app": "web"}), json!(true));
+    unsafe_pod["metadata"]["labels"] = json!({"app": "web"});
+    unsafe_pod["spec"]["hostIPC"] = json!(true);
     let is_ready = || {
         let answer = world.api(0).post("/api/v1/namespaces/default/pods?dryRun=All", &unsafe_pod);
         answer.is_err_and(|error| error.to_string().contains("denied the request: hostIPC is not allowed"))
             && world.get(0, "mutatingwebhookconfiguration", "kopf.example.com")["webhooks"][0].is_object()
     };
-    let (limit, interval) = (std::time::Duration::from_secs(120), std::time::Duration::from_millis(500));
+    let limit = std::time::Duration::from_secs(120);
+    let interval = std::time::Duration::from_millis(500);
     let registered = testbed::clock::poll(limit, interval, || is_ready().then_some(()));
     assert!(registered.is_some(), "{}", world.run(0, &["sh", "-c", "skein logs --tail 40 kopf 2>&1"]));
 

@@ -18,7 +18,9 @@ pub fn kubeconfigs_work_until_revoked(release: Release) {
     for line in ["skein kubeconfig --ttl 1h", "skein credential revoke legacy"] {
         assert!(fails(line).contains("need cluster version 5"), "{line}");
     }
-    (1..HOSTS).for_each(|index| upgrade(&world, index, false));
+    for index in 1..HOSTS {
+        upgrade(&world, index, false);
+    }
     until_version_is_raised(&world);
     run("skein kubeconfig >/srv/new; skein --kubeconfig /srv/mixed get nodes");
     let listed = run("skein credential ls");

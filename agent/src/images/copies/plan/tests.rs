@@ -74,7 +74,8 @@ fn an_unlisted_node_with_the_blobs_is_listed_when_a_copy_is_needed() {
 
 #[test]
 fn an_image_is_assembled_from_blobs_on_different_nodes() {
-    let (nodes, record) = (nodes("A B"), record("AB"));
+    let nodes = nodes("A B");
+    let record = record("AB");
     let mut inventory = inventory(&nodes, "AB");
     for (name, (digest, _)) in ["A", "B"].iter().zip(&record.blobs) {
         inventory.0.get_mut(*name).unwrap().insert(*digest, false);
@@ -104,7 +105,10 @@ fn in_every_cluster_of_three_one_pass_leaves_true_holders_and_nothing_to_do() {
                 .map(|(name, _)| name)
                 .collect()
         };
-        let (cordoned, down, listed, mut having) = (pick(0), pick(1), pick(2) + "X", pick(3));
+        let cordoned = pick(0);
+        let down = pick(1);
+        let listed = pick(2) + "X";
+        let mut having = pick(3);
         let flag = |set: &str, name: char, flag| if set.contains(name) { flag } else { "" };
         let words = ['A', 'B', 'C']
             .map(|name| format!("{name}{}{}", flag(&cordoned, name, "c"), flag(&down, name, "d")));
@@ -117,7 +121,8 @@ fn in_every_cluster_of_three_one_pass_leaves_true_holders_and_nothing_to_do() {
             holders.push(target.clone());
         }
         for name in names("ABCX") {
-            let (is_holder, is_down) = (holders.contains(&name), down.contains(&name));
+            let is_holder = holders.contains(&name);
+            let is_down = down.contains(&name);
             assert!(
                 if is_down {
                     is_holder == listed.contains(&name)

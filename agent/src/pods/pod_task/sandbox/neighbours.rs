@@ -28,7 +28,8 @@ impl PodTask {
             return Ok(());
         }
         let view = self.cluster.store.view();
-        let (all, enforced) = (neighbours(&view, pod), pod_security::policy(&view, pod.namespace()).enforce);
+        let all = neighbours(&view, pod);
+        let enforced = pod_security::policy(&view, pod.namespace()).enforce;
         for other in &all {
             if let Some(found) = enforced.violation(PodTemplateSpec::of(other)) {
                 return Err(format!(
@@ -43,7 +44,9 @@ impl PodTask {
                 let Some(object) = all.iter().find(|object| object.uid() == owner) else { break };
                 let of_owner = Sandbox::of(object)?;
                 let named = self.named_spec(object, &of_owner)?;
-                (spec.hostname, spec.hosts, spec.dns) = (named.hostname, named.hosts, named.dns);
+                spec.hostname = named.hostname;
+                spec.hosts = named.hosts;
+                spec.dns = named.dns;
                 let Some(next) = of_owner.network_of else { break };
                 owner = next;
             }
@@ -55,7 +58,8 @@ impl PodTask {
             spec.joined.ipc = Some(other.uid);
         }
         if let Some(other) = self.running(&all, "--pid", sandbox.pid_of.as_deref()).await? {
-            (spec.host_pid, spec.shared_pid) = (spec.host_pid || other.host_pid, false);
+            spec.host_pid = spec.host_pid || other.host_pid;
+            spec.shared_pid = false;
             spec.joined.pid = Some(other.uid);
         }
         // The other pod may have these from a pod that no longer exists.
@@ -84,7 +88,8 @@ impl PodTask {
                 "{flag}: container {id:.12} does not exist in this namespace: recreate this container"
             ));
         };
-        let (name, node) = (names::shown(&other.0), Pod::of(other).spec().node_name());
+        let name = names::shown(&other.0);
+        let node = Pod::of(other).spec().node_name();
         if node != self.cluster.name() {
             return Err(format!("{flag}: container {name} is not on node {}", self.cluster.name()));
         }

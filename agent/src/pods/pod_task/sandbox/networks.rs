@@ -27,7 +27,9 @@ impl PodTask {
     /// Allocates the pod's addresses and frees those that it no longer needs. A network that fails is left out.
     pub(super) async fn lease(&self, pod: &Object, sandbox: &Sandbox) -> Report {
         let view = self.cluster.store.view();
-        let (mut requests, mut known, mut failure) = (Vec::new(), Vec::new(), None);
+        let mut requests = Vec::new();
+        let mut known = Vec::new();
+        let mut failure = None;
         for endpoint in self.endpoints(pod, sandbox, &view) {
             match self.request(pod, &endpoint).await {
                 Ok((network, request)) => {
@@ -42,7 +44,8 @@ impl PodTask {
         let interfaces = self.host.addresses.leases(pod.uid()).into_iter().filter_map(|lease| {
             let (network, gateway) =
                 known.iter().find(|(network, _)| network.cidr.contains(lease.address))?;
-            let (address, prefix_length) = (lease.address, network.cidr.length());
+            let address = lease.address;
+            let prefix_length = network.cidr.length();
             Some(Interface { network: network.name.clone(), address, prefix_length, gateway: *gateway })
         });
         Report {
@@ -97,7 +100,8 @@ impl PodTask {
         // Admission rejects an invalid one.
         let Ok(sandbox) = Sandbox::of(pod) else { return };
         let addresses = &self.host.addresses;
-        let (before, known) = (addresses.leases(pod.uid()), addresses.report(pod.uid()));
+        let before = addresses.leases(pod.uid());
+        let known = addresses.report(pod.uid());
         let mut report = self.lease(pod, &sandbox).await;
         let leases = addresses.leases(pod.uid());
         if leases != before || known.as_ref().is_some_and(|known| known.failure.is_some()) {

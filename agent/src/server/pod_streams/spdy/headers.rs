@@ -106,7 +106,8 @@ mod tests {
 
     #[test]
     fn the_dictionary_is_the_protocols() {
-        let (mut a, mut b) = (1u32, 0u32);
+        let mut a = 1u32;
+        let mut b = 0u32;
         for byte in dictionary() {
             a = (a + u32::from(byte)) % 65521;
             b = (b + a) % 65521;

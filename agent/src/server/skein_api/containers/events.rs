@@ -42,7 +42,8 @@ impl History {
         while self.bytes > HISTORY_BYTES
             && let Some(oldest) = self.events.pop_front()
         {
-            (self.bytes, self.dropped) = (self.bytes - size(&oldest), self.dropped + 1);
+            self.bytes = self.bytes - size(&oldest);
+            self.dropped = self.dropped + 1;
         }
         self.bytes += events.iter().map(size).sum::<usize>();
         self.events.extend(events);
@@ -73,7 +74,8 @@ impl ContainerEvents {
     pub async fn record(self, store: Store) {
         // The changes that a replica catches up on are not recent.
         while store.linearizable().await.is_none() {}
-        let (mut changes, prefix) = (store.subscribe().kinds(&[Pod::KIND]), keys::prefix(Pod::KIND, None));
+        let mut changes = store.subscribe().kinds(&[Pod::KIND]);
+        let prefix = keys::prefix(Pod::KIND, None);
         let mut seen = changes.view().revision();
         while changes.changed().await.is_ok() {
             let view = changes.view();

@@ -65,7 +65,9 @@ impl Restore {
         }
         request.dry_run = false;
         let VolumeRestoring { volumes, replacement } = client.post(RESTORES, &request).await?;
-        volumes.iter().for_each(|volume| println!("Restoring {}.", describe(volume)));
+        for volume in volumes.iter() {
+            println!("Restoring {}.", describe(volume));
+        }
         if let Some(from) =
             replacement.as_ref().filter(|record| record.abandons_source).map(|record| &record.from)
         {

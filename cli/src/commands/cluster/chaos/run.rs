@@ -150,7 +150,8 @@ impl Run {
 
     fn play(&self, session: &mut Session<Installed>, scenario: &Scenario) -> Result<bool, RunError> {
         let seed = self.seed.unwrap_or_else(|| u64::from(std::process::id()));
-        let (mut rng, probers) = (StdRng::seed_from_u64(seed), play::probers(scenario));
+        let mut rng = StdRng::seed_from_u64(seed);
+        let probers = play::probers(scenario);
         session.cluster.create_prober()?;
         for step in &scenario.setup {
             session.sleep(Duration::ZERO)?;
@@ -264,7 +265,8 @@ fn remove_old_report(directory: &Path) -> Result<(), CommandError> {
 fn on_interrupt() -> std::io::Result<Arc<AtomicBool>> {
     let interrupted = Arc::new(AtomicBool::new(false));
     for kind in [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()] {
-        let (mut signals, flag) = (signal(kind)?, interrupted.clone());
+        let mut signals = signal(kind)?;
+        let flag = interrupted.clone();
         start(async move {
             while signals.recv().await.is_some() {
                 // A closing terminal can signal twice, which must not skip the cleanup.

@@ -167,7 +167,8 @@ async fn metrics(client: &Client) -> Vec<File> {
         Ok(status) => status,
         Err(why) => return vec![("metrics/".into(), Err(why))],
     };
-    let (end, own) = (deadline(TIMEOUT), &status.node);
+    let end = deadline(TIMEOUT);
+    let own = &status.node;
     let pages = futures_util::stream::iter(&status.members).map(|member| async move {
         let name = escape(&member.name);
         let path = if member.name == *own { String::new() } else { format!("/api/v1/nodes/{name}/proxy") };
@@ -185,9 +186,10 @@ async fn run(line: &str) -> Content {
     let mut command = tokio::process::Command::new(words.next().unwrap_or_default());
     let ended = command.args(words).stdin(Stdio::null()).kill_on_drop(true).output().await;
     let ended = ended.map_err(|error| format!("{line}: {error}"))?;
-    match ended.status.success() || !ended.stdout.is_empty() {
-        true => Ok(String::from_utf8_lossy(&ended.stdout).into_owned()),
-        false => Err(format!("{line}: {} {}", ended.status, String::from_utf8_lossy(&ended.stderr))),
+    if ended.status.success() || !ended.stdout.is_empty() {
+        Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
+    } else {
+        Err(format!("{line}: {} {}", ended.status, String::from_utf8_lossy(&ended.stderr)))
     }
 }
 

@@ -99,7 +99,8 @@ fn select(value: &Value, paths: &[&[&str]]) -> Value {
 
 /// skein's own lines from the level `info` up, the locations of panics, and the errors that ended the agent.
 pub fn log(text: &str) -> String {
-    let (mut kept, mut may_continue_quote) = (String::new(), false);
+    let mut kept = String::new();
+    let mut may_continue_quote = false;
     for line in text.lines() {
         let is_fatal =
             (line.starts_with("thread '") && line.contains(" panicked at ")) || line.starts_with("error: ");
@@ -119,7 +120,9 @@ pub fn log(text: &str) -> String {
 
 fn log_line(line: &str) -> Option<String> {
     let mut words = line.split_whitespace();
-    let (time, level, module) = (words.next()?, words.next()?, words.next()?);
+    let time = words.next()?;
+    let level = words.next()?;
+    let module = words.next()?;
     if !["INFO", "WARN", "ERROR"].contains(&level) || !CRATES.contains(&module.split(':').next()?) {
         return None;
     }

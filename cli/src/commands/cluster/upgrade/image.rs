@@ -62,7 +62,9 @@ fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, Com
 fn is_cut(binary: &[u8]) -> bool {
     let number =
         |at, bytes| binary.iter().skip(at).take(bytes).rfold(0, |sum, byte| sum << 8 | u128::from(*byte));
-    let (offset, size, count) = (number(0x28, 8), number(0x3a, 2), number(0x3c, 2));
+    let offset = number(0x28, 8);
+    let size = number(0x3a, 2);
+    let count = number(0x3c, 2);
     binary.starts_with(b"\x7fELF") && offset + size * count > binary.len() as u128
 }
 
@@ -100,7 +102,8 @@ pub fn of(architecture: &str, programs: &[(&str, Vec<u8>)]) -> io::Result<(Strin
 }
 
 fn tar(files: &[(impl AsRef<Path>, impl AsRef<[u8]>)]) -> io::Result<Vec<u8>> {
-    let (mut archive, mut header) = (tar::Builder::new(Vec::new()), tar::Header::new_gnu());
+    let mut archive = tar::Builder::new(Vec::new());
+    let mut header = tar::Header::new_gnu();
     header.set_mode(0o755);
     header.set_uid(0);
     header.set_gid(0);

@@ -23,13 +23,14 @@ fn git_parts(text: &str) -> Option<(String, &str, &str)> {
     let (url, fragment) = text.split_once('#').unwrap_or((text, ""));
     let (reference, directory) = fragment.split_once(':').unwrap_or((fragment, ""));
     let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| url.starts_with(prefix));
-    let url = match () {
-        () if starts(&["git://", "git@", "ssh://"]) => url.into(),
-        () if starts(&["http://", "https://", "file://"]) && url.trim_end_matches('/').ends_with(".git") => {
-            url.into()
-        }
-        () if starts(&["github.com/"]) && !Path::new(text).exists() => format!("https://{url}"),
-        () => return None,
+    let url = if starts(&["git://", "git@", "ssh://"]) {
+        url.into()
+    } else if starts(&["http://", "https://", "file://"]) && url.trim_end_matches('/').ends_with(".git") {
+        url.into()
+    } else if starts(&["github.com/"]) && !Path::new(text).exists() {
+        format!("https://{url}")
+    } else {
+        return None;
     };
     Some((url, if reference.is_empty() { "HEAD" } else { reference }, directory))
 }
@@ -63,7 +64,8 @@ fn clone(url: &str, reference: &str, into: &Path) -> Result<(), CommandError> {
 impl Context {
     /// A Git context has its `.git` directory only with `keeps_git`.
     pub async fn of(text: &str, keeps_git: bool) -> Result<Context, CommandError> {
-        let (git, is_url) = (git_parts(text), text.starts_with("http://") || text.starts_with("https://"));
+        let git = git_parts(text);
+        let is_url = text.starts_with("http://") || text.starts_with("https://");
         if git.is_none() && !is_url && text != "-" && !Path::new(text).is_file() {
             let directory =
                 Path::new(text).canonicalize().ok().filter(|path| path.is_dir()).ok_or_else(|| {
@@ -74,8 +76,8 @@ impl Context {
             return Ok(Context { directory, dockerfile: None, temporary: None });
         }
         let temporary = tempfile::Builder::new().prefix("skein-context-").tempdir()?;
-        let (directory, path) =
-            (temporary.path().canonicalize()?.join("files"), temporary.path().join("Dockerfile"));
+        let directory = temporary.path().canonicalize()?.join("files");
+        let path = temporary.path().join("Dockerfile");
         std::fs::create_dir(&directory)?;
         let mut context = Context { directory, dockerfile: None, temporary: Some(temporary) };
         if let Some((url, reference, inner)) = git {

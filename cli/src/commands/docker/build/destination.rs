@@ -36,7 +36,8 @@ pub fn parse(text: &str) -> Result<Destination, String> {
         _ if !text.contains("type=") => [("type", "local"), ("dest", text)].into(),
         _ => text.split(',').map(|field| field.split_once('=').unwrap_or((field, "true"))).collect(),
     };
-    let (word, path) = (fields.remove("type").unwrap_or(""), fields.remove("dest").map(PathBuf::from));
+    let word = fields.remove("type").unwrap_or("");
+    let path = fields.remove("dest").map(PathBuf::from);
     let kind = match (word, path) {
         ("local", Some(path)) => Kind::Directory(path),
         ("local", None) => return Err("type=local needs dest=DIRECTORY".into()),
@@ -48,7 +49,8 @@ pub fn parse(text: &str) -> Result<Destination, String> {
             return Err("use type=local, tar, docker or oci with dest=PATH, or type=image or registry".into());
         }
     };
-    let (name, push) = (fields.remove("name").map(String::from), fields.remove("push") == Some("true"));
+    let name = fields.remove("name").map(String::from);
+    let push = fields.remove("push") == Some("true");
     match (fields.keys().next(), &kind) {
         (Some(key), _) => Err(format!("{key} is not supported: use type, dest, name or push")),
         (_, Kind::Tar(path) | Kind::Archive(path))

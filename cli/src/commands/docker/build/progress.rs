@@ -94,7 +94,9 @@ impl Progress {
         self.plain(&format!("{}{:.1}s\n", if word.is_empty() { "DONE " } else { word }, self.seconds()));
         self.draw(word, if has_failed { "31" } else { "34" }, 0);
         if has_failed && self.style != Style::Plain {
-            self.output.iter().for_each(|text| crate::output::styled_error_line(text));
+            for text in self.output.iter() {
+                crate::output::styled_error_line(text);
+            }
         }
     }
 

@@ -52,7 +52,8 @@ pub async fn show(
     find: impl AsyncFn(&str) -> Result<Value, CommandError>,
 ) -> Result<(), CommandError> {
     let template = format.filter(|format| *format != "json").map(Template::parse).transpose()?;
-    let (mut found, mut failures) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut failures = Vec::new();
     for name in names {
         match (find(name).await, &template) {
             (Ok(one), Some(template)) => output::raw(&(template.fill(&one)? + "\n")),

@@ -124,7 +124,9 @@ impl Ps {
             ));
         }
         if self.quiet {
-            rows.iter().for_each(|row| println!("{}", row["ID"].as_str().unwrap_or("")));
+            for row in rows.iter() {
+                println!("{}", row["ID"].as_str().unwrap_or(""));
+            }
             return Ok(());
         }
         let titles = [("IMAGE ID", "CONTAINER ID"), ("RUNNING FOR", "CREATED")];
@@ -171,7 +173,8 @@ fn rows(
     whole: bool,
 ) -> Vec<Value> {
     let text = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("");
-    let (id, object) = (pods::id(pod), Object(pod.clone()));
+    let id = pods::id(pod);
+    let object = Object(pod.clone());
     let specs = pod["spec"]["containers"].as_array().map_or(&[][..], Vec::as_slice);
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
     let mounts: Vec<&str> = volumes

@@ -96,7 +96,8 @@ fn foreign(pods: &[Value], words: &[String], here: Option<&str>) -> Vec<String> 
     let found = words.iter().filter_map(|word| Some((word, lookup::find(pods.iter(), word).ok()??)));
     let listed = found.filter(|(word, pod)| words.len() > 1 || !lookup::is_named(pod, word));
     let described = listed.filter_map(|(_, pod)| {
-        let (name, owner) = (names::shown(pod), &pod["metadata"]["ownerReferences"][0]);
+        let name = names::shown(pod);
+        let owner = &pod["metadata"]["ownerReferences"][0];
         match (owner["kind"].as_str().zip(owner["name"].as_str()), pod["spec"]["nodeName"].as_str()) {
             (Some((kind, owner)), _) => Some(format!("{name} of {kind} {owner}")),
             (None, Some(node)) if here != Some(node) => Some(format!("{name} on {node}")),

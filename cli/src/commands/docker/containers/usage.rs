@@ -42,7 +42,8 @@ pub struct Stats {
 
 async fn usage(client: &Client, pod: &Value, container: &str) -> Result<Usage, CommandError> {
     let text = |name: &str| pod["metadata"][name].as_str().unwrap_or("");
-    let (namespace, name) = (escape(text("namespace")), escape(text("name")));
+    let namespace = escape(text("namespace"));
+    let name = escape(text("name"));
     let path = format!("/skein/v1/containers/{namespace}/{name}/usage?container={}", escape(container));
     Ok(client.fetch(&path).await?)
 }
@@ -125,7 +126,8 @@ fn row(
     usage: &Usage,
     before: &mut BTreeMap<String, (u64, std::time::Instant)>,
 ) -> Vec<String> {
-    let (id, now) = (pods::id(pod), ::agent::clock::monotonic());
+    let id = pods::id(pod);
+    let now = ::agent::clock::monotonic();
     let Usage { cpu_ns, memory_bytes: memory, .. } = *usage;
     let last = before.insert(format!("{id}/{container}"), (cpu_ns, now));
     let share = last.map_or(0.0, |(ns, at)| {

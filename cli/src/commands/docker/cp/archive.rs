@@ -84,7 +84,8 @@ async fn next(session: &mut (impl AsyncRead + Unpin)) -> Result<ExecFrame, Comma
 
 impl Remote<'_> {
     async fn session(&self, path: &str, action: &str) -> Result<TokioIo<Upgraded>, ClientError> {
-        let (namespace, pod) = (escape(self.namespace), escape(&self.pod));
+        let namespace = escape(self.namespace);
+        let pod = escape(&self.pod);
         let path = escape(if path.is_empty() { "/" } else { path });
         let container = escape(self.container.as_deref().unwrap_or_default());
         let route =
@@ -137,9 +138,11 @@ impl Remote<'_> {
             Err(cause) => return Err(CommandError::File { path: to.into(), cause }),
         };
         let (directory, name) = target((self.path, stat.is_directory()), (&to, existing))?;
-        let (directory, session) = (open(directory, OFlag::O_DIRECTORY)?, read(name).await?);
+        let directory = open(directory, OFlag::O_DIRECTORY)?;
+        let session = read(name).await?;
         let owner = (!cp.archive).then(|| (geteuid().as_raw(), getegid().as_raw()));
-        let ((ours, theirs), name) = (Pipe::pair()?, name.to_owned());
+        let (ours, theirs) = Pipe::pair()?;
+        let name = name.to_owned();
         let extracting = beside(move || {
             let into = Confinement::Local { directory: &directory, name: Path::new(&name) };
             runtime::extract(BufReader::with_capacity(CHUNK, &theirs), &into, owner)?;
@@ -172,7 +175,8 @@ impl Remote<'_> {
         if existing.is_none() && self.stat(directory).await?.is_none() {
             return Err(self.missing(directory));
         }
-        let ((ours, theirs), name) = (Pipe::pair()?, name.to_owned());
+        let (ours, theirs) = Pipe::pair()?;
+        let name = name.to_owned();
         let packing = beside(move || {
             runtime::export(source, Path::new(&name), BufWriter::with_capacity(CHUNK, theirs))
         });
@@ -222,7 +226,8 @@ mod tests {
 
     #[test]
     fn the_target_follows_dockers_rules() {
-        let (file, directory) = (false, true);
+        let file = false;
+        let directory = true;
         for (from, to, expected) in [
             (("a/f", file), ("/x/y", None), Some(("/x/", "y"))),
             (("a/f", file), ("y", Some(file)), Some((".", "y"))),

@@ -43,9 +43,10 @@ impl Remote<'_> {
         let packing = beside(move || {
             let mut archive = tar::Builder::new(std::io::BufWriter::new(theirs));
             archive.follow_symlinks(false);
-            match metadata.is_dir() {
-                true => archive.append_dir_all(&name, &source)?,
-                false => archive.append_path_with_name(source.canonicalize()?, &name)?,
+            if metadata.is_dir() {
+                archive.append_dir_all(&name, &source)?;
+            } else {
+                archive.append_path_with_name(source.canonicalize()?, &name)?;
             }
             archive.into_inner()?.flush()
         });
@@ -58,10 +59,7 @@ impl Remote<'_> {
 
     pub(super) async fn download_with_tar(&self, to: &Path) -> Result<(), CommandError> {
         let (directory, name) = split(self.path);
-        let target = match to.is_dir() && name != "." {
-            true => to.join(name),
-            false => to.to_owned(),
-        };
+        let target = if to.is_dir() && name != "." { to.join(name) } else { to.to_owned() };
         let (ours, theirs) = Pipe::pair()?;
         let base = name.to_owned();
         let unpacking = beside(move || unpack(theirs, &base, &target));
@@ -90,9 +88,12 @@ impl Remote<'_> {
         input: Option<Pipe>,
         output: Option<Pipe>,
     ) -> Result<(i32, String), CommandError> {
-        let (namespace, pod) = (escape(self.namespace), escape(&self.pod));
+        let namespace = escape(self.namespace);
+        let pod = escape(&self.pod);
         let mut path = format!("/skein/v1/exec/{namespace}/{pod}?stdin={}", input.is_some());
-        args.iter().for_each(|word| path.push_str(&format!("&command={}", escape(word))));
+        for word in args.iter() {
+            path.push_str(&format!("&command={}", escape(word)));
+        }
         if let Some(container) = &self.container {
             path.push_str(&format!("&container={}", escape(container)));
         }

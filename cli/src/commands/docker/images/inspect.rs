@@ -78,7 +78,9 @@ impl History {
         let response = fetch(client, &self.image).await?;
         let rows = steps(&response, ::agent::clock::wall(), self.no_trunc);
         if self.quiet {
-            rows.iter().for_each(|row| println!("{}", row["ID"].as_str().unwrap_or("")));
+            for row in rows.iter() {
+                println!("{}", row["ID"].as_str().unwrap_or(""));
+            }
             return Ok(());
         }
         output::print(&formatted(self.format.as_deref().unwrap_or(HISTORY), HISTORY, &rows)?);

@@ -65,7 +65,9 @@ impl Images {
             let mut ids: Vec<&str> = rows.iter().filter_map(|row| row["ID"].as_str()).collect();
             let mut known = std::collections::BTreeSet::new();
             ids.retain(|id| known.insert(*id));
-            ids.iter().for_each(|id| println!("{id}"));
+            for id in ids.iter() {
+                println!("{id}");
+            }
             return Ok(());
         }
         let usual = if self.digests { WITH_DIGESTS } else { TABLE };
@@ -86,10 +88,7 @@ impl Images {
 
 /// An image's ID for display.
 pub fn id(digest: &str, is_whole: bool) -> String {
-    match is_whole {
-        true => digest.into(),
-        false => digest.trim_start_matches("sha256:").chars().take(12).collect(),
-    }
+    if is_whole { digest.into() } else { digest.trim_start_matches("sha256:").chars().take(12).collect() }
 }
 
 /// Formats rows according to `--format`. `usual` is the default table format.

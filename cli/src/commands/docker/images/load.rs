@@ -48,7 +48,9 @@ impl Load {
         if self.quiet {
             return self.run(client).await;
         }
-        self.load(client).await?.iter().for_each(|image| println!("{}", held(image)));
+        for image in self.load(client).await?.iter() {
+            println!("{}", held(image));
+        }
         Ok(())
     }
 
@@ -72,7 +74,9 @@ impl Load {
         let width = transfer::terminal().filter(|_| !self.quiet && size.is_some()).map(|(width, _)| width);
         let (mut sender, body) = Channel::<Bytes, std::io::Error>::new(8);
         start(async move {
-            let (mut sent, mut said, size) = (0, 0, size.unwrap_or(0));
+            let mut sent = 0;
+            let mut said = 0;
+            let size = size.unwrap_or(0);
             while count > 0 && sender.send_data(Bytes::copy_from_slice(&buffer[..count])).await.is_ok() {
                 sent += count as u64;
                 let now = sent * 100 / size.max(1);
@@ -93,7 +97,9 @@ impl Load {
             output::raw("\r\x1b[2K");
         }
         let images = decode::<LoadedImages>(read_json(response?.into_body()).await?)?.items;
-        images.iter().for_each(|image| transfer::warn_about_platform(client, image));
+        for image in images.iter() {
+            transfer::warn_about_platform(client, image);
+        }
         Ok(images)
     }
 }
@@ -102,7 +108,8 @@ impl Load {
 fn held(image: &Value) -> String {
     let holders = image["status"]["holders"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let holders: Vec<&str> = holders.collect();
-    let (reference, digest) = (text(image, "/spec/reference"), text(image, "/spec/digest"));
+    let reference = text(image, "/spec/reference");
+    let digest = text(image, "/spec/digest");
     format!("loaded {reference} ({digest}) on {}", holders.join(", "))
 }
 

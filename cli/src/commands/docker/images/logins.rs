@@ -106,9 +106,10 @@ impl Logout {
     pub fn run(self) -> Result<(), CommandError> {
         let registry = registry(self.server.as_deref())?;
         let mut config = Config::read(docker_file()?)?;
-        match config.forget(&registry)? {
-            true => println!("Removing login credentials for {registry}"),
-            false => println!("Not logged in to {registry}"),
+        if config.forget(&registry)? {
+            println!("Removing login credentials for {registry}");
+        } else {
+            println!("Not logged in to {registry}");
         }
         for path in podman_files() {
             if Config::read(path.clone()).is_ok_and(|config| !config.entries(&registry).is_empty()) {
@@ -159,11 +160,10 @@ fn registry(server: Option<&str>) -> Result<String, CommandError> {
     let name = host(server);
     let refused = |why: String| CommandError::Usage(format!("invalid registry {server:?}: {why}"));
     let image = Reference::parse(&format!("{name}/any")).map_err(|why| refused(why.to_string()))?;
-    match image.registry() == name {
-        true => Ok(name.into()),
-        false => Err(refused(
-            "the name must contain a '.' or a port, as in registry.example.org or host:5000".into(),
-        )),
+    if image.registry() == name {
+        Ok(name.into())
+    } else {
+        Err(refused("the name must contain a '.' or a port, as in registry.example.org or host:5000".into()))
     }
 }
 
@@ -240,9 +240,10 @@ impl Config {
         let mut auths = Map::new();
         if let Some(Credentials { user, password }) = self.helped(registry) {
             // Helpers use this user name to mark a token instead of a password.
-            let entry = match user == "<token>" {
-                true => json!({"identitytoken": password}),
-                false => json!({"username": user, "password": password}),
+            let entry = if user == "<token>" {
+                json!({"identitytoken": password})
+            } else {
+                json!({"username": user, "password": password})
             };
             auths.insert(registry.into(), entry);
         }
@@ -381,17 +382,16 @@ fn ask_helper(name: &str, verb: &str, input: &[u8]) -> io::Result<Vec<u8>> {
         let _ = stdin.write_all(input);
     }
     let output = helper.wait_with_output().map_err(named)?;
-    match output.status.success() {
-        true => Ok(output.stdout),
-        false => {
-            let said = String::from_utf8_lossy(&output.stdout)
-                .trim()
-                .chars()
-                .filter(|c| !c.is_control())
-                .take(200)
-                .collect::<String>();
-            Err(io::Error::other(format!("{program} {verb}: {said}")))
-        }
+    if output.status.success() {
+        Ok(output.stdout)
+    } else {
+        let said = String::from_utf8_lossy(&output.stdout)
+            .trim()
+            .chars()
+            .filter(|c| !c.is_control())
+            .take(200)
+            .collect::<String>();
+        Err(io::Error::other(format!("{program} {verb}: {said}")))
     }
 }
 

@@ -80,9 +80,10 @@ impl Pull {
                     layers.end(blobs.filter_map(|blob| blob["digest"].as_str()));
                 }
                 println!("Digest: {}", digest(&image));
-                match is_new {
-                    true => println!("Status: Downloaded newer image for {name}"),
-                    false => println!("Status: Image is up to date for {name}"),
+                if is_new {
+                    println!("Status: Downloaded newer image for {name}")
+                } else {
+                    println!("Status: Image is up to date for {name}")
                 }
             }
             println!("{reference}");
@@ -99,7 +100,8 @@ pub fn warn_about_platform(client: &Client, image: &Value) {
     let may_follow = !spec.index().is_empty()
         && spec.platforms().all(|platform| platform.architecture() != api::ARCHITECTURE);
     if !client.is_remote() && !may_follow && !present.is_empty() && !present.contains(&api::ARCHITECTURE) {
-        let (name, present) = (spec.reference(), present.join(", "));
+        let name = spec.reference();
+        let present = present.join(", ");
         crate::output::warn(&format!(
             "image {name} is for {present}, but this node is {}",
             api::ARCHITECTURE
@@ -166,11 +168,10 @@ async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> 
     };
     let mut found: Vec<String> = references.filter(is_there).map(String::from).collect();
     found.sort();
-    match found.is_empty() {
-        true => Err(CommandError::NotFound(format!(
-            "no image found in repository {name}: add one with 'skein tag'"
-        ))),
-        false => Ok(found),
+    if found.is_empty() {
+        Err(CommandError::NotFound(format!("no image found in repository {name}: add one with 'skein tag'")))
+    } else {
+        Ok(found)
     }
 }
 

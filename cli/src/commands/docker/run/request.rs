@@ -92,7 +92,8 @@ fn limits(flags: &Flags) -> Result<Value, String> {
 }
 
 fn storage(flags: &Flags, directory: &str, request: &mut Value) -> Result<Value, String> {
-    let (mut binds, mut tmpfs) = (Vec::new(), json!({}));
+    let mut binds = Vec::new();
+    let mut tmpfs = json!({});
     for text in &flags.volume {
         binds.push(match (mounts::volume(text, directory)?.source, text.split_once(':')) {
             (mounts::Source::Host { path, .. }, Some((_, rest))) if !path.contains(':') => {
@@ -127,7 +128,9 @@ pub fn host_path(request: &Value) -> Option<&str> {
 }
 
 fn network(flags: &Flags, request: &mut Value) -> Result<Value, String> {
-    let (mut bindings, mut exposed, mut endpoints) = (json!({}), json!({}), json!({}));
+    let mut bindings = json!({});
+    let mut exposed = json!({});
+    let mut endpoints = json!({});
     for text in &flags.publish {
         for (port, binding) in values::ports(text)? {
             match bindings[&port].as_array_mut() {
@@ -171,7 +174,8 @@ fn network(flags: &Flags, request: &mut Value) -> Result<Value, String> {
             return Err(format!("--network {name} is given twice"));
         }
     }
-    (request["ExposedPorts"], request["NetworkingConfig"]) = (exposed, json!({"EndpointsConfig": endpoints}));
+    request["ExposedPorts"] = exposed;
+    request["NetworkingConfig"] = json!({"EndpointsConfig": endpoints});
     Ok(json!({
         "NetworkMode": networks.first().map(|(name, _)| name), "PortBindings": bindings, "PublishAllPorts": flags.publish_all,
         "Links": flags.link, "ExtraHosts": flags.add_host, "Dns": flags.dns, "DnsSearch": flags.dns_search, "DnsOptions": flags.dns_option,

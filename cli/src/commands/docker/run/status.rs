@@ -197,7 +197,8 @@ fn forward_signals(client: &Client, pod: &Value) {
         [(SignalKind::interrupt(), "INT"), (SignalKind::terminate(), "TERM"), (SignalKind::hangup(), "HUP")];
     for (kind, word) in kinds {
         let Ok(mut signals) = signal(kind) else { continue };
-        let (client, pod) = (client.clone(), pod.clone());
+        let client = client.clone();
+        let pod = pod.clone();
         start(async move {
             while signals.recv().await.is_some() {
                 // The container may have exited already.

@@ -144,7 +144,8 @@ fn an_images_volumes_are_anonymous_unless_a_flag_mounts_their_path() {
 fn flags_become_fields_of_a_pod() {
     let line = "-d --name web -e A=9 -e HOME -e GONE --env-file vars -p 8080:80 -v data:/data -v ./src:/src:ro --restart always --cpus 1.5 -m 64m -u 1000:100 -w /src --cap-add CAP_NET_ADMIN nginx:1 sh -c ls";
     let (pod, volumes) = made(line).unwrap();
-    let (spec, container) = (&pod["spec"], &pod["spec"]["containers"][0]);
+    let spec = &pod["spec"];
+    let container = &pod["spec"]["containers"][0];
     assert_eq!(volumes, ["data"]);
     assert_eq!((spec["nodeName"].as_str(), spec["restartPolicy"].as_str()), (Some("host1"), Some("Always")));
     let variables = json!([{"name": "B", "value": "2"}, {"name": "A", "value": "9"}, {"name": "HOME", "value": "/home/jane"}]);

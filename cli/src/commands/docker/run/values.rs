@@ -10,7 +10,8 @@ pub fn ports(text: &str) -> Result<Vec<(String, Value)>, String> {
     let (rest, protocol) = text.rsplit_once('/').unwrap_or((text, "tcp"));
     let (before, inner) = rest.rsplit_once(':').unwrap_or(("", rest));
     let (address, host) = before.rsplit_once(':').unwrap_or(("", before));
-    let (address, protocol) = (address.trim_matches(['[', ']']), protocol.to_lowercase());
+    let address = address.trim_matches(['[', ']']);
+    let protocol = protocol.to_lowercase();
     if !matches!(protocol.as_str(), "tcp" | "udp")
         || !(address.is_empty() || address.parse::<std::net::IpAddr>().is_ok())
     {
@@ -38,7 +39,8 @@ pub fn network(text: &str) -> Result<(String, Value), String> {
     if !text.contains('=') {
         return Ok((text.into(), settings));
     }
-    let (mut name, mut aliases) = (None, Vec::new());
+    let mut name = None;
+    let mut aliases = Vec::new();
     for field in text.split(',') {
         match field.split_once('=').unwrap_or((field, "")) {
             ("name", value) => name = Some(value),

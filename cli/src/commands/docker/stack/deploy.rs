@@ -52,7 +52,8 @@ impl Deploy {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let deployed = self.named.of(client);
         let project = self.project.load(deployed.name)?;
-        let (node, existing) = (run::select_node(client, None).await?, deployed.resources(&project).await?);
+        let node = run::select_node(client, None).await?;
+        let existing = deployed.resources(&project).await?;
         let translate = |images: &BTreeMap<String, (String, Value)>| {
             let image = &|name: &str| images.get(name).cloned();
             let context = Context {
@@ -70,7 +71,9 @@ impl Deploy {
             project::provide_images(client, &services, !self.no_build).await?;
         }
         let stack = translate(&project::inspect_images(client, &services).await?)?;
-        stack.warnings.iter().for_each(|warning| output::warn(warning));
+        for warning in stack.warnings.iter() {
+            output::warn(warning);
+        }
         if self.dry_run {
             return self.print(&stack);
         }
@@ -114,7 +117,9 @@ impl Deploy {
             stored.push(deployed.apply(object).await?);
         }
         stored.extend(existing);
-        stack.services.iter_mut().for_each(|service| service.record_versions(&stored));
+        for service in stack.services.iter_mut() {
+            service.record_versions(&stored);
+        }
         // These go first, because their ports may be needed.
         for object in deployed.own(&[&[Service::KIND], &WORKLOADS[..]].concat()).await? {
             if has_left(&stack, &object) || loses_a_port(&stack, &object) {
@@ -219,7 +224,9 @@ impl Deployed<'_> {
         let path = format!("{path}?fieldManager=skein-stack&force=true&fieldValidation=Strict{query}");
         let response =
             self.client.ask(Method::PATCH, &path, api::managed::MEDIA_TYPE, object.to_vec()).await?;
-        response.warnings.iter().filter(|_| query.is_empty()).for_each(|warning| output::warn(warning));
+        for warning in response.warnings.iter().filter(|_| query.is_empty()) {
+            output::warn(warning);
+        }
         Ok(response.value)
     }
 

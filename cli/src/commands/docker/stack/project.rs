@@ -84,7 +84,8 @@ async fn run_build(client: &Client, build: &Build) -> Result<(), CommandError> {
         #[command(flatten)]
         build: build::Build,
     }
-    let (mut words, inline) = (vec!["skein build".to_string()], tempfile::NamedTempFile::new()?);
+    let mut words = vec!["skein build".to_string()];
+    let inline = tempfile::NamedTempFile::new()?;
     if let Some(text) = &build.dockerfile {
         std::fs::write(&inline, text)?;
         words.push(format!("--file={}", inline.path().display()));

@@ -55,8 +55,8 @@ impl Deployed<'_> {
         let mut shown = Vec::new();
         let waiting = async {
             loop {
-                let (workload, mut all) =
-                    (Object(self.client.get(&path).await?), self.own(&[Pod::KIND]).await?);
+                let workload = Object(self.client.get(&path).await?);
+                let mut all = self.own(&[Pod::KIND]).await?;
                 all.retain(|pod| pod.label(SERVICE) == Some(&service.name));
                 if is_met(condition, &workload, &all)? {
                     return Ok(());

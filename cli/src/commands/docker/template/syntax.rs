@@ -81,9 +81,11 @@ fn term(text: &str) -> Result<Term, String> {
 
 /// Splits text into tokens. A closing parenthesis and the field accesses after it form one token.
 fn words(text: &str) -> Vec<&str> {
-    let (mut all, mut rest) = (Vec::new(), text.trim_start());
+    let mut all = Vec::new();
+    let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
-        let (mut others, mut is_escaped) = (rest.char_indices().skip(1), false);
+        let mut others = rest.char_indices().skip(1);
+        let mut is_escaped = false;
         let mut closes = |c: char| {
             let was_escaped = is_escaped;
             is_escaped = c == '\\' && !was_escaped;

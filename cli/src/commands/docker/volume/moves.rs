@@ -44,7 +44,8 @@ pub struct Move {
 
 impl Move {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
-        let (claim, name) = (names::of_object(&self.name).map_err(CommandError::Usage)?, &self.name);
+        let claim = names::of_object(&self.name).map_err(CommandError::Usage)?;
+        let name = &self.name;
         let running = running(client, &self.namespace, &claim).await?;
         if self.cancel {
             let running =
@@ -64,7 +65,9 @@ impl Move {
         let record = match running.filter(is_same) {
             Some(running) => running,
             None => {
-                let (namespace, claims, node) = (self.namespace, vec![claim], self.node);
+                let namespace = self.namespace;
+                let claims = vec![claim];
+                let node = self.node;
                 client.post(MOVES, &MoveRequest { namespace, claims, node, ..Default::default() }).await?
             }
         };
@@ -118,7 +121,8 @@ fn describe(status: &MoveStatus) -> String {
         (_, Some(progress)) if !progress.waiting.is_empty() => format!("Waiting: {}", progress.waiting),
         (MovePhase::Copying, _) if status.record.origin.is_some() => "Restoring".into(),
         (MovePhase::Copying, Some(progress)) if progress.passes == 0 => {
-            let (bytes, all) = (size(progress.bytes), size(progress.total_bytes.max(progress.bytes)));
+            let bytes = size(progress.bytes);
+            let all = size(progress.total_bytes.max(progress.bytes));
             let files = progress.total_files.max(progress.files);
             format!("Copying: {bytes} of {all}, {} of {files} files", progress.files)
         }
@@ -129,19 +133,24 @@ fn describe(status: &MoveStatus) -> String {
 
 /// Shows a move's progress on standard error until it has ended.
 pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandError> {
-    let (path, is_terminal) = (format!("{MOVES}/{}", record.id), std::io::stderr().is_terminal());
-    let (mut shown, mut shown_at, mut answered_at) = (String::new(), 0, clock::millis());
+    let path = format!("{MOVES}/{}", record.id);
+    let is_terminal = std::io::stderr().is_terminal();
+    let mut shown = String::new();
+    let mut shown_at = 0;
+    let mut answered_at = clock::millis();
     // On a terminal, each line replaces the previous one.
     let erase = |shown: &str| if is_terminal && !shown.is_empty() { "\x1b[1A\x1b[2K" } else { "" };
     let ended = loop {
         match client.poll(&path).await.and_then(client::decode::<MoveStatus>) {
             Ok(status) if status.record.phase.has_ended() => break status.record,
             Ok(status) => {
-                let (line, now) = (output::one_line(&describe(&status)), clock::millis());
+                let line = output::one_line(&describe(&status));
+                let now = clock::millis();
                 let is_new_step = line.split(':').next() != shown.split(':').next();
                 if line != shown && (is_terminal || is_new_step || now - shown_at >= LOG_INTERVAL_MS) {
                     output::styled_error_line(&format!("{}{line}", erase(&shown)));
-                    (shown, shown_at) = (line, now);
+                    shown = line;
+                    shown_at = now;
                 }
                 answered_at = now;
             }
@@ -197,13 +206,15 @@ pub async fn plan_all(
     let mut pending = Vec::new();
     for volume in volumes_on(client, node).await?.iter().filter(|volume| is_movable(volume)) {
         let claim = PersistentVolume::of(volume).spec().claim_ref();
-        let (namespace, claims) = (claim.namespace().to_string(), vec![claim.name().to_string()]);
+        let namespace = claim.namespace().to_string();
+        let claims = vec![claim.name().to_string()];
         let request = MoveRequest { namespace, claims, node: None, respects_budgets: true, dry_run: true };
         if running(client, claim.namespace(), claim.name()).await?.is_none() {
             match client.post::<VolumeMove>(MOVES, &request).await {
                 Err(error) if skips_refused && error.code() == Some(400) => continue,
                 Err(error) if error.code() == Some(400) => {
-                    let (namespace, name) = (claim.namespace(), claim.name());
+                    let namespace = claim.namespace();
+                    let name = claim.name();
                     return Err(CommandError::Conflict(format!(
                         "cannot move volume {namespace}/{name}: {error}"
                     )));

@@ -65,7 +65,8 @@ impl Sources {
 
     /// Values that are not text go into `binaryData`.
     pub fn config_map(&self, name: &str) -> Result<Value, CommandError> {
-        let (mut data, mut binary) = (Map::new(), Map::new());
+        let mut data = Map::new();
+        let mut binary = Map::new();
         for (key, bytes) in self.read()? {
             match String::from_utf8(bytes) {
                 Ok(text) => data.insert(key, json!(text)),

@@ -51,7 +51,8 @@ pub fn node(object: &Value, pods: &[Value]) -> Page {
         if asked.is_empty() { "0".to_string() } else { asked.join("+") }
     };
     let row = |pod: &Value| {
-        let (namespace, name) = (at(pod, "/metadata/namespace"), at(pod, "/metadata/name"));
+        let namespace = at(pod, "/metadata/namespace");
+        let name = at(pod, "/metadata/name");
         vec![namespace, name, at(pod, "/status/phase"), requested(pod, "cpu"), requested(pod, "memory")]
     };
     let rows: Vec<Vec<String>> = pods.iter().map(row).collect();

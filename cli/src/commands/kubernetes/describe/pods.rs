@@ -11,11 +11,13 @@ use crate::commands::docker::containers::ports;
 pub fn pod(object: &Value) -> Page {
     let mut page = Page::default();
     opening(&mut page, object);
-    let (spec, status) = (Pod::new(object).spec(), Pod::new(object).status());
+    let spec = Pod::new(object).spec();
+    let status = Pod::new(object).status();
     page.some(0, "Priority", &spec.priority().into());
     page.some(0, "Priority Class Name", &spec.priority_class_name().into());
     page.some(0, "NominatedNodeName", &status.nominated_node_name().into());
-    let (node, host) = (at(object, "/spec/nodeName"), at(object, "/status/hostIP"));
+    let node = at(object, "/spec/nodeName");
+    let host = at(object, "/status/hostIP");
     page.field(0, "Node", if node.is_empty() { "<none>".into() } else { format!("{node}/{host}") });
     page.some(0, "Start Time", &object["status"]["startTime"]);
     labels(&mut page, object);
@@ -204,7 +206,8 @@ pub fn deployment(object: &Value, sets: &[Value]) -> Page {
     page.field(0, "MinReadySeconds", object["spec"]["minReadySeconds"].as_i64().unwrap_or(0).to_string());
     let rolling = &object["spec"]["strategy"]["rollingUpdate"];
     if rolling.is_object() {
-        let (less, more) = (plain(&rolling["maxUnavailable"]), plain(&rolling["maxSurge"]));
+        let less = plain(&rolling["maxUnavailable"]);
+        let more = plain(&rolling["maxSurge"]);
         page.field(0, "RollingUpdateStrategy", format!("{less} max unavailable, {more} max surge"));
     }
     template(&mut page, object);
@@ -220,8 +223,10 @@ pub fn deployment(object: &Value, sets: &[Value]) -> Page {
 }
 
 fn replica_set(set: &Value) -> String {
-    let (made, wanted) = (set["status"]["replicas"].as_i64(), set["spec"]["replicas"].as_i64());
-    let (made, wanted) = (made.unwrap_or(0), wanted.unwrap_or(0));
+    let made = set["status"]["replicas"].as_i64();
+    let wanted = set["spec"]["replicas"].as_i64();
+    let made = made.unwrap_or(0);
+    let wanted = wanted.unwrap_or(0);
     format!("{} ({made}/{wanted} replicas created)", at(set, "/metadata/name"))
 }
 

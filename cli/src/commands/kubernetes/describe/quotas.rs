@@ -15,7 +15,8 @@ fn or_dash(value: &Value) -> String {
 }
 
 fn usage(page: &mut Page, label: &str, quota: &Value) {
-    let (hard, used) = (&quota["spec"]["hard"], &quota["status"]["used"]);
+    let hard = &quota["spec"]["hard"];
+    let used = &quota["status"]["used"];
     let rows: Vec<_> =
         keys(hard).map(|name| vec![name.clone(), or_dash(&used[name]), plain(&hard[name])]).collect();
     page.table(0, label, &["Resource", "Used", "Hard"], &rows);
@@ -67,12 +68,12 @@ pub fn namespace(object: &Value, quotas: &[Value], ranges: &[Value]) -> Page {
             &[("Type", "type"), ("Status", "status"), ("Message", "message")],
         );
     }
-    quotas
-        .iter()
-        .for_each(|one| usage(&mut page, &format!("ResourceQuota {}", at(one, "/metadata/name")), one));
-    ranges
-        .iter()
-        .for_each(|one| limits(&mut page, &format!("LimitRange {}", at(one, "/metadata/name")), one));
+    for one in quotas.iter() {
+        usage(&mut page, &format!("ResourceQuota {}", at(one, "/metadata/name")), one);
+    }
+    for one in ranges.iter() {
+        limits(&mut page, &format!("LimitRange {}", at(one, "/metadata/name")), one);
+    }
     page
 }
 

@@ -72,12 +72,15 @@ impl Document {
 
     /// The schema at a path such as `.spec.size`, and the cells of its last field.
     fn find(&self, word: &str, fields: &str) -> Result<(&Value, Option<Vec<String>>), CommandError> {
-        let (mut at, mut schema, mut last) = (word.to_string(), self.root(), None);
+        let mut at = word.to_string();
+        let mut schema = self.root();
+        let mut last = None;
         for name in fields.split('.').filter(|name| !name.is_empty()) {
             let parent = self.held(schema);
             let known = self.fields(schema).map(|(name, _)| name.as_str());
             schema = parent["properties"].get(name).ok_or_else(|| no_field(&at, name, known))?;
-            (at, last) = (format!("{at}.{name}"), Some(cells(parent, name, schema, 0)));
+            at = format!("{at}.{name}");
+            last = Some(cells(parent, name, schema, 0));
         }
         Ok((schema, last))
     }

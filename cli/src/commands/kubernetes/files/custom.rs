@@ -48,7 +48,8 @@ impl<'a> Resolver<'a> {
         let Some(unknown) = error.unknown_kind.take() else { return Ok(Err(error)) };
         let (file, manifest) = *unknown;
         let text = |field: &str| manifest.value[field].as_str().unwrap_or_default();
-        let (version, name) = (text("apiVersion"), text("kind"));
+        let version = text("apiVersion");
+        let name = text("kind");
         if self.discovered.is_none() {
             self.discovered = Some(Discovered::fetch(self.client).await?);
         }

@@ -50,61 +50,71 @@ fn deployment(object: &Object) -> Result<Progress, CommandError> {
         return Err(CommandError::Timeout("the deployment exceeded its progress deadline".into()));
     }
     let status = |field: &str| object.int(&format!("/status/{field}"));
-    let (wanted, updated) = (object.int("/spec/replicas"), status("updatedReplicas"));
-    let (all, available) = (status("replicas"), status("availableReplicas"));
-    Ok(match () {
-        () if updated < wanted => Progress::Waiting(format!(
+    let wanted = object.int("/spec/replicas");
+    let updated = status("updatedReplicas");
+    let all = status("replicas");
+    let available = status("availableReplicas");
+    Ok(if updated < wanted {
+        Progress::Waiting(format!(
             "Waiting for rollout to finish: {updated} out of {wanted} new replicas have been updated..."
-        )),
-        () if all > updated => Progress::Waiting(format!(
+        ))
+    } else if all > updated {
+        Progress::Waiting(format!(
             "Waiting for rollout to finish: {} old replicas are pending termination...",
             all - updated
-        )),
-        () if available < updated => Progress::Waiting(format!(
+        ))
+    } else if available < updated {
+        Progress::Waiting(format!(
             "Waiting for rollout to finish: {available} of {updated} updated replicas are available..."
-        )),
-        () => Progress::Done(format!("deployment \"{}\" successfully rolled out", object.name())),
+        ))
+    } else {
+        Progress::Done(format!("deployment \"{}\" successfully rolled out", object.name()))
     })
 }
 
 fn stateful_set(object: &Object) -> Progress {
     let status = |field: &str| object.int(&format!("/status/{field}"));
-    let (wanted, updated) = (object.int("/spec/replicas"), status("updatedReplicas"));
+    let wanted = object.int("/spec/replicas");
+    let updated = status("updatedReplicas");
     let partition = object.int("/spec/updateStrategy/rollingUpdate/partition");
     let revision = object.text("/status/updateRevision");
-    match () {
-        () if status("readyReplicas") < wanted => {
-            Progress::Waiting(format!("Waiting for {} pods to be ready...", wanted - status("readyReplicas")))
-        }
-        () if partition > 0 && updated < wanted - partition => Progress::Waiting(format!(
+    if status("readyReplicas") < wanted {
+        Progress::Waiting(format!("Waiting for {} pods to be ready...", wanted - status("readyReplicas")))
+    } else if partition > 0 && updated < wanted - partition {
+        Progress::Waiting(format!(
             "Waiting for partitioned roll out to finish: {updated} out of {} new pods have been updated...",
             wanted - partition
-        )),
-        () if partition > 0 => {
-            Progress::Done(format!("partitioned roll out complete: {updated} new pods have been updated..."))
-        }
-        () if revision != object.text("/status/currentRevision") => Progress::Waiting(format!(
+        ))
+    } else if partition > 0 {
+        Progress::Done(format!("partitioned roll out complete: {updated} new pods have been updated..."))
+    } else if revision != object.text("/status/currentRevision") {
+        Progress::Waiting(format!(
             "waiting for statefulset rolling update to complete {updated} pods at revision {revision}..."
-        )),
-        () => Progress::Done(format!(
+        ))
+    } else {
+        Progress::Done(format!(
             "statefulset rolling update complete {} pods at revision {revision}...",
             status("currentReplicas")
-        )),
+        ))
     }
 }
 
 fn daemon_set(object: &Object) -> Progress {
     let status = |field: &str| object.int(&format!("/status/{field}"));
-    let (wanted, updated) = (status("desiredNumberScheduled"), status("updatedNumberScheduled"));
-    let (name, available) = (object.name(), status("numberAvailable"));
-    match () {
-        () if updated < wanted => Progress::Waiting(format!(
+    let wanted = status("desiredNumberScheduled");
+    let updated = status("updatedNumberScheduled");
+    let name = object.name();
+    let available = status("numberAvailable");
+    if updated < wanted {
+        Progress::Waiting(format!(
             "Waiting for daemon set \"{name}\" rollout to finish: {updated} out of {wanted} new pods have been updated..."
-        )),
-        () if available < wanted => Progress::Waiting(format!(
+        ))
+    } else if available < wanted {
+        Progress::Waiting(format!(
             "Waiting for daemon set \"{name}\" rollout to finish: {available} of {wanted} updated pods are available..."
-        )),
-        () => Progress::Done(format!("daemon set \"{name}\" successfully rolled out")),
+        ))
+    } else {
+        Progress::Done(format!("daemon set \"{name}\" successfully rolled out"))
     }
 }
 

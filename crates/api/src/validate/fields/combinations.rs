@@ -172,9 +172,10 @@ fn sleeps_too_long(container: &Value, pod: &Value) -> bool {
 }
 
 fn is_divisor(resource: &str, divisor: &str) -> bool {
-    let units: &[&str] = match resource.ends_with(".cpu") {
-        true => &["", "m"],
-        false => &["", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"],
+    let units: &[&str] = if resource.ends_with(".cpu") {
+        &["", "m"]
+    } else {
+        &["", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]
     };
     divisor == "0" || divisor.strip_prefix('1').is_some_and(|unit| units.contains(&unit))
 }

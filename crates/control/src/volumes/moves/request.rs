@@ -45,7 +45,8 @@ pub(super) fn claims_of(pod: &Object) -> impl Iterator<Item = String> {
 
 /// Why a pod that mounts one of the volumes prevents the move, and the remedy.
 pub(super) fn refusal(view: &View, record: &VolumeMove, pod: &Object) -> Option<String> {
-    let (name, stays) = (pod.name(), record.from == record.to);
+    let name = pod.name();
+    let stays = record.from == record.to;
     let controller = pod.meta().owner_references().find(|owner| owner.is_controller());
     let is_bound = policy::owner(view, pod)
         .is_some_and(|owner| !Workload::of(&owner).spec().template().spec().node_name().is_empty());
@@ -119,24 +120,27 @@ fn bound(view: &View, namespace: &str, name: &str) -> Result<(Object, Object), S
 }
 
 fn check_movable(claim: &Object, volume: &Object, from: &str) -> Result<(), String> {
-    let (name, node) = (claim.name(), directory::volume_node(volume));
+    let name = claim.name();
+    let node = directory::volume_node(volume);
     let is_ephemeral =
         claim.meta().owner_references().any(|owner| owner.is_controller() && owner.is(Pod::KIND));
-    Err(match () {
-        () if !PersistentVolume::of(volume).spec().node_affinity().exists() => {
-            format!("volume {name} does not belong to a node, so there is nothing to move")
-        }
-        () if directory::provisioned_path(volume).is_none() || node.is_none() => format!(
+    Err(if !PersistentVolume::of(volume).spec().node_affinity().exists() {
+        format!("volume {name} does not belong to a node, so there is nothing to move")
+    } else if directory::provisioned_path(volume).is_none() || node.is_none() {
+        format!(
             "skein did not create the PersistentVolume {} of volume {name}, and does not move it: copy its files and replace it yourself",
             volume.name()
-        ),
-        () if claim.is_deleting() || volume.is_deleting() => format!("volume {name} is being deleted"),
-        () if is_ephemeral => format!("volume {name} is ephemeral: it is deleted with its pod"),
-        () if directory::is_moving(volume) => {
-            format!("volume {name} is being moved already: wait, or run 'skein volume move --cancel {name}'")
-        }
-        () if node != Some(from) => format!("volume {name} is not on node {from}: move it separately"),
-        () => return Ok(()),
+        )
+    } else if claim.is_deleting() || volume.is_deleting() {
+        format!("volume {name} is being deleted")
+    } else if is_ephemeral {
+        format!("volume {name} is ephemeral: it is deleted with its pod")
+    } else if directory::is_moving(volume) {
+        format!("volume {name} is being moved already: wait, or run 'skein volume move --cancel {name}'")
+    } else if node != Some(from) {
+        format!("volume {name} is not on node {from}: move it separately")
+    } else {
+        return Ok(());
     })
 }
 
@@ -182,7 +186,8 @@ pub fn plan(
         ));
     }
 
-    (record.namespace, record.respects_budgets) = (request.namespace.clone(), request.respects_budgets);
+    record.namespace = request.namespace.clone();
+    record.respects_budgets = request.respects_budgets;
     record.abandons_source = !is_up;
     let wanted = request.node.clone().or((is_up && record.origin.is_some()).then(|| record.from.clone()));
     let stays = wanted.as_ref() == Some(&record.from);
@@ -209,7 +214,8 @@ pub fn plan(
     }
     let services = keys::prefix(Service::KIND, None);
     let control = Control::load(view, 0, "", network, |entry| !entry.key().starts_with(services.as_bytes()));
-    let (cx, users) = (control.context(view, now), super::users(view, &record));
+    let cx = control.context(view, now);
+    let users = super::users(view, &record);
     record.to = wanted.clone().unwrap_or_else(|| "NODE".into());
     if let Some(reason) = users.iter().find_map(|pod| refusal(view, &record, pod)) {
         return Err(reason);
@@ -239,12 +245,18 @@ fn target<'a>(
 ) -> Result<NodeInfo<'a>, String> {
     let pods = users.iter().filter(|pod| !pod.is_deleting());
     let pods: Vec<_> = pods.map(|pod| ObjectKey::new(Pod::KIND, pod.namespace(), pod.name())).collect();
-    let rejection = |node: &NodeInfo<'_>| match () {
-        () if !node.ready => Some("it is not ready".to_string()),
-        () if node.name == record.from => None,
-        () if node.is_cordoned => Some("it is cordoned".into()),
-        () if node.volumes().is_none() => Some("its agent does not support volumes".into()),
-        () => scheduler::relocation_obstacle(cx, &pods, node.name),
+    let rejection = |node: &NodeInfo<'_>| {
+        if !node.ready {
+            Some("it is not ready".to_string())
+        } else if node.name == record.from {
+            None
+        } else if node.is_cordoned {
+            Some("it is cordoned".into())
+        } else if node.volumes().is_none() {
+            Some("its agent does not support volumes".into())
+        } else {
+            scheduler::relocation_obstacle(cx, &pods, node.name)
+        }
     };
     let is_candidate =
         |node: &NodeInfo<'_>| wanted.map_or(node.name != record.from, |name| node.name == name);

@@ -74,7 +74,9 @@ fn quote(text: &str) -> String {
 }
 
 fn format<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
-    let (mut rest, mut values, mut out) = (args[0].text()?, args[1].items(meter)?, String::new());
+    let mut rest = args[0].text()?;
+    let mut values = args[1].items(meter)?;
+    let mut out = String::new();
     while let Some((before, after)) = rest.split_once('%') {
         out.push_str(before);
         let clause = after.trim_start_matches(|c: char| c == '.' || c.is_ascii_digit());

@@ -38,7 +38,8 @@ pub const FUNCTIONS: &[Function] = &[
     }),
     function("reverse", LIST, Fixed, |args, meter| Val::list(args[0].items(meter)?.rev(), meter)),
     function("slice", "list<T>.(int, int) list<T>", Fixed, |args, meter| {
-        let (start, end) = (args[1].int()?, args[2].int()?);
+        let start = args[1].int()?;
+        let end = args[2].int()?;
         if start < 0 || start > end || end > length(&args[0])? as i64 {
             return Err(failed(format!("cannot slice from {start} to {end}")));
         }

@@ -79,9 +79,10 @@ fn url<'v>(value: &'v Val) -> Result<&'v Url, Error> {
 fn escape(path: &str) -> String {
     let mut escaped = String::new();
     for byte in path.bytes() {
-        match byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte) {
-            true => escaped.push(byte.into()),
-            false => escaped.push_str(&format!("%{byte:02X}")),
+        if byte.is_ascii_graphic() && !b"\"<>\\^`{|}".contains(&byte) {
+            escaped.push(byte.into())
+        } else {
+            escaped.push_str(&format!("%{byte:02X}"))
         }
     }
     escaped

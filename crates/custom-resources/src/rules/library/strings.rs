@@ -42,11 +42,13 @@ pub const FUNCTIONS: &[Function] = &[
         )
     }),
     function("indexOf", POSITION, Scan, |args, _| {
-        let (text, start) = (args[0].text()?, args.get(2).map_or(Ok(0), |start| offset(&args[0], start))?);
+        let text = args[0].text()?;
+        let start = args.get(2).map_or(Ok(0), |start| offset(&args[0], start))?;
         Ok(position(text, text[start..].find(args[1].text()?).map(|found| start + found)))
     }),
     function("lastIndexOf", POSITION, Scan, |args, _| {
-        let (text, wanted) = (args[0].text()?, args[1].text()?);
+        let text = args[0].text()?;
+        let wanted = args[1].text()?;
         let last = args.get(2).map_or(Ok(text.len()), |last| offset(&args[0], last))?;
         Ok(position(text, text[..text.floor_char_boundary(last + wanted.len())].rfind(wanted)))
     }),
@@ -74,7 +76,8 @@ pub const FUNCTIONS: &[Function] = &[
 
 /// The byte offset of a character, or of the end.
 fn offset(text: &Val, position: &Val) -> Result<usize, Error> {
-    let (text, position) = (text.text()?, position.int()?);
+    let text = text.text()?;
+    let position = position.int()?;
     let mut offsets = text.char_indices().map(|(offset, _)| offset).chain([text.len()]);
     let found = usize::try_from(position).ok().and_then(|position| offsets.nth(position));
     found.ok_or_else(|| failed(format!("index out of range: {position}")))
@@ -90,14 +93,18 @@ fn limit(count: Option<&Val>) -> Result<usize, Error> {
 }
 
 fn replace<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
-    let (text, old, new) = (args[0].text()?, args[1].text()?, args[2].text()?);
+    let text = args[0].text()?;
+    let old = args[1].text()?;
+    let new = args[2].text()?;
     let count = text.matches(old).take(limit(args.get(3))?).count();
     meter.bytes(count.saturating_mul(new.len() + 2))?;
     Val::string(&text.replacen(old, new, count), meter)
 }
 
 fn split<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
-    let (text, separator, limit) = (args[0].text()?, args[1].text()?, limit(args.get(2))?);
+    let text = args[0].text()?;
+    let separator = args[1].text()?;
+    let limit = limit(args.get(2))?;
     if !separator.is_empty() {
         return Val::list(text.splitn(limit, separator).map(|part| Val::string(part, meter)), meter);
     }
@@ -111,7 +118,8 @@ fn split<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
 }
 
 fn join<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
-    let (separator, mut joined) = (args.get(1).map_or(Ok(""), Val::text)?, String::new());
+    let separator = args.get(1).map_or(Ok(""), Val::text)?;
+    let mut joined = String::new();
     for (index, item) in args[0].items(meter)?.enumerate() {
         let item = item?;
         meter.bytes(item.bytes_len() + separator.len())?;

@@ -60,9 +60,10 @@ async fn respond(
             query, "scope=repository:team/app:pull,push&scope=repository:team/base:pull&service=s",
             "writing is asked for from the beginning"
         );
-        return Some(match header("authorization") == Some("Basic dXNlcjpzZWNyZXQ=") {
-            true => answer("200 OK", br#"{"token": "T"}"#),
-            false => answer("401 Unauthorized", b""),
+        return Some(if header("authorization") == Some("Basic dXNlcjpzZWNyZXQ=") {
+            answer("200 OK", br#"{"token": "T"}"#)
+        } else {
+            answer("401 Unauthorized", b"")
         });
     }
     if header("authorization") != Some("Bearer T") {
@@ -125,7 +126,8 @@ fn a_registry_is_sent_what_it_lacks_again_where_the_line_broke() {
     let folder = tempfile::tempdir().unwrap();
     let bytes = Bytes::from((0..SIZE).map(|at| (at / 7) as u8).collect::<Vec<u8>>());
     std::fs::write(folder.path().join("blob"), &bytes).unwrap();
-    let (open, sent) = (|| File::open(folder.path().join("blob")), AtomicU64::new(0));
+    let open = || File::open(folder.path().join("blob"));
+    let sent = AtomicU64::new(0);
     let [new, old, other] = [&bytes[..], b"old", b"other"].map(Digest::of);
     let shelf = Mutex::new(Shelf::default());
     shelf.lock().kept.insert(format!("/v2/team/app/blobs/{old}"), Vec::new());

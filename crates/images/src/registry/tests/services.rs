@@ -56,12 +56,16 @@ pub async fn find(registry: Registry) -> Result<Vec<Found>, String> {
 
 #[test]
 fn an_empty_post_has_a_length() {
-    let respond = |request: &str| match request.contains("content-length: 0\r\n") {
-        true => answer("202 Accepted", b""),
-        false => answer("411 Length Required", b""),
+    let respond = |request: &str| {
+        if request.contains("content-length: 0\r\n") {
+            answer("202 Accepted", b"")
+        } else {
+            answer("411 Length Required", b"")
+        }
     };
     let status = against(None, respond, async |port| {
-        let (http, url) = (Http::new(&Default::default()).unwrap(), format!("http://127.0.0.1:{port}/"));
+        let http = Http::new(&Default::default()).unwrap();
+        let url = format!("http://127.0.0.1:{port}/");
         http.send(&Method::POST, &url, Vec::new(), &Payload::Nothing).await.unwrap().status()
     });
     assert_eq!(status, 202);
@@ -111,7 +115,8 @@ fn a_403_is_reported_with_its_cause() {
 fn client_certificates_come_from_hosts_toml_or_from_bare_files() {
     let [server, client] =
         ["127.0.0.1", "node"].map(|name| rcgen::generate_simple_self_signed([name.into()]).unwrap());
-    let (provider, mut roots) = (Arc::new(rustls::crypto::ring::default_provider()), RootCertStore::empty());
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut roots = RootCertStore::empty();
     roots.add(client.cert.der().clone()).unwrap();
     let verifier =
         WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().unwrap();
@@ -125,8 +130,8 @@ fn client_certificates_come_from_hosts_toml_or_from_bare_files() {
         answer("200 OK", &manifest())
     };
     against(config.ok(), respond, async |port| {
-        let (directory, server_line) =
-            (tempfile::tempdir().unwrap(), format!("server = 'https://127.0.0.1:{port}'\n"));
+        let directory = tempfile::tempdir().unwrap();
+        let server_line = format!("server = 'https://127.0.0.1:{port}'\n");
         let write = |path: &str, text: &str| {
             let path = directory.path().join(path);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();

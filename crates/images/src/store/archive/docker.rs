@@ -92,10 +92,13 @@ fn manifest(
 
 /// Configuration and layers of the oldest format, in which each layer is an image that names its parent.
 fn chain(load: &mut Load<'_>, top: String) -> Result<(Digest, Vec<Digest>), ArchiveError> {
-    let (mut next, mut layers, mut config) = (Some(top), Vec::new(), None);
+    let mut next = Some(top);
+    let mut layers = Vec::new();
+    let mut config = None;
     while let Some(id) = next {
         if layers.len() >= LAYERS_MAX {
-            let (digest, count) = (layers[0], layers.len() + 1);
+            let digest = layers[0];
+            let count = layers.len() + 1;
             return Err(ManifestError::TooManyLayers { digest, count }.into());
         }
         layers.push(find(load, &format!("{id}/layer.tar"))?);
@@ -120,7 +123,8 @@ impl Load<'_> {
     fn add(&mut self, bytes: &[u8]) -> Result<(Digest, u64), ArchiveError> {
         let staged = Staged(self.store.stage());
         std::fs::write(&staged.0, bytes).map_err(ArchiveError::Store)?;
-        let (digest, size) = (Digest::of(bytes), bytes.len() as u64);
+        let digest = Digest::of(bytes);
+        let size = bytes.len() as u64;
         self.staged.insert(digest, (staged, size));
         Ok((digest, size))
     }

@@ -61,8 +61,10 @@ fn config(layers: &[&[u8]]) -> Value {
 
 /// Two images. The second shares the first's layer through a link, and the layers precede the manifest.
 fn docker() -> Tar {
-    let (base, top) = (layer("base"), layer("top"));
-    let (long, longer) = ("1".repeat(64), "2".repeat(64));
+    let base = layer("base");
+    let top = layer("top");
+    let long = "1".repeat(64);
+    let longer = "2".repeat(64);
     let listed = json!([
         {"Config": "a.json", "RepoTags": ["base:1", "localhost:5000/team/base:latest"], "Layers": [format!("{long}/layer.tar")]},
         {"Config": "b.json", "RepoTags": ["app:1"], "Layers": [format!("{longer}/layer.tar"), "3/layer.tar"]},
@@ -135,7 +137,8 @@ fn who_packs_an_archive_otherwise_is_told_how_to_unpack_it() {
 
 #[test]
 fn an_archive_of_the_oldest_docker_is_read_by_its_chain_of_parents() {
-    let (base, top) = (layer("base"), layer("top"));
+    let base = layer("base");
+    let top = layer("top");
     let archive = Tar(Vec::new())
         .file("b/layer.tar", &base)
         .json("b/json", &json!({"id": "b", "config": {"Cmd": ["/base"]}}))

@@ -268,7 +268,8 @@ impl Files {
         owner: Option<(u32, u32)>,
         allows_tmpfs: bool,
     ) -> io::Result<Unsynced> {
-        let (root, directory) = (&self.root, &self.absolute(directory));
+        let root = &self.root;
+        let directory = &self.absolute(directory);
         open_in_root(root, directory, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
         let extracted =
             images::extract(archive, &Confinement::Container { root, directory, allows_tmpfs }, owner);

@@ -74,7 +74,8 @@ impl Installed {
         endpoints: Endpoints,
         interrupted: Arc<AtomicBool>,
     ) -> Installed {
-        let (runtime, planned) = (Handle::current(), Mutex::new(plan.drills.iter().cloned().collect()));
+        let runtime = Handle::current();
+        let planned = Mutex::new(plan.drills.iter().cloned().collect());
         let (running, disturbed, probers) = Default::default();
         Installed { runtime, facts, objects, endpoints, interrupted, planned, running, disturbed, probers }
     }
@@ -151,7 +152,8 @@ impl Installed {
         if self.facts.own.as_ref() == Some(&node) && !planned.works_offline {
             return Err(self.facts.own_node_is_needed().into());
         }
-        let (seconds, force) = (planned.seconds, planned.loses_quorum);
+        let seconds = planned.seconds;
+        let force = planned.loses_quorum;
         let drill = Running { kind, end: clock::now() + Duration::from_secs(seconds), is_in_effect: false };
         // From here on, requests and probes avoid the node.
         lock(&self.running).insert(node.clone(), drill);
@@ -245,7 +247,9 @@ impl Installed {
             terminal::print("Deleting what the run created.");
         }
         self.runtime.block_on(async {
-            self.objects.delete(self.api()).await.iter().for_each(|message| output::warn(message));
+            for message in self.objects.delete(self.api()).await.iter() {
+                output::warn(message);
+            }
         });
     }
 
@@ -268,7 +272,8 @@ impl Installed {
 
 impl Cluster for Installed {
     fn nodes(&self) -> Vec<NodeStatus> {
-        let (mut nodes, running) = (self.facts.nodes.clone(), lock(&self.running));
+        let mut nodes = self.facts.nodes.clone();
+        let running = lock(&self.running);
         for node in &mut nodes {
             match running.get(&node.name).map(|drill| drill.kind) {
                 Some(DrillKind::Kill) => node.state = NodeState::Down,
@@ -360,7 +365,9 @@ impl Cluster for Installed {
         let path = format!("/skein/v1/exec/{namespace}/{pod}?container=prober&stdin=false&tty=false{words}");
         // Through the node itself, the attempt does not depend on another node that a drill may hit.
         let client = self.endpoints.find(|other| other == node).unwrap_or_else(|| self.api());
-        let (begun, mut stdout, mut stderr) = (clock::now(), Vec::new(), Vec::new());
+        let begun = clock::now();
+        let mut stdout = Vec::new();
+        let mut stderr = Vec::new();
         let exec = async {
             let mut stream = client.upgrade(&path, "skein-exec").await?;
             loop {

@@ -74,8 +74,8 @@ async fn get(client: &Client, object: &Object) -> Result<Option<Value>, ClientEr
 impl Objects {
     /// `namespace` is for objects that name none.
     pub fn new(namespace: &str) -> Objects {
-        let (id, scope) =
-            (api::names::suffix(agent::clock::random_u64(), 8), Scope { namespace: namespace.into() });
+        let id = api::names::suffix(agent::clock::random_u64(), 8);
+        let scope = Scope { namespace: namespace.into() };
         Objects { id, scope, planned: Vec::new(), prober: None }
     }
 
@@ -129,7 +129,8 @@ impl Objects {
     pub fn add(&mut self, line: usize, name: &str, manifest: &str) -> Result<String, String> {
         let mut changes = Vec::new();
         for object in self.parse(name, manifest)? {
-            let (source, title) = (&object.source, title(&object));
+            let source = &object.source;
+            let title = title(&object);
             if !object.kind.namespaced && !is(&object, Namespace::KIND) {
                 return Err(format!(
                     "{source}: {title} affects the whole cluster: apply it yourself beforehand"
@@ -170,7 +171,8 @@ impl Objects {
 
     /// Finds the planned objects that exist, that the API rejects, or that would get mixed up with others.
     pub async fn check(&self, client: &Client) -> Result<Vec<Refusal>, CommandError> {
-        let (mut refusals, mut applier) = (Vec::new(), Applier::dry());
+        let mut refusals = Vec::new();
+        let mut applier = Applier::dry();
         for (line, object) in &self.planned {
             let checked = async {
                 if let Some(live) = get(client, object).await? {
@@ -181,7 +183,8 @@ impl Objects {
                     return Ok(None);
                 }
                 let list = async |kind: &Kind| client.get(&kind.path(Some(&object.namespace))).await;
-                let (pods, services) = (list(Pod::KIND).await?, list(Service::KIND).await?);
+                let pods = list(Pod::KIND).await?;
+                let services = list(Service::KIND).await?;
                 let has_claims = is(object, StatefulSet::KIND);
                 let claims = if has_claims { list(PersistentVolumeClaim::KIND).await? } else { Value::Null };
                 Ok::<_, ClientError>(overlap(object, &pods, &services, &claims))
@@ -255,7 +258,8 @@ impl Objects {
 
     /// Why the pod is not ready, if its name is that of one of the run's workloads.
     pub fn pod_problem(&self, pod: &Value) -> Option<String> {
-        let (namespace, name) = (text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
+        let namespace = text(pod, "/metadata/namespace");
+        let name = text(pod, "/metadata/name");
         self.all()
             .find(|object| object.namespace == namespace && name.starts_with(&format!("{}-", object.name)))?;
         let mut pod = pod.clone();
@@ -309,7 +313,9 @@ async fn create(client: &Client, object: &Object) -> Result<(), ClientError> {
         object.kind.path(Some(&object.namespace))
     );
     let response = client.ask(Method::POST, &path, "application/json", new.to_vec()).await?;
-    response.warnings.iter().for_each(|warning| output::warn(warning));
+    for warning in response.warnings.iter() {
+        output::warn(warning);
+    }
     Ok(())
 }
 
@@ -334,10 +340,12 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
     let selector = selector.and_then(|selector| LabelSelector::from_object(selector).ok());
     let selected =
         |pod: &&Value| selector.as_ref().is_some_and(|s| s.matches(pod["metadata"]["labels"].as_object()));
-    let template = match () {
-        () if is(object, Pod::KIND) => &object.value,
-        () if is(object, CronJob::KIND) => &spec["jobTemplate"]["spec"]["template"],
-        () => &spec["template"],
+    let template = if is(object, Pod::KIND) {
+        &object.value
+    } else if is(object, CronJob::KIND) {
+        &spec["jobTemplate"]["spec"]["template"]
+    } else {
+        &spec["template"]
     };
     let selects = |service: &&Value| {
         let selector = service["spec"]["selector"].as_object().filter(|labels| !labels.is_empty());

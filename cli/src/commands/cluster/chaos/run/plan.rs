@@ -105,11 +105,10 @@ impl Facts {
 
     /// Why a drill must not hit this machine.
     pub fn own_node_is_needed(&self) -> String {
-        let remedy = match self.has_socket {
-            true => {
-                "choose another target. On this machine, it can have no probes inside the cluster and no other step during its drill"
-            }
-            false => "run it as root without a kubeconfig",
+        let remedy = if self.has_socket {
+            "choose another target. On this machine, it can have no probes inside the cluster and no other step during its drill"
+        } else {
+            "run it as root without a kubeconfig"
         };
         format!(
             "the target can be this machine, {}, which would lose its access to the API: run the scenario on another machine, or {remedy}",

@@ -165,7 +165,9 @@ fn this_machine_is_a_target_only_if_the_run_can_do_without_the_api_meanwhile() {
         let plan = Plan::new(&scenario, &facts, &mut Objects::new("default"), true).ok()?;
         Some(plan.describe(&scenario, &facts).last().unwrap().starts_with("This machine is"))
     };
-    let (outside, warned, spared) = ("tcp: 'any-node:80'", Some(true), Some(false));
+    let outside = "tcp: 'any-node:80'";
+    let warned = Some(true);
+    let spared = Some(false);
     assert_eq!(plan("alpha", true, outside, "kill leader; start; skein get pods"), warned);
     assert_eq!(plan("alpha", true, outside, "kill leader; skein get pods; start"), None);
     assert_eq!(plan("alpha", true, outside, "kill beta; kill alpha"), None);

@@ -19,14 +19,17 @@ const TIME_MARGIN: u64 = 86_400;
 
 fn main() -> std::io::Result<()> {
     println!("cargo::rustc-link-arg-bins=-no-pie");
+
     // See src/sys.rs.
     println!("cargo::rustc-link-arg-bins=-Wl,--wrap=clock_gettime");
     println!("cargo::rerun-if-changed=build.rs");
+
     let found = [|| Some(ARCHIVED.to_owned()), from_git, from_cargo_checkout];
     let is_hash = |text: &String| text.len() >= 7 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     if let Some(commit) = found.into_iter().find_map(|find| find().filter(is_hash)) {
         println!("cargo::rustc-env=SKEIN_BUILD_COMMIT={commit:.7}");
     }
+
     println!("cargo::rustc-env=SKEIN_BUILD_TIME={}", build_time().saturating_sub(TIME_MARGIN));
     console::build()
 }
@@ -47,6 +50,7 @@ fn from_git() -> Option<String> {
     if !Path::new("../.git").exists() {
         return None;
     }
+
     let branch = git(&["symbolic-ref", "-q", "HEAD"]);
     for name in ["HEAD", "reftable"].into_iter().chain(branch.as_deref()) {
         let path = git(&["rev-parse", "--git-path", name])?;
@@ -56,6 +60,7 @@ fn from_git() -> Option<String> {
             println!("cargo::rerun-if-changed={}", existing.display());
         }
     }
+
     git(&["rev-parse", "HEAD"])
 }
 

@@ -94,6 +94,7 @@ impl User {
         if !self.extra.is_empty() {
             info["extra"] = serde_json::json!(self.extra);
         }
+
         info
     }
 }
@@ -127,6 +128,7 @@ impl Authorizer {
         if self.allows(user, attributes) {
             return Ok(());
         }
+
         self.catch_up().await;
         self.allows(user, attributes).then_some(()).ok_or_else(|| attributes.denied(user))
     }

@@ -139,6 +139,7 @@ pub fn health(view: &View) -> Option<BackupHealth> {
     health.notes.extend(settings.node.filter(is_removed).map(|node| {
         format!("the backup repository was on {node}, which has been removed: copy its directory to a node, and run 'skein backup configure' there")
     }));
+
     Some(health)
 }
 
@@ -149,6 +150,7 @@ async fn manifest(restic: &Restic, backup: &Snapshot) -> Result<Manifest, Backup
             "the backup was made by a newer release of skein: upgrade first".into(),
         ));
     }
+
     Ok(manifest)
 }
 
@@ -215,6 +217,7 @@ impl Backups {
     async fn open(&self, view: &View) -> Result<Restic, BackupError> {
         let settings = Settings::of(view)?;
         let repository = settings.open(&*self.objects.keys.data_keys().await?)?;
+
         let mut tunnel = None;
         if let Some(node) = settings.node.filter(|node| node != self.cluster.name()) {
             // Checked first, because restic would retry for minutes.
@@ -224,9 +227,11 @@ impl Backups {
                 }
                 found => found?,
             }
+
             let opened = Tunnel::open(self.cluster.clone(), self.member(&node)?.node_id()).await;
             tunnel = Some(opened.map_err(at(Path::new(&settings.location)))?);
         }
+
         self.restic(repository, tunnel).await
     }
 
@@ -259,14 +264,17 @@ impl Backups {
         if view.version() < features::BACKUPS {
             return Err(BackupError::Older);
         }
+
         let BackupChange { repository, node, every, keep } = change;
         let old = Settings::of(&view).ok();
         let before = old.as_ref().map_or(settings::DEFAULT_SCHEDULE, |old| old.schedule);
         let schedule = before.changed(&ScheduleChange { every, keep }).map_err(BackupError::Invalid)?;
+
         let is_directory = repository.as_ref().is_some_and(|new| settings::is_directory(&new.location));
         if node.is_some() && !is_directory {
             return Err(BackupError::Invalid("--node needs a --repository that is a directory".into()));
         }
+
         let mut plan = TransactionBuilder::new().expect_unchanged(SETTINGS, view.get(SETTINGS.as_bytes()));
         let mut new = match (repository, &old) {
             (None, Some(old)) => Settings { schedule, ..old.clone() },
@@ -275,26 +283,32 @@ impl Backups {
                 settings::check(&repository)?;
                 let same = old.as_ref().filter(|old| old.location == repository.location);
                 let node = node.or(same.and_then(|old| old.node.clone()));
+
                 let node = is_directory.then(|| node.unwrap_or(self.cluster.name().into()));
                 if same.is_none_or(|old| old.node != node) {
                     check_idle(&view)?;
                     plan = plan.expect_unchanged(HISTORY, view.get(HISTORY.as_bytes())).delete(HISTORY);
                 }
+
                 let place = self.member(node.as_deref().unwrap_or(self.cluster.name()))?.name;
                 self.ask::<()>(&place, &Job::Prepare(repository.clone())).await?;
+
                 let keys = self.objects.keys.data_keys().await?;
                 let sealed = settings::seal(&repository.credentials, &keys, nonce());
                 Settings { location: repository.location, node, schedule, not_before: 0, sealed }
             }
         };
+
         if new.not_before == 0 || schedule.every_s != before.every_s {
             new.not_before = clock::agreed().as_second();
         }
+
         let view = self.write(plan.put(SETTINGS, json!(new).to_string())).await?;
         let members = self.cluster.roster.all();
         let checks =
             join_all(members.iter().map(|member| self.ask::<()>(&member.name, &Job::FindRestic))).await;
         let warnings = checks.into_iter().filter_map(|check| Some(check.err()?.to_string())).collect();
+
         Ok(BackupStatus { warnings, ..status(&view) })
     }
 
@@ -308,9 +322,11 @@ impl Backups {
     pub async fn request(&self) -> Result<String, BackupError> {
         let view = self.view().await?;
         Settings::of(&view)?;
+
         if let Some(id) = settings::stored(&view, REQUEST) {
             return Ok(id);
         }
+
         let id = new_id();
         let plan = TransactionBuilder::new().expect_absent(REQUEST).put(REQUEST, json!(id).to_string());
         match self.write(plan).await {
@@ -335,10 +351,12 @@ impl Backups {
         let view = self.view().await?;
         let backup = catalog::find(&snapshots, id)?;
         check_idle(&view)?;
+
         let busy =
             || BackupError::Invalid("a volume is being moved or restored: try again afterwards".into());
         let removal = catalog::removal_of(&snapshots, backup, &in_use(&view).ok_or_else(busy)?);
         restic.unlock().await?;
+
         forget(&restic, &removal).await
     }
 }
@@ -354,6 +372,7 @@ fn status(view: &View) -> BackupStatus {
         waiting.map(|volume| (selection::label(volume), volume_node(volume).unwrap_or("").into()));
     let status = BackupStatus { restoring: restoring.collect(), ..BackupStatus::default() };
     let Ok(Settings { location, node, schedule, .. }) = Settings::of(view) else { return status };
+
     let History { running, last, .. } = History::of(view);
     BackupStatus {
         repository: Some(location),

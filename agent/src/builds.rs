@@ -44,8 +44,10 @@ pub async fn run(
 ) -> Result<Digest, LineError> {
     let build_error = |error: &dyn std::fmt::Display| LineError { line: 0, why: error.to_string() };
     let _building = builder.images.building.read().await;
+
     // Files that are exported need no image, unless it was given a name.
     let is_kept = request.options.export.is_none() || !request.tags.is_empty();
+
     let host = Host {
         builder: builder.clone(),
         network: request.network,
@@ -53,6 +55,7 @@ pub async fn run(
         lines,
         tasks: Handle::current(),
     };
+
     let building = clock::blocking(move || {
         let built = images::build::build(
             &request.options,
@@ -60,16 +63,20 @@ pub async fn run(
             &host.builder.images.sums,
             &host,
         )?;
+
         if is_kept {
             host.tell(BuildEvent::Step("replicating the image in the cluster".into()))
                 .map_err(|error| build_error(&error))?;
         }
+
         Ok(built)
     });
+
     let built = building.await.map_err(|error| build_error(&error))??;
     if !is_kept {
         return Ok(built.manifest);
     }
+
     record(&builder.images, &built, &request.tags).await.map_err(|error| build_error(&error))
 }
 
@@ -80,6 +87,7 @@ async fn record(images: &Images, image: &Loaded, tags: &[String]) -> Result<Dige
     for name in names.iter().skip(1) {
         copies::tag(&images.cluster.store, &recorded, name).await?;
     }
+
     Ok(image.manifest)
 }
 
@@ -123,8 +131,10 @@ impl Machine for Host {
                 _ => images.pull(&request).await?,
             };
             platforms::check(&image)?;
+
             images.fetch_all(&image).await
         };
+
         self.tasks.block_on(fetched).map_err(io::Error::other)
     }
 

@@ -187,6 +187,7 @@ impl Config {
         if let Some(address) = self.address {
             return Ok(address);
         }
+
         let interfaces = nix::ifaddrs::getifaddrs().map_err(|_| ConfigError::NoAddress)?;
         let found = interfaces
             .filter(|i| !netfabric::is_our_link(&i.interface_name) && i.interface_name != "lo")
@@ -194,6 +195,7 @@ impl Config {
                 let address = interface.address?.as_sockaddr_in()?.ip();
                 (!address.is_loopback() && !address.is_link_local()).then_some(IpAddr::V4(address))
             });
+
         found.ok_or(ConfigError::NoAddress)
     }
 }
@@ -206,9 +208,11 @@ mod tests {
     fn publish_addresses_are_a_keyword_or_a_list_of_ranges() {
         let ranges = ["10.1.0.0/16", "192.0.2.7/32"].map(|range| range.parse().unwrap());
         assert_eq!("10.1.0.0/16, 192.0.2.7".parse(), Ok(PublishAddresses::Ranges(ranges.into())));
+
         for all in ["all", "0.0.0.0", "10.1.0.0/16,0.0.0.0/0"] {
             assert_eq!(all.parse(), Ok(PublishAddresses::All));
         }
+
         for invalid in ["", "eth0", "10.1.2.3/16", "::/0"] {
             assert_eq!(invalid.parse::<PublishAddresses>(), Err(ConfigError::BadRange(invalid.into())));
         }

@@ -40,11 +40,13 @@ enum BatchOutcome {
 pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
     let (events, waiting) = mpsc::channel(EVENT_QUEUE_LEN);
     spawn(record_events(cluster.clone(), waiting));
+
     let mut leadership = cluster.store.leadership();
     loop {
         let Ok(epoch) = leadership.wait_for(|now| now.epoch.is_some()).await.map(|now| now.epoch) else {
             return;
         };
+
         if let Some(epoch) = epoch {
             tokio::select! {
                 () = lead(&cluster, &objects, epoch, &events) => {}
@@ -95,6 +97,7 @@ impl Driver<'_> {
                 outcome = self.outcomes.recv() => if !self.handle_outcome(outcome).await { return },
                 () = tokio::time::sleep(delay) => {}
             }
+
             // Other pending outcomes are handled in the same round.
             while let Ok(outcome) = self.outcomes.try_recv() {
                 if !self.handle_outcome(Some(outcome)).await {
@@ -108,15 +111,19 @@ impl Driver<'_> {
         let view = self.views.borrow_and_update().clone();
         let eviction_paused = crate::members::eviction_pause::is_on(&view);
         let now = Now { millis: clock::millis(), wall: clock::agreed() };
+
         match view.changes(self.seen) {
             Ok(changes) => changes.for_each(|change| self.control.observe(change)),
             Err(_) => self.restart(&view),
         }
+
         self.seen = view.revision().max(self.seen);
         self.control.set_clock_trusted(clock::verdict() == Verdict::Trusted);
+
         let batches = self.control.plan(&view, now, eviction_paused);
         let took = clock::millis() - now.millis;
         crate::metrics::METRICS.planning_seconds.observe(took as f64 / 1000.0);
+
         if !batches.is_empty() {
             let writes: usize = batches.iter().map(|batch| batch.transaction.ops.len()).sum();
             let first = batches.iter().flat_map(|batch| &batch.transaction.ops).next();
@@ -130,13 +137,16 @@ impl Driver<'_> {
                 "planned"
             );
         }
+
         for batch in batches {
             self.propose(batch);
         }
+
         let (requests, events) = self.control.take_admissions();
         for request in requests {
             self.admit(request);
         }
+
         for event in events {
             drop(self.events.try_send(event));
         }
@@ -162,6 +172,7 @@ impl Driver<'_> {
             &self.cluster.identity.ca_certificate,
             *self.cluster.network(),
         );
+
         // Outcomes of the old batches are discarded. Those batches compare revisions, so they are harmless.
         (self.sender, self.outcomes) = mpsc::unbounded_channel();
     }
@@ -191,6 +202,7 @@ impl Driver<'_> {
                     BatchOutcome::Unknown
                 }
             };
+
             let _ = sender.send(outcome);
         });
     }

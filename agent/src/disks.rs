@@ -50,6 +50,7 @@ const MONITORED_PATHS: [&str; 2] = ["", "pods"];
 pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Option<String>> {
     let (sender, receiver) = watch::channel(None);
     clock::spawn(pinned::run(images.clone()));
+
     clock::spawn(async move {
         let cluster = &images.cluster;
         let mut waiting = BTreeMap::new();
@@ -59,6 +60,7 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
             images.catalog.uploads.give_up(clock::millis());
             let data = cluster.config.data.clone();
             let before = sender.borrow().clone();
+
             // A disk that hangs keeps its last result.
             if let Ok(shortage) = clock::blocking(move || short(&data, before.is_some())).await {
                 // These logs go first, and that may be enough.
@@ -68,9 +70,11 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
                 {
                     continue;
                 }
+
                 is_recheck = false;
                 sender.send_if_modified(|now| std::mem::replace(now, shortage.clone()) != shortage);
             }
+
             let full = cluster.store.disk_full();
             let why =
                 sender.borrow().clone().or_else(|| full.borrow().then(|| "the store's disk is full".into()));
@@ -82,13 +86,16 @@ pub fn watch(images: Arc<Images>, runtime: Arc<Runtime>) -> watch::Receiver<Opti
                     if checks.is_multiple_of(COLLECT) {
                         collect(&runtime, &images, false).await;
                     }
+
                     checks += 1;
                     waiting = handle_waiting_pods(cluster, &images.objects, &waiting, &why).await;
                 }
             }
+
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     });
+
     receiver
 }
 
@@ -102,6 +109,7 @@ pub fn short(data: &Path, was_low: bool) -> Option<String> {
                 || is_below_reserve(disk.files() / 2, disk.files_available(), u64::MAX, was_low)
         })
     };
+
     let place = MONITORED_PATHS.iter().map(|place| data.join(place)).find(is_low)?;
     Some(format!(
         "the disk of {} is low on space for images, containers and logs: remove unused images ('skein image rm'), pods or other files",
@@ -128,18 +136,22 @@ pub async fn collect(runtime: &Runtime, images: &Images, keeps_build_cache: bool
     let Ok(_alone) = images.building.try_write() else { return };
     // With an incomplete state, everything would look like garbage.
     let Ok(view) = images.objects.view(Freshness::Linearizable).await else { return };
+
     let prefix = keys::prefix(images::images(), None);
     let records = view.prefix(prefix.as_bytes(), None);
     let live = records.map(|entry| images::digests(&decode_object(entry).ok()?)).collect::<Option<Vec<_>>>();
     let Some(live) = live else { return };
+
     let pushed = images.catalog.uploads.needed();
     let cached = build_cache::blobs(&view).into_iter().filter(|_| keeps_build_cache);
     let held = holds::all(&view).filter_map(|image| images::digests(&image));
     let live = live.into_iter().chain(held).flatten().chain(pushed).chain(cached).collect();
+
     if !keeps_build_cache {
         let directories = images.cluster.config.data.join(build_cache::DIRECTORIES);
         let _ = clock::blocking(move || ::images::files::remove_tree(&directories)).await;
     }
+
     match runtime.collect_garbage(live, MIN_GARBAGE_AGE).await {
         Ok(gone) if gone.blobs.is_empty() && gone.layers.is_empty() => {}
         Ok(gone) => {
@@ -162,11 +174,13 @@ async fn handle_waiting_pods(
     for pod in waiting_pods(&view, cluster.name()) {
         let checks = before.get(pod.uid()).map_or(0, |checks| checks + 1);
         waiting.insert(pod.uid().to_string(), checks);
+
         if checks == 1 {
             let message =
                 format!("Node {} has too little disk space to start the pod: {why}", cluster.name());
             Report::warning(Pod::KIND, &pod, "NodeHasDiskPressure", &message).send(cluster).await;
         }
+
         if checks > 0 && is_recreated_elsewhere(&view, &pod) {
             let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
             let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
@@ -175,6 +189,7 @@ async fn handle_waiting_pods(
             }
         }
     }
+
     waiting
 }
 
@@ -182,6 +197,7 @@ async fn handle_waiting_pods(
 fn waiting_pods(view: &View, node: &str) -> Vec<Object> {
     let prefix = keys::prefix(Pod::KIND, None);
     let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
+
     let waits = |pod: &Object| {
         let spec = Pod::of(pod).spec();
         let status = Pod::of(pod).status();
@@ -190,6 +206,7 @@ fn waiting_pods(view: &View, node: &str) -> Vec<Object> {
         let is_pending = matches!(status.phase(), PodPhase::Unset | PodPhase::Other("") | PodPhase::Pending);
         spec.node_name() == node && is_pending && !has_started && !pod.is_deleting()
     };
+
     all.filter(waits).collect()
 }
 
@@ -202,6 +219,7 @@ fn is_recreated_elsewhere(view: &View, pod: &Object) -> bool {
     };
     let owners = pod.meta().owner_references();
     let mut owners = owners.filter(|owner| owner.is_controller());
+
     !Pod::of(pod).spec().tolerations().any(tolerates)
         && owners.any(|owner| {
             let Some(kind) = owner.replicating_kind() else { return false };
@@ -239,13 +257,16 @@ mod tests {
                 "spec": {"nodeName": node},
                 "status": {"phase": "Pending", "containerStatuses": [{"state": state, "restartCount": 0}]},
             });
+
             (keys::object(Pod::KIND, "default", name), pod.to_string().into_bytes())
         };
+
         let mut stays = pod("stays", "a", "free", waits());
         let tolerant = json!({"nodeName": "a", "tolerations": [{"key": TAINT, "operator": "Exists"}]});
         let mut document: Value = serde_json::from_slice(&stays.1).unwrap();
         document["spec"] = tolerant;
         stays.1 = document.to_string().into_bytes();
+
         let set = |name: &str, node: &str| {
             let set = json!({"metadata": {"name": name}, "spec": {"template": {"spec": {"nodeName": node}}}});
             (keys::object(ReplicaSet::KIND, "default", name), set.to_string().into_bytes())
@@ -261,11 +282,13 @@ mod tests {
             pod("runs", "a", "free", json!({"running": {}})),
             stays,
         ]);
+
         let waiting = waiting_pods(&view, "a");
         assert_eq!(
             waiting.iter().map(Object::name).collect::<Vec<_>>(),
             ["alone", "bound", "free", "orphan", "stays"]
         );
+
         let left: Vec<&str> =
             waiting.iter().filter(|pod| is_recreated_elsewhere(&view, pod)).map(Object::name).collect();
         assert_eq!(left, ["free"]);

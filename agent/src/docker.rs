@@ -118,6 +118,7 @@ impl<T> Pruned<T> {
                     Some(PruneFailure { code: error.code_and_reason().0, message: error.to_string() });
             }
         }
+
         self.failure.is_none()
     }
 }

@@ -92,12 +92,14 @@ pub(crate) async fn check_cluster(
     if has_joined {
         let _ = tokio::time::timeout(OVERLAY_TIMEOUT, wait_for_overlay(cluster, fabric)).await;
     }
+
     let revision = cluster.store.linearizable().await.map_or(0, |view| view.revision().0);
     let newcomer = has_joined.then_some(cluster.me().0);
     let requests = members(cluster, has_joined).map(async |member| {
         if member.node_id() == cluster.me() {
             return (member.name, check_node(cluster, fabric, revision, newcomer).await);
         }
+
         let found = match cluster.mesh
             .request_for(member.node_id(), Request::Examine { revision, newcomer }, RESPONSE_TIMEOUT)
             .await
@@ -113,8 +115,10 @@ pub(crate) async fn check_cluster(
                 Err("no response: the node is down or partitioned, or its agent is stopped ('systemctl start skein') or too old. Run 'skein doctor' on that node".into()),
             )],
         };
+
         (member.name, found)
     });
+
     let mut found = join_all(requests).await;
     if let Some((_, own)) = found.iter_mut().find(|(name, _)| name == cluster.name() && !has_joined) {
         if revision == 0 {
@@ -122,9 +126,11 @@ pub(crate) async fn check_cluster(
             let why = cluster.store.disk_read_error().unwrap_or_else(|| why.into());
             own.insert(0, Finding::of("quorum", Err(why)));
         }
+
         own.extend(images(cluster));
         own.extend(tenants::examine(&cluster.store.view()));
     }
+
     found
 }
 
@@ -137,6 +143,7 @@ fn images(cluster: &Cluster) -> Vec<Finding> {
         is_note: !is_fault,
         text,
     };
+
     notes.into_iter().map(finding).collect()
 }
 
@@ -149,6 +156,7 @@ async fn wait_for_overlay(cluster: &Cluster, fabric: &FabricHandle) {
             None => tokio::time::sleep(crate::timing::RETRY_PAUSE).await,
         }
     };
+
     if view.version() >= control::features::KERNEL_PROBES {
         let follows = |member: Member| draining::follows(cluster, fabric, member.node_id(), view.revision());
         join_all(members(cluster, true).map(follows)).await;
@@ -169,6 +177,7 @@ pub(crate) async fn check_node(
         .collect();
     let has_ingress = newcomer.is_none() && has_ingress(&cluster.store.view());
     let layout = Layout::of(cluster);
+
     let ports = encryption::ports(cluster);
     let paths = join_all(others.iter().map(|member| {
         let name = member.name.clone();
@@ -176,21 +185,25 @@ pub(crate) async fn check_node(
         let peer = Peer { name, mesh: member.address, api_port: member.api_port, overlay, has_ingress };
         peer.examine_member(overlay::is_ready(cluster, fabric, member))
     }));
+
     let mut found = match newcomer {
         None => machine::examine(&cluster.config, &ports).await,
         Some(new) if new == me => vec![machine::firewall(&cluster.config, &ports).await],
         Some(_) => Vec::new(),
     };
+
     // With a wrong address, the checks of the paths would blame ports that are open.
     if let Some(fault) = own_address(cluster).await {
         found.push(fault);
         return found;
     }
+
     found.extend(distance(&others).await);
     if newcomer.is_some() {
         found.extend(paths.await.into_iter().flatten());
         return found;
     }
+
     let (paths, traffic) = tokio::join!(paths, traffic::measure(cluster, fabric, &layout, &others));
     let has_fault =
         |findings: &Vec<Finding>| findings.iter().any(|finding| finding.is_fault && finding.topic != "clock");
@@ -198,19 +211,23 @@ pub(crate) async fn check_node(
         firewall: found.iter().any(|finding| finding.is_fault && finding.topic == "firewall"),
         paths: paths.iter().map(has_fault).collect(),
     };
+
     found.extend(paths.into_iter().flatten());
     found.extend(encryption::examine(cluster));
     found.extend(network_faults(fabric));
     found.extend(blocking(apparmor::examine).await.unwrap_or_default());
     found.extend(machine::nfs_client(&cluster.store.view()).await);
     found.extend(privacy::examine(cluster).await);
+
     if let Ok(Ok(host)) = blocking(netfabric::overlap::HostNetwork::read).await {
         found.extend(ranges::examine(&host, cluster.network()));
     }
+
     found.extend(blocking(move || managers::examine(Path::new("/run"))).await.unwrap_or_default());
     let diagnose = move || traffic::diagnose(traffic, &known, &layout, netfabric::suspected_firewall);
     let failed = |error| vec![Finding::of("traffic", Err(format!("the check failed: {error}")))];
     found.extend(blocking(diagnose).await.unwrap_or_else(failed));
+
     found
 }
 
@@ -223,10 +240,12 @@ async fn distance(others: &[Member]) -> Option<Finding> {
     let factor = crate::timing::factor();
     let recommended = timeout_factor::recommended(longest);
     let measured = format!("the longest round trip takes {} ms, to {name}", longest.as_millis());
+
     if recommended > factor {
         let remedy = format!("run 'skein cluster timeout-factor {recommended}'");
         return Some(Finding::note("latency", format!("{measured}: to avoid false failures, {remedy}")));
     }
+
     let text = format!("{measured}: it needs timeout factor {recommended}, and the cluster has {factor}");
     (factor > 1).then(|| Finding::of("latency", Ok(text)))
 }
@@ -248,11 +267,13 @@ async fn own_address(cluster: &Cluster) -> Option<Finding> {
         let error = advertised::check_member(cluster, cluster.config.advertise_address.or(behind_nat)?)
             .await
             .err()?;
+
         return Some(Finding::of(
             "address",
             Err(format!("{error}. Correct the agent's flags, and restart it")),
         ));
     }
+
     let remedy = match (address::new_address(cluster), cluster.config.address) {
         (None, Some(_)) => "change or remove the agent's --address flag, then run 'systemctl restart skein'".into(),
         (None, None) => "no route leads to another node, and there is no default route: repair the network, or start the agent with --address".into(),
@@ -261,6 +282,7 @@ async fn own_address(cluster: &Cluster) -> Option<Finding> {
         ),
         (Some(new), _) => format!("it is changing to {new}; if this lasts, 'journalctl -u skein' says why"),
     };
+
     Some(Finding::of(
         "address",
         Err(format!("this node is listed with {listed}, which no interface has: {remedy}")),

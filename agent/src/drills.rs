@@ -62,14 +62,18 @@ impl Drills {
     ) -> Result<DrillResponse, ApiError> {
         let store = &self.cluster.store;
         admission::check_duration(&request)?;
+
         if let Some(own) = local::running(&self.cluster.config.run) {
             return Err(DrillError::Running { node: own.record.drill.node }.into());
         }
+
         store.linearizable().await.ok_or_else(no_leader)?;
+
         // A node whose drill has just ended counts as down until it has returned and deleted its record.
         let have_returned = |view: &View| records::all(view).iter().all(Record::is_running);
         let mut changes = store.subscribe().prefix(records::PREFIX);
         let _ = timeout(timing::DRILL_RETURN, changes.wait_for(have_returned)).await;
+
         let member = admission::check(&store.view(), &request)?;
         let order = Order { id: clock::uuid(), user: user.into(), request };
         if member.node_id() == self.cluster.me() {
@@ -93,6 +97,7 @@ impl Drills {
             }
             Err(error) => error.to_string(),
         };
+
         // On a slow node, the drill can take effect before the response has left.
         match records::of_node(&store.view(), &member.name).filter(|record| record.drill.id == order.id) {
             Some(record) => Ok(DrillResponse { drill: record.current(), effects: Vec::new() }),
@@ -129,13 +134,16 @@ impl Drills {
         if let Some(node) = node.filter(|node| cluster.roster.by_name(node).is_none()) {
             return Err(DrillError::UnknownNode { node: node.into() }.into());
         }
+
         let is_selected = |name: &str| node.is_none_or(|node| node == name);
         let mut result = StoppedDrills::default();
+
         // First, because an isolated node cannot confirm the end of other drills.
         if let Some(own) = local::running(&cluster.config.run).filter(|_| is_selected(cluster.name())) {
             self.end_here(&own.record.drill.id).await?;
             result.stopped.push(own.current());
         }
+
         let view = self.view().await;
         let selected = self.others(&view).filter(|record| is_selected(&record.drill.node));
         let stops = selected.map(async |record| (record.current(), self.stop_remote(&record).await));
@@ -149,6 +157,7 @@ impl Drills {
                 )),
             }
         }
+
         // A node deletes its own record too, but only once it has caught up.
         join_all(result.stopped.iter().map(|drill| records::finish(cluster, drill))).await;
         Ok(result)
@@ -163,18 +172,22 @@ impl Drills {
                 if let Ok(socket) = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await {
                     let _ = socket.send_to(&record.stop_token, member.address).await;
                 }
+
                 let request = Request::StopDrill { id: record.drill.id.clone() };
                 let is_confirmed = match self.cluster.mesh.request(member.node_id(), request).await {
                     Ok(response) => response == Response::Done,
                     // The agent may have been stopped during the drill.
                     Err(_) => record.drill.kind == DrillKind::Isolate && kernel_responds(api).await,
                 };
+
                 if is_confirmed || !record.is_running() {
                     return;
                 }
+
                 sleep(timing::RETRY_PAUSE).await;
             }
         };
+
         timeout(timing::DRILL_STOP, attempts).await.is_ok()
     }
 

@@ -41,6 +41,7 @@ impl Report {
         let involved = json!({
             "kind": kind.kind, "apiVersion": kind.api_version(), "namespace": object.namespace(), "name": object.name(), "uid": object.uid(),
         });
+
         // Identical reports get the same name, so that they are counted as one event.
         let digest = Sha256::digest(format!("{involved}{reason}{message}"));
         let name = format!("{}.{}", object.name(), crate::identity::pki::hex(&digest[..8]));
@@ -72,6 +73,7 @@ impl Report {
         let (first, repeated): (Vec<Report>, Vec<Report>) = reports
             .into_iter()
             .partition(|report| names.insert((report.namespace.clone(), report.name.clone())));
+
         let view = cluster.store.view();
         let plan = first
             .iter()
@@ -79,6 +81,7 @@ impl Report {
         let written = cluster.store.transact(plan.build(), None).await;
         let conflicted =
             if let Err(TransactError::CompareFailed { .. }) = written { first } else { Vec::new() };
+
         for report in conflicted.into_iter().chain(repeated) {
             report.send(cluster).await;
         }
@@ -92,6 +95,7 @@ impl Report {
     fn add(&self, plan: TransactionBuilder, view: &View, source: &str) -> TransactionBuilder {
         let key = keys::object(Event::KIND, &self.namespace, &self.name);
         let now = duration::rfc3339(clock::agreed());
+
         let old = view.get(key.as_bytes());
         let (mut event, plan) = match old
             .and_then(|entry| decode_object(entry).ok().map(|event| (event, entry.mod_revision())))
@@ -101,9 +105,11 @@ impl Report {
             }
             None => (self.new_event(&now, source), plan.expect_absent(&key)),
         };
+
         let count = Event::of(&event).count() + 1;
         Event::edit(&mut event).count().set(count);
         Event::edit(&mut event).last_timestamp().set(&now);
+
         plan.put_for(&key, event.to_vec(), timing::EVENT_LIFETIME)
     }
 

@@ -81,6 +81,7 @@ fn volume_copies() -> Vec<Vec<u8>> {
         Message::Special { name: b"b".into(), target: b"a".into(), device: 0, meta: Meta::default() },
         Message::Link { name: b"c".into(), first: b"d\0a".into() },
     ];
+
     all.iter().map(wire::encode).collect()
 }
 
@@ -94,6 +95,7 @@ fn requests() -> Vec<Vec<u8>> {
         since: Some("2026-01-01T00:00:00Z".into()),
         limit_bytes: None,
     };
+
     let all = [
         Request::Propose(vec![1; 30]),
         Request::Exchange(vec![2; 30]),
@@ -130,6 +132,7 @@ fn requests() -> Vec<Vec<u8>> {
         Request::SignToken(b"{}".to_vec()),
         Request::Life { number: 1 << 50, place: "host2 (10.0.0.2)".into() },
     ];
+
     all.iter().map(wire::encode).collect()
 }
 
@@ -152,6 +155,7 @@ fn responses() -> Vec<Vec<u8>> {
         Response::NotPulled { why: "why".into(), settled: true },
         Response::PullProgress(b"[]".to_vec()),
     ];
+
     all.iter().map(wire::encode).collect()
 }
 
@@ -169,6 +173,7 @@ fn exec_frames() -> Vec<Vec<u8>> {
         ExecFrame::Failed("f".into()),
         ExecFrame::Resize { width: 80, height: 24 },
     ];
+
     all.iter().map(wire::encode).collect()
 }
 
@@ -197,6 +202,7 @@ fn join_answers() -> Vec<Vec<u8>> {
         member: "{}".into(),
         members: "[]".into(),
     };
+
     [welcome, JoinAnswer::Refused("why".into())].iter().map(wire::encode).collect()
 }
 
@@ -222,8 +228,10 @@ fn check_spdy(bytes: &[u8]) -> Result<bool, String> {
                 }
             }
         }
+
         Some(events)
     };
+
     let whole = decode(bytes.len().max(1));
     if whole != decode(7) {
         Err("chunked input produced different events".into())
@@ -240,6 +248,7 @@ fn tokens() -> Vec<Vec<u8>> {
 fn check_token(bytes: &[u8]) -> Result<bool, String> {
     let text = String::from_utf8_lossy(bytes);
     let Ok(token) = Token::parse(&text) else { return Ok(false) };
+
     match Token::parse(&token.to_string()) {
         Ok(again) if again == token => Ok(true),
         other => Err(format!("the token {token} reads as {other:?}")),
@@ -271,6 +280,7 @@ fn transaction() -> Transaction {
         Op::Delete { key: "stream/b".into() },
         Op::PutFor { key: "stream/c".into(), value: "x".into(), seconds: 90 },
     ];
+
     Transaction { compares, ops }
 }
 
@@ -289,6 +299,7 @@ fn outcomes() -> Vec<Vec<u8>> {
         Outcome::MembersChanged { voters: vec![NodeId(1), NodeId(2)], learners: vec![NodeId(3)] },
         Outcome::Refused(Refusal::Busy),
     ];
+
     all.iter().map(wire::encode).collect()
 }
 
@@ -316,6 +327,7 @@ fn some_questions() -> Vec<Question> {
         Ask::Get { key: key(), read: Read::AtLeast(Revision(300)) },
         range,
     ];
+
     asks.into_iter().map(|ask| Question { id: 70_000, ask }).collect()
 }
 
@@ -336,6 +348,7 @@ fn replies() -> Vec<Vec<u8>> {
         Answer::Entries { revision, entries: vec![entry(), entry()], more: true },
         Answer::NoLeader("no".into()),
     ];
+
     answers.into_iter().map(|answer| wire::encode(&Reply { id: 7, answer })).collect()
 }
 
@@ -356,16 +369,20 @@ fn check_frame(bytes: &[u8]) -> Result<bool, String> {
             used += length;
             questions.push(question);
         }
+
         questions
     };
+
     let questions = take(bytes);
     let mut again = Vec::new();
     for question in questions.iter() {
         protocol::put_frame(question, &mut again);
     }
+
     if take(&again) != questions {
         return Err("requests changed in an encode and decode round trip".into());
     }
+
     Ok(!questions.is_empty())
 }
 
@@ -392,11 +409,14 @@ fn gossip() -> (Vec<Membership>, Vec<Vec<u8>>) {
                 received.iter().flat_map(|bytes| packets(core.handle(Input::Datagram(bytes.clone()))));
             sent.push(replies.collect());
         }
+
         all.extend(received);
     }
+
     all.sort();
     all.dedup();
     all.truncate(40);
+
     (cores, all)
 }
 
@@ -414,6 +434,7 @@ fn check_gossip(input: Input) -> Result<bool, String> {
     let before = core.state();
     let mut effects = core.handle(input);
     let accepted = core.state() != before;
+
     // Fire the resulting timers immediately.
     for _ in 0..3 {
         let timers = effects.into_iter().filter_map(|effect| match effect {
@@ -427,9 +448,11 @@ fn check_gossip(input: Input) -> Result<bool, String> {
             .flat_map(|timer| core.handle(Input::Timer(timer)))
             .collect();
     }
+
     core.handle(Input::Members(vec![1, 2, 3, 4]));
     let (mut other, _) = gossiper(5);
     other.handle(Input::Exchange(core.state()));
+
     Ok(accepted)
 }
 

@@ -98,6 +98,7 @@ impl Identity {
                 .and_then(|pair| u8::from_str_radix(pair, 16).ok())
                 .unwrap_or(0);
         }
+
         raft_store::ClusterId(bytes)
     }
 
@@ -115,6 +116,7 @@ impl Identity {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(IdentityError::File { path, cause }),
         };
+
         let mut identity: Identity = serde_json::from_slice(&text)
             .map_err(|cause| IdentityError::Damaged { path: path.clone(), cause })?;
         let read = |name: &str| {
@@ -124,10 +126,12 @@ impl Identity {
         identity.key = read("node.key")?;
         identity.certificate = read("node.crt")?;
         identity.ca_certificate = read("ca.crt")?;
+
         let seen = fs::read(directory.join(MEMBERS)).ok();
         if let Some(seen) = seen.and_then(|text| serde_json::from_slice::<Vec<Member>>(&text).ok()) {
             identity.known = seen;
         }
+
         Ok(Some(identity))
     }
 
@@ -145,9 +149,11 @@ impl Identity {
         write_durably(&directory.join("node.key"), self.key.as_bytes())?;
         write_durably(&directory.join("node.crt"), self.certificate.as_bytes())?;
         write_durably(&directory.join("ca.crt"), self.ca_certificate.as_bytes())?;
+
         let path = directory.join(RECORD);
         let text = serde_json::to_vec_pretty(self)
             .map_err(|cause| IdentityError::Damaged { path: path.clone(), cause })?;
+
         write_durably(&path, &text)
     }
 }
@@ -194,11 +200,13 @@ pub fn forget(data: &Path) {
     let member = data.join("member");
     let _ = fs::remove_file(member.join(RECORD));
     let _ = File::open(&member).and_then(|directory| directory.sync_all());
+
     for name in
         CREDENTIAL_FILES.into_iter().chain([STORE_SEEN, MEMBERS, BOOT, FIRST_KEYRING, ENCRYPTION, FOUNDING])
     {
         let _ = fs::remove_file(member.join(name));
     }
+
     let _ = fs::remove_dir(member);
     Stores::in_data_dir(data).forget();
 }
@@ -208,6 +216,7 @@ pub fn forget(data: &Path) {
 pub fn joining_key(data: &Path, ca_hash: &[u8; 32]) -> Result<String, IdentityError> {
     let directory = data.join(JOINING);
     make_private_directory(&directory)?;
+
     let path = directory.join(format!("{}.key", pki::hex(ca_hash)));
     match fs::read_to_string(&path) {
         Ok(key) => Ok(key),
@@ -230,9 +239,11 @@ pub fn joined(data: &Path) {
 pub fn next_boot(data: &Path) -> Result<u64, IdentityError> {
     let path = data.join("member").join(BOOT);
     let last = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<u64>().ok()).unwrap_or(0);
+
     // A number repeats only if both files are corrupted.
     let last = last.max(BootMark::read(&data.join("member").join(STORE_SEEN)).map_or(0, |seen| seen.boot));
     write_number(&path, &(last + 1).to_string())?;
+
     Ok(last + 1)
 }
 
@@ -281,6 +292,7 @@ pub fn record_store_opened(data: &Path, boot: u64, node: NodeId) -> Result<(), I
     let seen = data.join("member").join(STORE_SEEN);
     let mark = BootMark { boot, node };
     let Err(error) = mark.write(&Stores::in_data_dir(data).boot()) else { return mark.write(&seen) };
+
     // A full disk must not prevent the start. The identity's mark must then not be ahead of the store's.
     tracing::warn!(%error, "cannot record this start in the store: rollback detection relies on earlier starts only");
     if seen.exists() { Ok(()) } else { BootMark { boot: 0, node }.write(&seen) }
@@ -317,6 +329,7 @@ pub fn write_chunks_durably<P: AsRef<[u8]>>(
         let _ = fs::remove_file(&temporary);
         return Err(failed(cause));
     }
+
     let directory = path.parent().unwrap_or(Path::new("/"));
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed)
 }
@@ -327,11 +340,13 @@ fn write_synced<P: AsRef<[u8]>>(path: &Path, chunks: impl Iterator<Item = P>) ->
     for chunk in chunks {
         file.write_all(chunk.as_ref())?;
         unsynced += chunk.as_ref().len();
+
         if unsynced >= SYNC_EVERY {
             file.sync_data()?;
             unsynced = 0;
         }
     }
+
     file.sync_all()
 }
 
@@ -342,6 +357,7 @@ pub fn set_store_aside(data: &Path, now: i64) -> Result<(), IdentityError> {
     if member.join(RECORD).exists() {
         return Ok(());
     }
+
     let seen = member.join(STORE_SEEN);
     if seen.exists() {
         fs::remove_file(&seen).map_err(|cause| IdentityError::File { path: seen, cause })?;
@@ -349,6 +365,7 @@ pub fn set_store_aside(data: &Path, now: i64) -> Result<(), IdentityError> {
     if let Some(kept) = Stores::in_data_dir(data).move_aside(&format!("left-{now}"))? {
         tracing::warn!(kept = %kept.display(), "found a store without a node identity and moved it aside");
     }
+
     Ok(())
 }
 
@@ -362,8 +379,10 @@ mod tests {
         let first = joining_key(&directory, &[1; 32]).unwrap();
         assert_eq!(joining_key(&directory, &[1; 32]).unwrap(), first);
         assert_ne!(joining_key(&directory, &[2; 32]).unwrap(), first);
+
         joined(&directory);
         assert_ne!(joining_key(&directory, &[1; 32]).unwrap(), first);
+
         fs::remove_dir_all(&directory).unwrap();
     }
 
@@ -374,6 +393,7 @@ mod tests {
         assert_eq!(next_boot(&directory).unwrap(), 1);
         assert_eq!(next_boot(&directory).unwrap(), 2);
         assert!(Identity::load(&directory).unwrap().is_none());
+
         fs::remove_dir_all(&directory).unwrap();
     }
 
@@ -383,29 +403,38 @@ mod tests {
         let stores = Stores::in_data_dir(&data);
         make_private_directory(&data.join("member")).unwrap();
         make_private_directory(&stores.log()).unwrap();
+
         let me = NodeId(0xab);
         record_store_opened(&data, 3, me).unwrap();
         assert_eq!(store_is_older(&data), None);
+
         let copy = fs::read(stores.boot()).unwrap();
         record_store_opened(&data, 4, me).unwrap();
         assert_eq!(store_is_older(&data), None);
         assert_eq!(next_boot(&data).unwrap(), 5, "even if the boot counter is lost");
+
         fs::write(stores.boot(), copy).unwrap();
         assert_eq!(store_is_older(&data), Some((3, 4)));
+
         fs::write(stores.boot(), "3 cd").unwrap();
         assert_eq!(store_is_older(&data), None, "another node's store is not a rollback");
+
         record_store_opened(&data, 6, me).unwrap();
+
         // If the store's mark cannot be written, the identity's mark does not get ahead of it.
         let temporary = stores.boot().with_extension(TEMPORARY_EXTENSION);
         fs::create_dir(&temporary).unwrap();
         record_store_opened(&data, 7, me).unwrap();
         assert_eq!(store_is_older(&data), None);
+
         fs::remove_file(data.join("member").join(STORE_SEEN)).unwrap();
         record_store_opened(&data, 8, me).unwrap();
         assert_eq!(store_is_older(&data), None);
         assert!(data.join("member").join(STORE_SEEN).exists(), "the store's existence is still recorded");
+
         stores.move_aside("of-old").unwrap();
         assert_eq!(store_is_older(&data), None, "a new store is not a rollback");
+
         fs::remove_dir_all(&data).unwrap();
     }
 }

@@ -128,9 +128,11 @@ pub fn find(view: &View, reference: &str) -> Option<Object> {
     if let Some(image) = by_name(view, reference) {
         return Some(image);
     }
+
     let reference = Reference::parse(reference).ok()?;
     let digest = reference.digest()?;
     let prefix = keys::prefix(images(), None);
+
     view.prefix(prefix.as_bytes(), None)
         .find_map(|entry| decode_object(entry).ok().filter(|image| has_digest(image, digest)))
 }
@@ -140,6 +142,7 @@ pub fn meant(view: &View, text: &str) -> Result<Vec<Object>, ImageError> {
     if let Some(image) = find(view, text) {
         return Ok(vec![image]);
     }
+
     let prefix = keys::prefix(images(), None);
     let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
     with_id(all, text).map_err(|error| of_podman(view, text).unwrap_or(error))
@@ -148,11 +151,13 @@ pub fn meant(view: &View, text: &str) -> Result<Vec<Object>, ImageError> {
 fn with_id(all: impl Iterator<Item = Object>, text: &str) -> Result<Vec<Object>, ImageError> {
     let shown = || text.chars().take(100).collect::<String>();
     let id = text.strip_prefix("sha256:").unwrap_or(text);
+
     let is_id = !id.is_empty() && id.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     let begins =
         |image: &Object| Image::of(image).spec().digest().trim_start_matches("sha256:").starts_with(id);
     let found: Vec<Object> = all.filter(|image| is_id && begins(image)).collect();
     let different: BTreeSet<&str> = found.iter().map(|image| Image::of(image).spec().digest()).collect();
+
     match different.len() {
         0 => Err(ImageError::NoSuch { name: shown() }),
         1 => Ok(found),
@@ -249,8 +254,10 @@ mod tests {
         };
         assert_eq!(names("12a").unwrap(), ["a:1", "b:1"]);
         assert_eq!(names("sha256:12cd").unwrap(), ["c:1"]);
+
         let message: String = names("12").unwrap_err();
         assert!(message.contains("several images (a:1, b:1, c:1)"), "{message}");
+
         for none in ["", "sha256:", "3", "c:1", "12AB"] {
             assert!(names(none).unwrap_err().contains("there is no image"), "{none}");
         }

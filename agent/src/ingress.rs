@@ -61,9 +61,11 @@ impl Ingresses {
         let mut has_new_classes = false;
         self.objects.follow(view, |key, _, _| changed.extend([key.clone()]));
         self.classes.follow(view, |_, _, _| has_new_classes = true);
+
         if has_new_classes {
             changed.extend(self.objects.entries().map(|(key, _)| key.clone()));
         }
+
         changed
     }
 
@@ -107,6 +109,7 @@ fn record_expiries(update: &Update) {
     for (host, _) in update.removed.iter().flat_map(|routes| routes.certificates()) {
         METRICS.ingress_expiry.remove(&[("host", host.into())]);
     }
+
     for (host, certificate) in update.added.iter().flat_map(|(routes, _)| routes.certificates()) {
         if let Ok((_, until)) = crate::identity::pki::validity(certificate) {
             METRICS.ingress_expiry.get_or_create(&[("host", host.into())]).set(until as f64);
@@ -139,10 +142,12 @@ pub async fn run(
 ) {
     cluster.store.startup_view().await;
     crate::network::encryption::routes_exist(&cluster).await;
+
     let kinds = [Service::KIND, EndpointSlice::KIND, Node::KIND, Secret::KIND, Namespace::KIND];
     let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
     let mut suspects = paths.avoided.clone();
     let groups = Groups::new();
+
     let settings = ObjectCache::of(Namespace::KIND, trusted_proxies);
     let (opener, ports, ages) = Default::default();
     let mut driver =
@@ -150,6 +155,7 @@ pub async fn run(
     let mut rounds = tokio::time::interval(ROUND);
     let mut is_round = true;
     rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         driver.follow(&changes.view(), std::mem::take(&mut is_round)).await;
         let has_ingresses = driver.groups.ingresses.objects.all().next().is_some();
@@ -171,14 +177,17 @@ impl Driver {
             self.groups.unlock(view, &opener);
             self.opener = opener;
         }
+
         let was_running = self.ports.proxy().is_some();
         let toggles =
             (is_new || is_round) && self.ports.want(&self.cluster, &self.lifecycle, !self.groups.is_empty());
         self.configure(view, !was_running && self.ports.proxy().is_some());
+
         if toggles || is_round {
             let state = self.ports.open(view, self.cluster.name());
             self.ingress.send_if_modified(|now| now.replace(state.clone()) != Some(state));
         }
+
         if is_round {
             self.report_faults();
         }
@@ -188,22 +197,27 @@ impl Driver {
     fn configure(&mut self, view: &View, has_started: bool) {
         let mut has_new_settings = has_started;
         self.settings.follow(view, |_, _, _| has_new_settings = true);
+
         if has_started {
             self.groups.republish();
         }
+
         let suspects = self.paths.avoided.borrow().clone();
         let members = if suspects.is_empty() { Vec::new() } else { self.cluster.roster.all() };
         let suspected = members.into_iter().filter(|member| suspects.contains(&member.node_id()));
         let update = self.groups.update(view, suspected.map(|member| member.name).collect());
         record_expiries(&update);
+
         let Some(proxy) = self.ports.proxy() else { return };
         if has_new_settings {
             proxy.trust(self.settings.all().flatten().next().cloned().unwrap_or_default());
         }
+
         // Networks and members, which determine the blocks, may change while a node is dead.
         if std::mem::take(&mut self.groups.has_new_health) || !update.added.is_empty() {
             proxy.set_dead(self.groups.backends.dead(view));
         }
+
         proxy.update(&update.removed, update.added);
     }
 
@@ -211,11 +225,13 @@ impl Driver {
     /// reports those common to all nodes.
     fn report_faults(&mut self) {
         const AGAIN: u32 = 900;
+
         let leads = self.cluster.store.leadership().borrow().epoch.is_some();
         let mut faults = BTreeSet::<Fault>::new();
         let of_all = |reason, why: &String| {
             self.groups.served().map(|key| (key.clone(), reason, why.clone())).collect::<Vec<_>>()
         };
+
         if leads {
             faults.extend(self.groups.faults().cloned());
             faults.extend(
@@ -225,13 +241,16 @@ impl Driver {
                     .flat_map(|why| of_all("Invalid", why)),
             );
         }
+
         if let Some(Listening::PortTaken(why)) = &*self.ingress.borrow() {
             faults.extend(of_all("PortTaken", why));
         }
+
         self.ages = faults
             .into_iter()
             .map(|fault| (fault.clone(), self.ages.get(&fault).map_or(0, |age| (age + 1) % AGAIN)))
             .collect();
+
         for ((key, reason, message), _) in self.ages.iter().filter(|(_, age)| **age == 1) {
             if let Some(ingress) = self.groups.ingresses.objects.get(key) {
                 Report::warning(Ingress::KIND, ingress, reason, message).send_later(&self.cluster);

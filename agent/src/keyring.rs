@@ -98,6 +98,7 @@ impl Ring {
                 seal::seal(key, fresh(), &context(cluster, id), &plain).ok_or(SealError(NodeId(id)))?;
             Ok(Wrap { id, key: pki::hex(key), sealed: STANDARD.encode(sealed) })
         };
+
         let token_key = secrets.service_account_key.as_deref().and_then(TokenKey::from_pem);
         Ok(Ring {
             token_key: token_key.map(|key| key.public().to_hex()),
@@ -144,6 +145,7 @@ impl Ring {
         if self.version > VERSION {
             return Err(OpenError::Newer(self.version));
         }
+
         let sealed = STANDARD.decode(&wrap.sealed).map_err(|_| OpenError::Sealed)?;
         let plain = seal::open(own, &context(cluster, wrap.id), &sealed).ok_or(OpenError::Sealed)?;
         serde_json::from_slice(&plain).map_err(|_| OpenError::Sealed)

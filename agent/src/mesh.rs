@@ -200,6 +200,7 @@ impl Mesh {
         let address = listen_address(identity.member.address.port());
         let failed = |cause| MeshError::Listen { address, cause };
         let (mesh, raft) = port::bind_both(address).map_err(failed)?;
+
         let (packets, arrived) = mpsc::channel(1024);
         let unknown = Arc::new(UnknownNodes::new(&identity.ca_certificate));
         let lane = |half: Half, socket| {
@@ -208,6 +209,7 @@ impl Mesh {
         };
         let mesh = lane(Half::Mesh, mesh)?;
         let raft_lane = lane(Half::Raft, raft)?;
+
         let mut client = HashMap::new();
         for class in [Class::Control, Class::Bulk, Class::Raft] {
             client.insert(
@@ -215,6 +217,7 @@ impl Mesh {
                 tls::client(credential, roster.clone(), unknown.clone(), class, identity.epoch)?,
             );
         }
+
         let inner = Inner {
             mesh,
             raft_lane,
@@ -236,11 +239,13 @@ impl Mesh {
             raft_sink: OnceLock::new(),
             gossip_sink: OnceLock::new(),
         };
+
         let mesh = Mesh(Arc::new(inner));
         for half in [Half::Mesh, Half::Raft] {
             let endpoint = mesh.lane(half).endpoint.clone();
             mesh.spawn_on(half, connection::accept_all(mesh.clone(), half, endpoint));
         }
+
         mesh.spawn(datagrams::receive(mesh.clone(), arrived));
         info!(%address, "mesh is listening");
         Ok(mesh)
@@ -331,6 +336,7 @@ impl Mesh {
             self.spawn_on(class.half(), connection::send_raft(self.clone(), to, class, receiver));
             sender
         });
+
         if queue.try_send(bytes).is_err() {
             debug!(%to, "raft queue is full, message dropped");
             // The caller must not block. Losing this report only delays the next attempt.
@@ -390,6 +396,7 @@ impl Mesh {
     /// Like [`Mesh::close`], but waits until the peers have been notified.
     pub async fn shutdown(&self) {
         self.close();
+
         // The timeout covers connections that were still being established, whose peer may never respond.
         let idle = async {
             self.0.mesh.endpoint.wait_idle().await;
@@ -402,6 +409,7 @@ impl Mesh {
     pub fn disconnect_non_members(&self) {
         let listed = |id: NodeId| self.0.roster.get(id).is_some();
         self.0.links.close_non_members(listed);
+
         if let Some(mut packets) = self.packets() {
             packets.retain(listed);
         }
@@ -418,12 +426,15 @@ impl Mesh {
         if let Some(connection) = self.0.links.used(pair) {
             return Ok(connection);
         }
+
         let started = clock::millis();
         let dial_lock = self.0.links.dial_lock(pair);
         let mut last = dial_lock.lock().await;
+
         if let Some(connection) = self.0.links.used(pair) {
             return Ok(connection);
         }
+
         match last.as_ref().filter(|(at, _)| *at > started) {
             Some((_, why)) => Err(self.unreachable(to, why.clone())),
             None => self.dial(pair, &mut last).await,
@@ -504,11 +515,13 @@ impl Lane {
         };
         let mut config = quinn::EndpointConfig::default();
         config.cid_generator(move || Box::new(port::Ids(half)));
+
         let shared = Arc::new(OnceLock::new());
         let slot = shared.clone();
         let listen = move |timers| {
             let socket = Arc::new(Watched::new(socket, packets)?);
             let _ = slot.set(Arc::downgrade(&socket));
+
             Endpoint::new_with_abstract_socket(
                 config,
                 Some(server),
@@ -516,6 +529,7 @@ impl Lane {
                 Arc::new(timers::Runtime(timers)),
             )
         };
+
         let (thread, endpoint) = thread::start(name, listen)?;
         Ok(Lane { thread, endpoint, socket: shared })
     }

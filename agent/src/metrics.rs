@@ -42,10 +42,13 @@ impl Metrics {
         let help = "Time until the API begins its response";
         registry.register("skein_api_request_duration_seconds", help, self.api_seconds.clone());
         registry.register("skein_registry_requests", "Registry requests", self.registry_requests.clone());
+
         let help = "Time until this node's writes are committed or fail";
         registry.register("skein_raft_write_duration_seconds", help, self.write_seconds.clone());
+
         let help = "Duration of one pass of the controllers and the scheduler";
         registry.register("skein_scheduler_pass_duration_seconds", help, self.planning_seconds.clone());
+
         let help = "When an Ingress host's certificate expires";
         registry.register(
             "skein_ingress_certificate_expiry_timestamp_seconds",

@@ -94,6 +94,7 @@ impl Monitor {
             }
             Report::Usage => serde_json::json!(*self.sampler.sample(&self.runtime).await).to_string(),
         };
+
         text.into_bytes()
     }
 
@@ -112,6 +113,7 @@ impl Monitor {
         if id == self.cluster.me() {
             return Ok(self.report(report).await);
         }
+
         let unavailable = |why: &str| ApiError::Unavailable(format!("{node} did not report: {why}"));
         if self.cluster.store.view().version() < features::MONITORING {
             return Err(unavailable("metrics of other nodes are available once every node is upgraded"));
@@ -119,6 +121,7 @@ impl Monitor {
         if self.cluster.suspects.borrow().contains(&id) {
             return Err(unavailable("it is unreachable"));
         }
+
         match tokio::time::timeout(
             TIMEOUT,
             self.cluster.mesh.request(id, Request::Report(report.path().into())),
@@ -140,6 +143,7 @@ impl Monitor {
             Some((node, serde_json::from_slice(&bytes).ok()?))
         };
         let responses = futures_util::stream::iter(nodes).map(usage).buffer_unordered(CONCURRENT);
+
         responses.filter_map(std::future::ready).collect().await
     }
 }

@@ -161,12 +161,15 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
     let (conditions, watching) = watch::channel(Vec::new());
     let (published, addresses) = watch::channel(BTreeSet::new());
     let (applied, follows) = watch::channel(Revision(0));
+
     let mut pods: BTreeMap<String, Vec<LocalPod>> = BTreeMap::new();
     for pod in sources.pods.iter() {
         pods.entry(pod.uid.0.clone()).or_default().push(pod.clone());
     }
+
     let store = sources.store.clone();
     let refresh = Arc::new(Notify::new());
+
     let kinds = [Node::KIND, Service::KIND, EndpointSlice::KIND, NetworkPolicy::KIND, Pod::KIND];
     let changes = store
         .subscribe()
@@ -176,14 +179,17 @@ pub fn start(fabric: Fabric, sources: Sources) -> FabricHandle {
         .kinds(&kinds)
         .kinds(&[api::typed::IngressClass::KIND])
         .kinds(&networks::Networks::KINDS);
+
     let known = NetworkState::new(sources.settings.clone());
     let failed = Vec::new();
     let (held_sender, held) = watch::channel(None);
     spawn(holding::run(sources.store.clone(), sources.me.name.clone(), held_sender));
     spawn(fixed::release_unused(store.clone(), sources.me.node_id()));
+
     let driver =
         Driver { fabric, sources, held, changes, known, pods, conditions, published, applied, failed };
     spawn(driver.run(receiver, refresh.clone()));
+
     let named = watch::Sender::new(Revision(0));
     FabricHandle {
         commands,
@@ -224,8 +230,10 @@ impl Driver {
         let _ = self.held.wait_for(Option::is_some).await;
         self.sources.tunnels.known().await;
         self.read_view();
+
         let desired = self.desired();
         self.reconcile(desired, true).await;
+
         let mut last = None;
         let mut full_pass = tokio::time::interval(FULL_PASS);
         loop {
@@ -250,15 +258,18 @@ impl Driver {
                 () = self.fabric.disturbed() => disturbed = true,
                 _ = full_pass.tick() => full = true,
             }
+
             // Batch the queued commands. The view is read afterwards, so that no pod is attached with a state older than itself.
             while let Ok(command) = commands.try_recv() {
                 waiting.push(command);
             }
+
             // Most changes in the store do not affect the network.
             if !self.read_view() && stored && waiting.is_empty() {
                 self.publish_applied();
                 continue;
             }
+
             let mut replies = Vec::new();
             let mut detached = Vec::new();
             let mut checks = Vec::new();
@@ -275,6 +286,7 @@ impl Driver {
                     Command::Check(reply) => checks.push(reply),
                 }
             }
+
             let desired = self.desired();
             let is_forced = full || disturbed || !replies.is_empty() || !detached.is_empty();
             if !is_forced && last.as_ref() == Some(&desired) {
@@ -282,6 +294,7 @@ impl Driver {
                 self.check(checks, &desired).await;
                 continue;
             }
+
             let failures = self.reconcile(desired.clone(), full).await;
             if full && !self.conditions.borrow().is_empty() {
                 full_pass.reset_after(FULL_PASS_BLOCKED);
@@ -289,12 +302,15 @@ impl Driver {
                 full_pass
                     .reset_after(FULL_PASS * (1 + desired.services.count() / SERVICES_PER_INTERVAL) as u32);
             }
+
             self.check(checks, &desired).await;
             last = Some(desired);
+
             for (uid, reply) in replies {
                 let own = failures.get(&uid).cloned();
                 let _ = reply.send(own.map_or(Ok(()), |why| Err(FabricError::Attach(why))));
             }
+
             for reply in detached {
                 let _ = reply.send(());
             }
@@ -314,24 +330,30 @@ impl Driver {
         } else {
             self.fabric.reconcile(desired).await
         };
+
         debug!(changes = report.changes, failures = report.failures.len(), "network reconciled");
         let conditions = report.all_conditions();
         self.conditions.send_if_modified(|now| std::mem::replace(now, conditions.clone()) != conditions);
+
         if !report.node_port_addresses.is_empty() && *self.published.borrow() != report.node_port_addresses {
             self.published.send_replace(report.node_port_addresses.clone());
         }
+
         let mut by_pod = BTreeMap::new();
         for failure in new_failures(&self.failed, &report.failures) {
             warn!(?failure, "part of the network could not be configured");
         }
+
         for failure in &report.failures {
             if let Subject::Pod(uid) = &failure.subject {
                 by_pod.insert(uid.0.clone(), failure.reason.clone());
             }
         }
+
         if let Some(reason) = report.rules_failure() {
             self.pods.keys().for_each(|uid| _ = by_pod.entry(uid.clone()).or_insert_with(|| reason.clone()));
         }
+
         self.failed = report.failures;
         self.publish_applied();
         by_pod
@@ -355,11 +377,14 @@ impl Driver {
         let suspects = self.sources.avoided.borrow_and_update().clone();
         let pods = self.pods.values().flatten().cloned().collect();
         self.known.services.hold(self.held.borrow_and_update().clone().unwrap_or_default());
+
         let mut desired = self.known.desired(&self.sources.me, &self.sources.roster, &suspects, pods);
         desired.encryption = self.sources.tunnels.desired(&self.known.members, &self.sources.roster);
+
         if *self.sources.removed.borrow_and_update() {
             desired.services = Default::default();
         }
+
         Arc::new(desired)
     }
 }
@@ -407,6 +432,7 @@ impl NetworkState {
             self.members = in_view(view);
             self.fixed = fixed::all(view);
         }
+
         self.unhealthy.follow(view, |_, _, _| differs = true);
         differs |= self.policies.follow(view);
         self.services.follow(view) || differs || self.members.is_empty()
@@ -425,6 +451,7 @@ impl NetworkState {
             found.map(|(name, _)| name.clone())
         };
         let suspected = members.iter().filter(|member| suspects.contains(&member.node_id()));
+
         let out = Excluded {
             suspected: suspected
                 .map(|member| member.name.clone())
@@ -433,11 +460,14 @@ impl NetworkState {
                 .collect(),
             dead: nodes_that_are(Health::Dead).collect(),
         };
+
         if let (IpAddr::V4(listed), IpAddr::V4(local)) = (me.address.ip(), self.settings.local_address) {
             self.services.own_address = Some((listed, local));
         }
+
         self.services.exclude(out.clone());
         let services = self.services.desired(&me.name);
+
         let networks = &self.services.networks;
         let peer = |member: &Member| Peer {
             name: member.name.as_str().into(),
@@ -445,6 +475,7 @@ impl NetworkState {
             networks: networks.all().filter_map(|network| part(network, member)).collect(),
             serves_dns: !out.suspected.contains(&member.name) && !out.dead.contains(&member.name),
         };
+
         let own = networks.all().filter_map(|network| {
             let PeerNetwork { id, block, overlay } = part(network, me)?;
             let fixed = self.fixed.range(network.cidr.address()..=network.cidr.last());
@@ -459,6 +490,7 @@ impl NetworkState {
                 options: NetworkOptions { is_internal: network.is_internal, gateway: network.gateway, fixed },
             })
         });
+
         let dead = members.iter().filter(|member| out.dead.contains(&member.name));
         let Settings { network, local_address, publish_addresses, checksum_offload } = &self.settings;
         let (node_port_addresses, node_port_ranges) = published(publish_addresses, *local_address);
@@ -493,6 +525,7 @@ fn published(setting: &PublishAddresses, primary: IpAddr) -> (BTreeSet<Ipv4Addr>
         (PublishAddresses::Primary, IpAddr::V6(_)) => (None, Vec::new()),
         (PublishAddresses::Ranges(ranges), _) => (None, ranges.clone()),
     };
+
     (address.into_iter().chain([Ipv4Addr::LOCALHOST]).collect(), ranges)
 }
 
@@ -512,6 +545,7 @@ pub fn local_pods(spec: &PodSpec, leases: &[Lease], netns: &Path) -> Vec<LocalPo
             ..pod
         }
     });
+
     all.collect()
 }
 
@@ -526,6 +560,7 @@ pub fn local_pod(spec: &PodSpec, address: Ipv4Addr, netns: PathBuf) -> LocalPod 
         target: mapping.container_port,
         address: mapping.host_address,
     });
+
     let host_ports = host_ports.collect();
     LocalPod { uid: spec.uid.as_str().into(), address, netns, host_ports, interface: Interface::default() }
 }

@@ -76,6 +76,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
     let mut disk_full = cluster.store.disk_full();
     let mut shutdown = sources.lifecycle.shutdown.subscribe();
     let mut ingress = sources.ingress.subscribe();
+
     let mut broken = sources.paths.broken.clone();
     let mut clock_suspicion = cluster.clock_suspicion.subscribe();
     let own = keys::object(Node::KIND, "", cluster.name());
@@ -94,6 +95,7 @@ pub async fn run(sources: StatusSources, mut shortage: watch::Receiver<Option<St
                 }
             }
         }
+
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             _ = conditions.changed() => {}
@@ -121,11 +123,14 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
             &join::new_node(&cluster.identity.member, cluster.network()),
             problems,
         );
+
         let plan = TransactionBuilder::new()
             .expect_revision(&member_key, member.mod_revision().0)
             .expect_absent(&key);
+
         return Some(plan.put(&key, new.to_vec()));
     };
+
     let old = decode_object(entry).ok()?.without_resource_version();
     let mut new = with_current_status(sources, &old, problems);
     (new != old).then(|| {
@@ -137,38 +142,48 @@ fn status_update(sources: &StatusSources, view: &View, problems: &Problems) -> O
 fn with_current_status(sources: &StatusSources, node: &Object, problems: &Problems) -> Object {
     let cluster = &sources.cluster;
     let ready = is_true(node, "Ready");
+
     let tainted = Node::of(node).spec().taints().any(|taint| health::is_removed_on_recovery(taint.json()));
     let is_shutting_down = *sources.lifecycle.shutdown.borrow() != Stage::Up;
     let is_current = (ready || is_shutting_down) && !tainted;
     let mut new =
         if is_current { node.clone() } else { health::with_health(node, Health::Healthy, clock::agreed()) };
+
     if is_shutting_down {
         set_condition(&mut new, "Ready", "False", "NodeShutdown", "the node is shutting down");
     }
+
     disk_condition(&mut new, *cluster.store.disk_full().borrow(), problems.shortage.as_deref());
     disk_taint(&mut new);
     network_condition(&mut new, &sources.fabric.conditions.borrow(), problems.rules.as_deref());
     set_taint(&mut new, rule_failures::TAINT, problems.rules.is_some());
+
     let port = crate::members::encryption::overlay_port(&cluster.store.view(), cluster.network());
     paths_condition(&mut new, &sources.paths.broken.borrow(), port);
     ingress_condition(&mut new, sources.ingress.borrow().as_ref());
     clock_condition(&mut new, *cluster.clock_suspicion.borrow());
     annotate_published(&mut new, &cluster.publish_addresses(), &sources.fabric.published.borrow());
+
     let volumes = cluster.config.data.join("volumes");
     new.set_annotation(control::directory::VOLUMES_DIR_ANNOTATION, &volumes.to_string_lossy());
+
     for label in join::ARCHITECTURE_LABELS {
         new.set_label(label, api::ARCHITECTURE);
     }
+
     set_capacity(&mut new, capacity(&cluster.config));
     let mut edit = Node::edit(&mut new);
+
     // Prometheus scrapes a node at this port.
     edit.status().daemon_endpoints().kubelet_endpoint().port().set(cluster.identity.member.api_port.into());
     edit.status().node_info().set_json(info(cluster.config.commit));
+
     let address = |type_, address: &str| json!({"type": type_, "address": address});
     let mut addresses = vec![address("InternalIP", &cluster.host_ip()), address("Hostname", cluster.name())];
     if cluster.identity.local_address.is_some() {
         addresses.insert(1, address("ExternalIP", &cluster.identity.member.address.ip().to_string()));
     }
+
     edit.status().addresses().set_json(addresses);
     new
 }
@@ -266,11 +281,13 @@ fn set_taint(node: &mut Object, key: &str, is_set: bool) {
     if Node::of(node).spec().taints().any(|taint| taint.key() == key) == is_set {
         return;
     }
+
     let others = Node::of(node).spec().taints().filter(|taint| taint.key() != key);
     let mut taints: Vec<Value> = others.map(Value::from).collect();
     if is_set {
         taints.push(json!({"key": key, "effect": "NoSchedule"}));
     }
+
     Node::edit(node).spec().taints().set_json(taints);
     Node::edit(node).spec().taints().omit_if_empty();
 }
@@ -309,6 +326,7 @@ fn network_condition(node: &mut Object, conditions: &[Condition], rules: Option<
         _ => None,
     });
     let rules = rules.map(|text| (rule_failures::REASON, text));
+
     match rules.or(unavailable.map(|text| ("FabricIncomplete", text))) {
         Some((reason, text)) => set_condition(node, NETWORK_UNAVAILABLE, "True", reason, text),
         None if has_condition(node, NETWORK_UNAVAILABLE) => {
@@ -316,6 +334,7 @@ fn network_condition(node: &mut Object, conditions: &[Condition], rules: Option<
         }
         None => {}
     }
+
     let texts: Vec<&str> = conditions
         .iter()
         .filter_map(|condition| match condition {
@@ -323,6 +342,7 @@ fn network_condition(node: &mut Object, conditions: &[Condition], rules: Option<
             _ => None,
         })
         .collect();
+
     let known = has_condition(node, NETWORK_BLOCKED);
     match texts.as_slice() {
         [] if known => set_condition(
@@ -357,6 +377,7 @@ fn set_capacity(node: &mut Object, mut capacity: Value) {
             capacity[name] = amount.into();
         }
     }
+
     Node::edit(node).status().capacity().set_json(capacity.clone());
     Node::edit(node).status().allocatable().set_json(capacity);
 }
@@ -367,6 +388,7 @@ fn capacity(config: &crate::config::Config) -> Value {
         ("memory", format!("{}Ki", memory_bytes() >> 10)),
         ("pods", PODS.to_string()),
     ];
+
     // The directory does not exist before the first pod, unless it is a disk of its own.
     if config.evicts_for_storage
         && let Ok(disk) = statvfs(&config.data.join("pods")).or_else(|_| statvfs(&config.data))
@@ -374,6 +396,7 @@ fn capacity(config: &crate::config::Config) -> Value {
     {
         capacity.push(("ephemeral-storage", format!("{}Ki", (disk.blocks() * disk.fragment_size()) >> 10)));
     }
+
     capacity.into_iter().collect()
 }
 
@@ -382,6 +405,7 @@ fn info(commit: Option<&str>) -> Value {
     let text = |field: Option<&std::ffi::OsStr>| {
         field.map(|text| text.to_string_lossy().into_owned()).unwrap_or_default()
     };
+
     let release = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
     let name = release
         .lines()
@@ -389,8 +413,10 @@ fn info(commit: Option<&str>) -> Value {
         .unwrap_or("Linux")
         .trim_matches('"')
         .to_string();
+
     let machine_id = std::fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_string();
     let version = env!("CARGO_PKG_VERSION");
+
     // Every release overwrites `nodeInfo`, so a rollback leaves no stale commit behind.
     let build = commit.map(|commit| format!("+{commit}")).unwrap_or_default();
     json!({
@@ -419,11 +445,14 @@ mod tests {
             let condition = &node.list("/status/conditions").first().cloned().unwrap_or_default();
             (taints, condition["status"].clone(), condition["message"].clone(), has_full_disk(&node))
         };
+
         assert_eq!(after(false, None), (vec![json!("theirs")], Value::Null, Value::Null, false));
         let both = vec![json!("theirs"), json!(disks::TAINT)];
         assert_eq!(after(false, Some("why")), (both.clone(), json!("True"), json!("why"), false));
+
         let (taints, _, _, store_full) = after(true, Some("why"));
         assert_eq!((taints, store_full), (both, true));
+
         let (taints, status, _, store_full) = after(false, None);
         assert_eq!((taints, status, store_full), (vec![json!("theirs")], json!("False"), false));
     }

@@ -188,6 +188,7 @@ fn check_identity(kind: &Kind, namespace: &str, name: Option<&str>, object: &Obj
             "the namespace of the provided object does not match the namespace sent on the request ({given} and {namespace})"
         )));
     }
+
     match name {
         Some(name) if !object.name().is_empty() && object.name() != name => Err(ApiError::BadRequest(
             format!("the name of the object ({}) does not match the name on the URL ({name})", object.name()),

@@ -93,6 +93,7 @@ pub async fn run(host: Arc<PodHost>, mut events: Events) {
         is_unreachable: true,
         tasks: BTreeMap::new(),
     };
+
     let mut fencing = host.fencing.state.subscribe();
     let mut shutdown = host.lifecycle.shutdown.subscribe();
 
@@ -184,8 +185,10 @@ impl Worker {
         let view = self.cluster.store.view();
         let own = self.own(&view);
         self.keep_addresses(&view, &own);
+
         // Assigned pods come first: a task that starts without an object removes its pod.
         self.load(&view, own);
+
         for state in self.host.runtime.pods().await {
             let uid = state.spec.uid;
             if !self.tasks.contains_key(&uid) {
@@ -193,6 +196,7 @@ impl Worker {
                 self.set(uid, None);
             }
         }
+
         view.revision()
     }
 
@@ -227,6 +231,7 @@ impl Worker {
             self.mark_replaced(&uid, self.last_known(&uid));
             self.set(uid, None);
         }
+
         self.is_unreachable = is_unreachable(view.get(self.node_key().as_bytes()));
         for (uid, pod) in wanted {
             self.set(uid, Some(pod));
@@ -240,16 +245,19 @@ impl Worker {
             self.load(view, self.own(view));
             return view.revision();
         };
+
         let node = self.node_key();
         for change in changes {
             if change.key() == node.as_bytes() {
                 self.is_unreachable = is_unreachable(change.after.as_ref());
             }
+
             if change.key().starts_with(prefix.as_bytes()) {
                 let object = |entry: &Option<Entry>| entry.as_ref().and_then(shared_object);
                 self.apply(object(&change.before).as_deref(), object(&change.after).as_deref());
             }
         }
+
         view.revision()
     }
 
@@ -257,6 +265,7 @@ impl Worker {
         let here = |object: &Object| Pod::of(object).spec().node_name() == self.cluster.name();
         let before_uid = before.filter(|object| here(object)).map(|object| object.uid().to_string());
         let after = after.filter(|object| here(object));
+
         let after_uid = after.map(|object| object.uid().to_string());
         if self.is_unreachable
             && (before_uid != after_uid || after.is_some_and(is_force_deleted))
@@ -264,11 +273,13 @@ impl Worker {
         {
             self.mark_replaced(&uid, self.last_known(&uid));
         }
+
         if let Some(uid) = before_uid.filter(|uid| Some(uid) != after_uid.as_ref())
             && let Ok(uid) = PodUid::new(uid)
         {
             self.set(uid, None);
         }
+
         if let Some(pod) = after
             && let Ok(uid) = PodUid::new(pod.uid())
         {
@@ -297,18 +308,21 @@ impl Worker {
             sender.send_replace(pod);
             return;
         }
+
         let (sender, receiver) = watch::channel(pod);
         let task = pod_task::PodTask::new(self.host.clone(), uid.clone(), receiver, self.shared.clone());
         let shared = self.shared.clone();
         let addresses = self.host.addresses.clone();
         let name = uid.clone();
         info!(pod = %uid.as_str(), "starting the pod's task");
+
         spawn(async move {
             task.run().await;
             // The address may have been restored for a pod that never started again.
             addresses.release(name.as_str());
             shared.forget(&name);
         });
+
         self.tasks.insert(uid, sender);
     }
 }

@@ -121,12 +121,15 @@ pub enum FollowDecision {
 pub fn decide_follow(own: &Survivor, voters: &[Vec<String>], theirs: &[RecoveryRecord]) -> FollowDecision {
     let of = |all: &[RecoveryRecord], wanted: u64| all.iter().find(|record| record.number == wanted).cloned();
     let epoch = number(own.epoch);
+
     // Older binaries do not report their recoveries.
     let Some(record) = of(theirs, epoch + 1) else { return FollowDecision::Join };
+
     // Log positions are comparable only if both logs descend from the same recovery.
     if of(theirs, epoch) == of(&own.recoveries, epoch) && own.last <= record.last {
         return FollowDecision::Join;
     }
+
     match record.surviving_majority(voters) {
         Some(voters) => FollowDecision::Stay { from: record.from, voters },
         None => FollowDecision::JoinLosingChanges,
@@ -201,49 +204,60 @@ pub fn plan(
     if let Some(newer) = survivors.iter().find(|survivor| number(survivor.epoch) > number(epoch)) {
         return Err(RecoverError::NewerEpoch(newer.name.clone(), number(newer.epoch)));
     }
+
     let same: Vec<&Survivor> = survivors.iter().filter(|survivor| survivor.epoch == epoch).collect();
     if let Some(led) = same.iter().find(|survivor| survivor.led) {
         return Err(RecoverError::HasLeader(led.name.clone()));
     }
+
     let all: BTreeSet<&String> = voters.iter().flatten().collect();
     if let Some(unknown) = lost.iter().find(|name| !members.contains(name) && !all.contains(name)) {
         return Err(RecoverError::Unknown(unknown.clone()));
     }
+
     let responded = |name: &String| same.iter().any(|survivor| survivor.name == *name);
     if let Some(alive) = lost.iter().find(|name| responded(name)) {
         return Err(RecoverError::LostButReachable(alive.clone()));
     }
+
     for (survivor, claimant) in same.iter().filter_map(|one| Some((one, one.awaits.as_ref()?))) {
         if claimant.name == survivor.name {
             return Err(RecoverError::Starting(claimant.name.clone()));
         }
+
         // A node that has since been removed from the member list can no longer start an epoch.
         let may_start = members.contains(&claimant.name) && !lost.contains(&claimant.name);
         if may_start && !responded(&claimant.name) {
             return Err(RecoverError::ClaimantUnreachable(claimant.name.clone()));
         }
     }
+
     let up = |set: &[String]| set.iter().filter(|voter| responded(voter)).count();
     let weakest = voters.iter().min_by_key(|set| up(set) * 2 > set.len()).map_or(&[][..], Vec::as_slice);
     if up(weakest) * 2 > weakest.len() {
         return Err(RecoverError::Majority(up(weakest), weakest.len()));
     }
+
     let undeclared: Vec<&String> =
         all.iter().copied().filter(|voter| !responded(voter) && !lost.contains(voter)).collect();
+
     let is_elsewhere = |survivor: &&Survivor| survivor.epoch != epoch && undeclared.contains(&&survivor.name);
     if let Some(other) = survivors.iter().find(|one| number(one.epoch) == number(epoch) && is_elsewhere(one))
     {
         return Err(RecoverError::Parallel(other.name.clone()));
     }
+
     if !undeclared.is_empty() {
         let flags: Vec<String> = undeclared.iter().map(|name| format!("--lost {name}")).collect();
         let descriptions: Vec<String> = undeclared.iter().map(|name| unreached(name, members)).collect();
         return Err(RecoverError::Unreached(descriptions.join(", "), flags.join(" ")));
     }
+
     // Among equal logs, prefer a voter's, because it can open the keyring.
     let rank = |survivor: &Survivor| (survivor.last, all.contains(&survivor.name));
     let best = same.iter().max_by(|a, b| (rank(a), &b.name).cmp(&(rank(b), &a.name)));
     let Some(best) = best else { return Err(RecoverError::Majority(up(weakest), weakest.len())) };
+
     let is_silent = |name: &&String| !responded(name) && !lost.contains(name);
     Ok(Verdict {
         best: (*best).clone(),
@@ -260,6 +274,7 @@ fn unreached(voter: &String, members: &[String]) -> String {
     if members.contains(voter) {
         return voter.clone();
     }
+
     format!(
         "{voter} (the ID of a voter that is no longer a member: it was removed or rejoined under a new ID, and had not been replaced yet)"
     )
@@ -295,6 +310,7 @@ mod tests {
         let found = [survivor("a", (3, 100)), survivor("d", (3, 104))];
         let verdict = planned(&found, &["b", "c"]).unwrap();
         assert_eq!((verdict.best.name.as_str(), verdict.unconfirmed), ("d", 14));
+
         let found = [survivor("a", (4, 95)), survivor("d", (3, 104))];
         assert_eq!(
             planned(&found, &["b", "c"]).unwrap().best.name,
@@ -339,6 +355,7 @@ mod tests {
             let sets: Vec<Vec<String>> = sets.iter().map(|set| names(set)).collect();
             decide_follow(&survivor("d", last), &sets, std::slice::from_ref(&record))
         };
+
         let stays = FollowDecision::Stay { from: "c".into(), voters: names(&["d", "e", "f"]) };
         assert_eq!(follows((3, 101), &[&["d", "e", "f"]]), stays);
         assert_eq!(follows((3, 100), &[&["d", "e", "f"]]), FollowDecision::Join, "nothing here is newer");
@@ -348,6 +365,7 @@ mod tests {
             FollowDecision::JoinLosingChanges,
             "one voter is not a majority"
         );
+
         let both: [&[&str]; 2] = [&["d", "e", "f"], &["a", "b", "c"]];
         assert_eq!(follows((3, 101), &both), FollowDecision::JoinLosingChanges, "each set needs a majority");
         assert_eq!(
@@ -367,13 +385,16 @@ mod tests {
             recoveries: vec![record(1, "x", (3, 100))],
             ..survivor("x", (4, 110))
         };
+
         let voters = [names(&["x", "z", "y"])];
         let same = [own.recoveries[0].clone(), second.clone()];
         assert_eq!(decide_follow(&own, &voters, &same), FollowDecision::Join);
+
         let other = [record(1, "y", (3, 90)), second];
         let FollowDecision::Stay { voters, .. } = decide_follow(&own, &voters, &other) else {
             panic!("it joins the new epoch")
         };
+
         assert_eq!(voters, ["x", "z"]);
     }
 
@@ -381,6 +402,7 @@ mod tests {
     fn both_voter_sets_count_during_a_membership_change() {
         let found = [survivor("d", (3, 100)), survivor("e", (3, 100))];
         let members = names(&["a", "b", "c", "d", "e"]);
+
         let sets = [names(&["c", "d", "e"]), names(&["a", "b", "c"])];
         let planned = |lost: &[&str]| plan(0, &sets, &members, &found, &names(lost));
         let refused = planned(&["c"]).unwrap_err();
@@ -422,12 +444,15 @@ mod tests {
             ..survivor(who, (3, 100))
         };
         let plan = |found: &[Survivor], lost: &[&str]| planned(found, lost).map(|verdict| verdict.best.name);
+
         // d was never a voter, so only this claim reveals it.
         let claimed = [awaits("a", "d")];
         assert_eq!(plan(&claimed, &["b", "c"]), Err(RecoverError::ClaimantUnreachable("d".into())));
         assert_eq!(plan(&claimed, &["b", "c", "d"]), Ok("a".into()));
+
         let begins = [survivor("a", (3, 100)), awaits("d", "d")];
         assert_eq!(plan(&begins, &["b", "c"]), Err(RecoverError::Starting("d".into())));
+
         let failed = [awaits("a", "d"), survivor("d", (3, 100))];
         assert_eq!(plan(&failed, &["b", "c"]), Ok("a".into()), "the claimant is running and has given up");
     }

@@ -95,17 +95,21 @@ pub(crate) async fn answer(
     if let "/healthz" | "/livez" | "/readyz" = path.strip_suffix("/ping").unwrap_or(&path) {
         return readiness::answer(&server.cluster, &server.lifecycle, &path, request.uri().query()).await;
     }
+
     let began = crate::clock::monotonic();
     let mut entry = Entry::begin(&server.audit, &request);
+
     let mut wanted = discovery::route(&server.objects, &path);
     let has_credentials = user.is_some() || request.headers().contains_key(hyper::header::AUTHORIZATION);
     if has_credentials && discovery::needs_newest_definitions(request.method(), &path, &wanted) {
         let newest = server.objects.view(Freshness::Linearizable).await;
         wanted = newest.and_then(|_| discovery::route(&server.objects, &path));
     }
+
     let asked =
         Asked::new(request.method(), &path, wanted.as_ref().ok(), &Query::parse(request.uri().query()));
     let [verb, resource] = asked.labels(wanted.as_ref().ok());
+
     let reply = match admit(&server, user, &asked, wanted, &mut request, &mut entry).await {
         Ok((caller, wanted)) => {
             let reply = route(&server, &caller, wanted, request).await;
@@ -118,6 +122,7 @@ pub(crate) async fn answer(
         }
         Err(error) => http::refuse(request, error).await,
     };
+
     let answer = match reply {
         Ok(answer) => answer,
         Err(ApiError::NoSuchPath) if !path.ends_with('z') && !path::is_in_builtin_group(&path) => {
@@ -125,17 +130,20 @@ pub(crate) async fn answer(
         }
         Err(error) => http::status(&error),
     };
+
     entry.code = Some(answer.status().as_u16());
     METRICS
         .api_seconds
         .get_or_create(&[("verb", verb.clone())])
         .observe((crate::clock::monotonic() - began).as_secs_f64());
+
     // A proxied server may choose any status.
     let code = answer
         .status()
         .canonical_reason()
         .map_or_else(|| "other".into(), |_| answer.status().as_str().into());
     METRICS.api_requests.get_or_create(&[("verb", verb), ("resource", resource), ("code", code)]).inc();
+
     answer
 }
 
@@ -151,6 +159,7 @@ async fn admit(
     if server.lifecycle.is_removed() && presented.as_ref().is_none_or(|user| !user.local) {
         return Err(ApiError::Unavailable(removal::MESSAGE.into()));
     }
+
     let presented = authentication::authenticate(presented);
     let is_unconfirmed = request.extensions().get().is_some_and(|own: &Connection| own.is_unconfirmed);
     let mut user = match tokens::authenticate(&server.tokens, presented, request.headers_mut()).await {
@@ -159,18 +168,23 @@ async fn admit(
         }
         user => user?.with_group(AUTHENTICATED),
     };
+
     request.extensions().get().into_iter().for_each(Connection::mark_authenticated);
     entry.user = Some(user.clone());
+
     if let Some(other) = impersonation::take(request.headers_mut())? {
         require(server, &user, &impersonation::permissions(&other), entry).await?;
         user = impersonation::completed(other);
         entry.impersonated = Some(user.clone());
     }
+
     let permissions = asked.permissions(route.as_ref().ok());
     require(server, &user, &permissions, entry).await?;
+
     for wanted in permissions.first().filter(|wanted| audit::is_notable(wanted)) {
         entry.describe(wanted);
     }
+
     let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
     entry.caller = Some(caller.clone());
     Ok((caller, route?))
@@ -188,6 +202,7 @@ async fn require(
             entry.code = Some(403);
         })?;
     }
+
     Ok(())
 }
 
@@ -202,18 +217,23 @@ pub(crate) async fn serve_store_stream<S>(
 {
     let mut request = Request::new(());
     request.extensions_mut().insert(connection);
+
     let mut entry = Entry::begin(&server.audit, &request);
     let wanted = permissions::store_stream();
     entry.describe(&wanted);
     entry.code = Some(401);
+
     let Some(user) = authentication::authenticate(presented).map(|user| user.with_group(AUTHENTICATED))
     else {
         return;
     };
+
     entry.user = Some(user.clone());
+
     if require(server, &user, &[wanted], &mut entry).await.is_ok() {
         entry.code = Some(101);
         drop(entry);
+
         tokio::select! {
             () = store_stream::serve(stream, server.cluster.store.clone()) => {}
             () = server.authorizer.until_denied(&user, &wanted), if !user.is_admin() => {}
@@ -224,15 +244,18 @@ pub(crate) async fn serve_store_stream<S>(
 async fn route(server: &ApiServer, caller: &Arc<Caller>, wanted: Route, request: Request<Incoming>) -> Reply {
     let accept = http::Accept::of(&request);
     let objects = &server.objects.on_behalf_of(caller);
+
     if server.lifecycle.is_removed() && matches!(wanted, Route::Resource(_) | Route::Aggregated(_)) {
         return http::refuse(request, ApiError::Unavailable(removal::ADVICE.into())).await;
     }
+
     if let Route::Resource(resource) = &wanted {
         caller.notes().resource = Some((resource.kind, resource.subresource.clone().unwrap_or_default()));
         if let Err(error) = connect::admit(objects, resource, request.uri()).await {
             return http::refuse(request, error).await;
         }
     }
+
     match wanted {
         Route::Version => Ok(http::json(200, &api::discovery::version())),
         Route::Core

@@ -169,18 +169,23 @@ pub async fn run(config: Config) -> Result<(), RunError> {
     restart::reap_earlier_children();
     identity::make_private_directory(&config.data)?;
     identity::make_private_directory(&config.run)?;
+
     let _lock = listen::claim(&config.socket()).await?;
     drill::wait_for_end(&config).await;
+
     // Removes the remains of interrupted uploads.
     let _ = std::fs::remove_dir_all(config.data.join("uploads"));
     volumes::privacy::restrict_data_directories(&config.data);
+
     let state = State::default();
     let (requests, mut pending) = mpsc::channel::<SetupRequest>(1);
     listen::unix(&config.socket(), handler(config.clone(), state.clone(), requests))?;
     listen::unix(&config.docker_socket(), docker_handler(state.clone()))?;
+
     if let Err(error) = docker_api::socket::link(&config, config.links_docker_socket) {
         warn!(%error, "cannot change /var/run/docker.sock");
     }
+
     rebuild::finish(&config.data)?;
     let half_created = |identity: &Identity| identity::is_half_created(&config.data, identity);
     let identity = match Identity::load(&config.data)? {
@@ -193,13 +198,16 @@ pub async fn run(config: Config) -> Result<(), RunError> {
         }
         identity => identity,
     };
+
     match identity {
         Some(mut identity) => {
             if let Some(why) = duplicate_members::recorded_on_disk(&config.data) {
                 return Err(RunError::Duplicate(why));
             }
+
             order::execute(&config.data, &mut identity)?;
             info!(name = %identity.member.name, cluster = %identity.cluster, "starting as a cluster member");
+
             let open_mode = open_mode(&config, &identity);
             state.set(Phase::Member(start_existing(&config, identity, open_mode).await?));
         }
@@ -208,11 +216,13 @@ pub async fn run(config: Config) -> Result<(), RunError> {
             state.set(Phase::Unjoined);
             wait_for_setup(&config, &state, &mut pending).await?;
             pending.close();
+
             while let Some((_, reply)) = pending.recv().await {
                 let _ = reply.send(Err(ALREADY_MEMBER.into()));
             }
         }
     }
+
     std::future::pending().await
 }
 
@@ -231,6 +241,7 @@ async fn start_existing(
         _ => None,
     };
     let Some(why) = distrusted else { return Err(error) };
+
     match rebuild::rebuild(config, &identity, &why).await {
         Ok(identity) => start(config, identity, OpenMode::Joining).await,
         Err(rebuild_error) => {
@@ -304,10 +315,12 @@ async fn answer_unjoined(
     if user.is_none() {
         return http::status(&ApiError::Unauthorized);
     }
+
     if request.method() == Method::POST && request.uri().path() == "/skein/v1/backup-search" {
         let found = server::skein_api::backups::search(&config, request).await;
         return found.unwrap_or_else(|error| http::status(&error));
     }
+
     match request_setup(&config, requests, request).await {
         Ok(value) => http::json(200, &value),
         Err(error) => http::status(&error),
@@ -328,6 +341,7 @@ async fn request_setup(
         server::skein_api::receive(&upload.0, request).await?;
         return submit(requests, SetupCommand::Restore { upload, name, recovery_key }).await;
     }
+
     let body = http::body(request).await?;
     let bad = |error: &dyn std::fmt::Display| ApiError::BadRequest(error.to_string());
     let command = match (method, path.as_str()) {
@@ -343,6 +357,7 @@ async fn request_setup(
             let network =
                 ClusterNetwork::from_flags(pod_cidr.as_deref(), service_cidr.as_deref(), vxlan_port, config.mesh_port);
             let factor = timeout_factor::check(timeout_factor.unwrap_or(1)).map_err(|error| bad(&error))?;
+
             SetupCommand::Init { name, advertise: advertise_address, factor, encrypt, network: network.map_err(|error| bad(&error))? }
         }
         (Method::POST, "/skein/v1/join") => {
@@ -357,6 +372,7 @@ async fn request_setup(
         }
         _ => return Err(ApiError::Unavailable("this machine is not a member of a cluster: run 'skein init' or 'skein join ADDRESS --token TOKEN'".into())),
     };
+
     submit(requests, command).await
 }
 
@@ -373,9 +389,11 @@ async fn submit(requests: mpsc::Sender<SetupRequest>, command: SetupCommand) -> 
     requests.try_send((command, reply)).map_err(|_| {
         ApiError::Unavailable("this machine is already joining a cluster; wait for it to finish".into())
     })?;
+
     let result = answer
         .await
         .map_err(|_| ApiError::Internal("the agent stopped while joining; see its log".into()))?;
+
     Ok(json!(result.map_err(ApiError::BadRequest)?))
 }
 
@@ -401,9 +419,11 @@ async fn wait_for_setup(
         if late_identity::exists(&config.data) {
             info!(data = %config.data.display(), "the data directory now belongs to a cluster member: restarting");
             state.set(Phase::Starting);
+
             if let Some((_, reply)) = request {
                 let _ = reply.send(Err(ALREADY_MEMBER.into()));
             }
+
             restart::restart_soon(|| {});
             return std::future::pending().await;
         }
@@ -413,12 +433,14 @@ async fn wait_for_setup(
             Ok((server, answer)) => {
                 // Before the reply, because the client's next request follows at once.
                 state.set(Phase::Member(server));
+
                 let has_keys = !answer.recovery_key.is_empty();
                 if reply.send(Ok(answer)).is_err() && has_keys {
                     warn!(
                         "the client that created this cluster disconnected before it received the recovery key: create a new one with 'skein cluster recovery-key'"
                     );
                 }
+
                 return Ok(());
             }
             Err(error) => {
@@ -427,6 +449,7 @@ async fn wait_for_setup(
                 if drivers_running {
                     state.set(Phase::Starting);
                 }
+
                 let _ = reply.send(Err(error.to_string()));
                 if drivers_running {
                     // Its ports and its store stay in use until the agent restarts.
@@ -449,9 +472,11 @@ async fn attempt(
         SetupCommand::Join { advertise, .. } => (*advertise, 1),
         _ => (None, 1),
     };
+
     let config = &advertised::configure(config, flag)?;
     crate::timing::set_factor(factor);
     check_prerequisites(config).await?;
+
     let result = match command {
         SetupCommand::Init { name, network, encrypt, .. } => init(config, name, network, encrypt).await,
         SetupCommand::Join { address, token, name, .. } => join_cluster(config, address, &token, name).await,
@@ -460,6 +485,7 @@ async fn attempt(
         }
         SetupCommand::RestoreFromRepository(request) => restore_from_repository(config, request).await,
     };
+
     // A failed attempt's files would block the next one, but running drivers still need them.
     result.inspect_err(|error| {
         if !matches!(error, RunError::AfterStart(_)) {
@@ -493,17 +519,21 @@ async fn join_cluster(
         Some(own) => own,
         None => address::source_address(address).map_or_else(|| config.own_address(), Ok)?,
     };
+
     // Two connections, because a member waits only briefly for the request, and the steps between may be slow.
     let connect = || join::connect(address, token, raft_store::Supported::OURS);
     let greeting = connect().await?.greeting;
     let (own, local_address) = advertised::addresses(config, own);
     advertised::check_join(address, &greeting, token, own).await?;
+
     let network = greeting.network;
     let warnings = host_network::check(network, Origin::Cluster).await?;
+
     if !greeting.wireguard_ports.is_empty() {
         let fits = crate::members::encryption::check_machine(&greeting.wireguard_ports);
         fits.await.map_err(RunError::CannotJoinEncrypted)?;
     }
+
     let key = identity::joining_key(&config.data, &token.ca_hash)?;
     let signing_request = pki::signing_request(&key)?;
     let request = JoinRequest {
@@ -513,11 +543,13 @@ async fn join_cluster(
         api_port: config.api_port,
         signing_request,
     };
+
     let answer = connect().await?.ask(&request).await?;
     let JoinAnswer::Welcome { cluster, epoch, certificate, ca_certificate, member, members, .. } = answer
     else {
         return Err(RunError::InvalidResponse("refused".into()));
     };
+
     let invalid = |error: serde_json::Error| RunError::InvalidResponse(error.to_string());
     let identity = Identity {
         cluster,
@@ -530,11 +562,14 @@ async fn join_cluster(
         ca_certificate,
         known: serde_json::from_str(&members).map_err(invalid)?,
     };
+
     crate::network::encryption::prepare_join(&config.data)?;
     identity.save(&config.data)?;
     timeout_factor::apply(&config.data, greeting.timeout_factor.unwrap_or(1));
+
     let server = start(config, identity, OpenMode::Joining).await?;
     identity::joined(&config.data);
+
     let answer = SetupResponse { warnings, ..membership(&server.cluster) };
     Ok((server, answer))
 }

@@ -122,6 +122,7 @@ impl Store {
     /// Connects the replica thread's channels to the mesh.
     pub fn new(me: NodeId, running: Running, mesh: Mesh) -> Store {
         clock::spawn(full_disks::announce(mesh.clone(), running.disk_full.clone()));
+
         Store(Arc::new(Inner {
             me,
             requests: running.requests,
@@ -223,12 +224,14 @@ impl Store {
         if full.is_empty() {
             return None;
         }
+
         let view = self.view();
         let members = view.members();
         let voters =
             full_disks::blocking_voters([&members.voters, &members.voters_outgoing], &full, unreachable);
         let mut names: Vec<String> = voters.into_iter().map(|id| self.0.mesh.name_of(id)).collect();
         names.sort();
+
         (!names.is_empty()).then(|| full_disks::error_message(&names))
     }
 
@@ -306,6 +309,7 @@ impl Store {
             Err(TransactError::CompareFailed { .. }) => "conflict",
             Err(_) => "failed",
         };
+
         let seconds = (clock::monotonic() - began).as_secs_f64();
         crate::metrics::METRICS.write_seconds.get_or_create(&[("result", result)]).observe(seconds);
         done
@@ -319,9 +323,11 @@ impl Store {
         if self.disk_full_error().is_some() {
             return Err(self.no_outcome_error(false));
         }
+
         let deadline = Deadline::from_now();
         let slot = self.until(deadline, self.0.session_pool.acquire()).await;
         let slot = slot.flatten().ok_or_else(|| self.no_outcome_error(false))?;
+
         let session = self.until(deadline, slot.session(|id| self.open_session(id, deadline))).await;
         let session = session.ok_or_else(|| self.no_outcome_error(false))??;
         let command = Command::Transact { session, sequence: slot.sequence, epoch, transaction };
@@ -351,11 +357,13 @@ impl Store {
     pub async fn begin_session(&self, previous: Option<SessionId>) -> Result<SessionId, TransactError> {
         let deadline = Deadline::from_now();
         let session = self.0.session_pool.first_session(|id| self.open_session(id, deadline)).await?;
+
         let view = self.linearizable().await;
         let is_open = |session: &SessionId| view.as_ref().is_none_or(|view| view.has_session(*session));
         for session in previous.into_iter().flat_map(session_pool::sessions).filter(is_open) {
             self.propose_with_retries(&Command::CloseSession { session }, deadline).await;
         }
+
         Ok(session)
     }
 
@@ -370,6 +378,7 @@ impl Store {
             let outcome = self.propose_here(Command::CloseSession { session }).await;
             closed += usize::from(matches!(outcome, Some(Outcome::Applied { .. })));
         }
+
         closed
     }
 
@@ -552,6 +561,7 @@ pub mod testing {
         let key = pki::new_key().unwrap();
         let request = pki::signing_request(&key).unwrap();
         let certificate = authority.sign_member(&request, name, &[], now, Duration::from_secs(60)).unwrap();
+
         let hash = pki::key_hash(&pki::certificate_der(&certificate).unwrap()).unwrap();
         let member = Member {
             name: name.into(),
@@ -564,6 +574,7 @@ pub mod testing {
             seal_key: String::new(),
             versions: None,
         };
+
         let ca_certificate = authority.certificate.clone();
         let cluster = "00".repeat(16);
         let known = Vec::new();
@@ -578,11 +589,13 @@ pub mod testing {
             ca_certificate,
             known,
         };
+
         let credential = Credential::new(&identity).unwrap();
         let mesh =
             Mesh::start(&identity, &credential, Roster::default(), tokio::sync::mpsc::channel(16).0).unwrap();
         let directory = std::env::temp_dir().join(format!("skein-{name}-{}", std::process::id()));
         std::fs::create_dir_all(&directory).unwrap();
+
         let me = identity.member.node_id();
         let seed = clock::random_u64();
         let config = Config::new(me, identity.store_id(0), seed);
@@ -591,6 +604,7 @@ pub mod testing {
         let log = directory.join("log");
         let running = start(&log, config, open_mode, sends, distrusted, &mesh).unwrap();
         let store = Store::new(me, running, mesh.clone());
+
         Alone { store, mesh, directory }
     }
 }

@@ -35,12 +35,14 @@ impl Bed {
         let config = Config { segment_bytes: 1 << 20, ..Config::new(NodeId(1), ClusterId([1; 16]), 1) };
         let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
         replica.advance(Millis(1)).unwrap();
+
         let mut bed = Bed { replica, sequence: 0 };
         bed.propose(Command::OpenSession { session: SESSION });
         bed.write(
             entries.iter().map(|(key, value)| Op::Put { key: key.into(), value: value.into() }).collect(),
         );
         assert_eq!(bed.view().len(), entries.len(), "all entries are stored");
+
         bed
     }
 
@@ -102,9 +104,11 @@ impl Bed {
         object.0["apiVersion"] = json!(kind.api_version());
         object.0["kind"] = json!(kind.kind);
         object.set(&["metadata", "uid"], json!(format!("uid-{}", self.sequence)));
+
         if kind.namespaced {
             object.set(&["metadata", "namespace"], json!("default"));
         }
+
         defaults::apply(kind.type_name, &mut object.0);
         self.put(&object);
         object

@@ -101,12 +101,14 @@ impl Mover {
                 let why = "volumes can be moved once all nodes are upgraded: see 'skein cluster status'";
                 return Err(ApiError::BadRequest(why.into()));
             }
+
             let setting = (Now { millis: clock::millis(), wall: clock::agreed() }, *self.cluster.network());
             let state = view.clone();
             let asked = request.clone();
             let blank = blank.clone();
             let planned = clock::blocking(move || moves::plan(&state, setting, &asked, blank)).await;
             let planned = planned.map_err(|error| ApiError::Internal(error.to_string()))?;
+
             let planned = planned.map_err(ApiError::BadRequest)?;
             if let Readiness::Refused(reason) = replacements::check(self, &view, &planned).await? {
                 return Err(ApiError::BadRequest(reason));
@@ -115,6 +117,7 @@ impl Mover {
                 return Ok(planned);
             }
         }
+
         Err(record::contended())
     }
 
@@ -126,11 +129,13 @@ impl Mover {
             if found.phase.has_ended() {
                 return Ok(found);
             }
+
             let failed = moves::failed(&found, "it was cancelled");
             if record::write(&self.cluster, &view, &failed).await? {
                 return Ok(failed);
             }
         }
+
         Err(record::contended())
     }
 
@@ -148,6 +153,7 @@ impl Mover {
             Some(node) => self.cluster.mesh.request(node, Request::MoveProgress { id: id.into() }).await.ok(),
             None => None,
         };
+
         let Some(Response::Usage(bytes)) = response else { return Ok(MoveStatus { record, progress: None }) };
         Ok(MoveStatus { record, progress: serde_json::from_slice(&bytes).ok() })
     }
@@ -167,6 +173,7 @@ pub async fn run(mover: Arc<Mover>) {
             if mover.tasks().contains_key(&open.id) {
                 continue;
             }
+
             let mover = mover.clone();
             let target = Arc::new(Target::default());
             mover.tasks().insert(open.id.clone(), target.clone());
@@ -175,6 +182,7 @@ pub async fn run(mover: Arc<Mover>) {
                 mover.tasks().remove(&open.id);
             });
         }
+
         if changes.changed().await.is_err() {
             return;
         }
@@ -187,6 +195,7 @@ async fn drive(mover: &Mover, id: &str, target: &Target) {
     while mover.cluster.store.linearizable().await.is_none() {
         tokio::time::sleep(TICK).await;
     }
+
     let changes = mover.cluster.store.subscribe().key(moves::key(id));
     let mut observer = Observer { cluster: &mover.cluster, id, changes, absent_since: [None; 2] };
     while let Some((record, action)) = observer.decide() {
@@ -217,6 +226,7 @@ async fn perform(mover: &Mover, target: &Target, record: &VolumeMove, action: &A
         }
         Action::Close(closed) => (**closed).clone(),
     };
+
     record::advance(&mover.cluster, record, after).await;
 }
 
@@ -261,12 +271,14 @@ impl Observer<'_> {
         let view = self.changes.view();
         let now = clock::millis();
         let node = self.cluster.name();
+
         let record = moves::get(&view, self.id).filter(|record| !record.is_closed)?;
         for (since, name) in self.absent_since.iter_mut().zip([&record.from, &record.to]) {
             let is_up =
                 object(&view, Node::KIND, "", name).is_some_and(|node| Health::of(&node) == Health::Healthy);
             *since = (!is_up).then(|| since.unwrap_or(now));
         }
+
         let [source_absent_ms, target_absent_ms] = self.absent_since.map(|since| now - since.unwrap_or(now));
         let takes_part = !record.phase.has_ended() && (node == record.from || node == record.to);
         let facts = Facts {
@@ -277,6 +289,7 @@ impl Observer<'_> {
             obstacle: takes_part.then(|| moves::obstacle(&view, &record)).flatten(),
             is_keeper_removed: view.get(roster::key(moves::keeper(&record)).as_bytes()).is_none(),
         };
+
         let action = moves::next(&record, &facts);
         Some((record, action))
     }

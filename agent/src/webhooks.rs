@@ -62,10 +62,12 @@ pub async fn call(
             service.path().unwrap_or(""),
         ),
     };
+
     let peer = Peer { place, trust: Trust::of(config.ca_bundle()), credential: None };
     let path = format!("{}?timeout={}s", if path.is_empty() { "/" } else { path }, timeout.as_secs());
     let request = Request::builder().method(Method::POST).uri(path).header(CONTENT_TYPE, "application/json");
     let request = request.body(Bytes::from(body.to_string())).map_err(|error| error.to_string())?;
+
     peer.fetch(store, request, timeout).await
 }
 
@@ -82,6 +84,7 @@ impl Peer {
             self.exchange(&store.view(), &request).await
         };
         let late = |_| format!("no response from {} within {} s", self.place.authority(), timeout.as_secs());
+
         match tokio::time::timeout(timeout, exchange).await.map_err(late)?? {
             (status, body) if status.is_success() => {
                 serde_json::from_slice(&body).map_err(|error| format!("the response is not JSON: {error}"))
@@ -138,6 +141,7 @@ impl Peer {
         request.headers_mut().insert(HOST, host);
         request.headers_mut().insert(ACCEPT, HeaderValue::from_static("application/json"));
         sender.ready().await.map_err(|error| failed(&error))?;
+
         let (head, body) = sender.send_request(request).await.map_err(|error| failed(&error))?.into_parts();
         let body = Limited::new(body, limit).collect().await.map_err(|error| failed(&error))?;
         Ok((head.status, body.to_bytes()))
@@ -163,6 +167,7 @@ impl Peer {
                 Err(late) => failure = late.to_string(),
             }
         }
+
         Err(format!("cannot connect to {}: {failure}", self.place.authority()))
     }
 }

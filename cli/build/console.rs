@@ -13,12 +13,15 @@ const OUTPUTS: [&str; 5] = ["index.html", "console.js", "console.css", "icon.svg
 pub fn build() -> io::Result<()> {
     let work = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default()).join("console");
     fs::create_dir_all(work.join("dist"))?;
+
     let Err(error) = bundle(&work) else { return Ok(()) };
     // Only after a failure, so that the variable causes no rebuild otherwise.
     println!("cargo::rerun-if-env-changed=SKEIN_CONSOLE");
+
     if env::var_os("SKEIN_CONSOLE").is_some_and(|value| value == "required") {
         println!("cargo::error=cannot build the web console: {error}");
     }
+
     println!("cargo::warning=building without the web console, which needs Node.js 18 and npm: {error}");
     println!("cargo::rustc-env=SKEIN_CONSOLE_MISSING={error}");
     OUTPUTS.iter().try_for_each(|name| fs::write(work.join("dist").join(name), ""))
@@ -31,6 +34,7 @@ fn bundle(work: &Path) -> io::Result<()> {
         println!("cargo::rerun-if-changed={}", source.display());
         copy(&source, &work.join(name))?;
     }
+
     run(work, "node", &["--version"])?;
     let lock = fs::read(work.join("package-lock.json"))?;
     let installed = work.join("node_modules/.installed");
@@ -38,6 +42,7 @@ fn bundle(work: &Path) -> io::Result<()> {
         run(work, "npm", &["ci", "--omit=dev", "--prefer-offline", "--fetch-retries=1"])?;
         fs::write(installed, lock)?;
     }
+
     run(work, "node", &["build.js"])
 }
 
@@ -45,6 +50,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
         return fs::write(to, fs::read(from)?);
     }
+
     fs::create_dir_all(to)?;
     fs::read_dir(from)?.try_for_each(|entry| {
         let name = entry?.file_name();
@@ -62,6 +68,7 @@ fn run(directory: &Path, program: &str, args: &[&str]) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
+
     let stderr = String::from_utf8_lossy(&output.stderr).split_whitespace().collect::<Vec<_>>().join(" ");
     Err(io::Error::other(format!("'{program} {}' failed: {stderr:.400}", args.join(" "))))
 }

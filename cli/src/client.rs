@@ -61,6 +61,7 @@ fn no_agent(path: &Path, cause: &std::io::Error) -> String {
             drill.remaining_seconds
         );
     }
+
     let path = path.display();
     match cause.kind() {
         ErrorKind::PermissionDenied => format!(
@@ -133,6 +134,7 @@ async fn send_to_socket(path: &Path, request: Request<Body>) -> Result<Response<
     start(async move {
         let _ = connection.with_upgrades().await;
     });
+
     sender.send_request(request).await.map_err(broken)
 }
 
@@ -200,19 +202,23 @@ impl Client {
             Transport::Remote(remote) => Box::pin(remote.send(request)).await?,
             Transport::Unusable(why) => return Err(ClientError::Unreachable(why.clone())),
         };
+
         let code = response.status().as_u16();
         if code < 400 {
             return Ok(response);
         }
+
         let body = response.into_body().collect().await.map_err(broken)?.to_bytes();
         let status: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
         let message = status["message"]
             .as_str()
             .map(String::from)
             .unwrap_or_else(|| String::from_utf8_lossy(&body).trim().to_string());
+
         if status["details"]["causes"][0]["reason"] == api::errors::STARTING {
             return Err(ClientError::Starting(message));
         }
+
         let message = self.with_remedy(code, message);
         Err(ClientError::Api { code, message, object: status["details"]["name"].as_str().map(String::from) })
     }
@@ -229,9 +235,11 @@ impl Client {
                 Err(ClientError::Starting(_)) if tried < TRIES => {}
                 other => return other,
             }
+
             if tried == 0 {
                 crate::output::warn("the agent on this node is starting: waiting for it");
             }
+
             tried += 1;
             tokio::time::sleep(PAUSE).await;
         }
@@ -250,6 +258,7 @@ impl Client {
         };
         let response = self.send_patiently(make).await?;
         let upgraded = hyper::upgrade::on(response).await;
+
         Ok(TokioIo::new(upgraded.map_err(|error| ClientError::Broken(error.to_string()))?))
     }
 
@@ -280,6 +289,7 @@ impl Client {
         let response = self.send_patiently(make).await?;
         let warnings = response.headers().get_all("warning").iter().filter_map(|value| value.to_str().ok());
         let warnings = warnings.map(warning_text).collect();
+
         Ok(ApiResponse { value: read_json(response.into_body()).await?, warnings })
     }
 
@@ -403,6 +413,7 @@ impl Lines {
                 let line: Vec<u8> = self.rest.drain(..=at).collect();
                 return serde_json::from_slice(&line).ok();
             }
+
             let frame = self.body.frame().await?.ok()?;
             if let Some(bytes) = frame.data_ref() {
                 self.rest.extend_from_slice(bytes);

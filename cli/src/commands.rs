@@ -258,8 +258,10 @@ pub fn run(skein: Skein, client: Client) -> Result<ExitCode, CommandError> {
     if let Command::Agent(agent) = skein.command {
         return agent.run();
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(ask(client, skein.command));
+
     // A read of standard input may block forever.
     runtime.shutdown_background();
     ended
@@ -354,6 +356,7 @@ async fn ask(client: Client, command: Command) -> Result<ExitCode, CommandError>
         Command::Version { format: None } => println!("{}", version()),
         Command::Version { format: Some(format) } => docker::info::print_versions(&client, &format).await?,
     }
+
     Ok(ExitCode::SUCCESS)
 }
 

@@ -27,6 +27,7 @@ fn main() -> ExitCode {
         Some("oci") => return runtime::oci::main(text(args)),
         _ => commands::completion::answer_a_tab(),
     }
+
     let arguments = || std::env::args_os().skip(1).collect();
     let command = match parser::parse(arguments()) {
         Ok(command) => command,
@@ -43,6 +44,7 @@ fn main() -> ExitCode {
             return ExitCode::from(MISUSE);
         }
     };
+
     let failed = |error: &dyn std::fmt::Display| {
         output::error(error);
         ExitCode::FAILURE
@@ -51,6 +53,7 @@ fn main() -> ExitCode {
         Ok(client) => client,
         Err(error) => return failed(&error),
     };
+
     // The same arguments are valid with any default.
     let command =
         client.namespace().and_then(|own| parser::parse_in(own, arguments()).ok()).unwrap_or(command);

@@ -90,6 +90,7 @@ fn escaped(text: &str, kept: &[char]) -> String {
             _ => safe.push_str(&format!("\\x{:02x}", u32::from(character))),
         }
     }
+
     safe
 }
 
@@ -98,9 +99,11 @@ pub fn is_confirmed(what: &str) -> io::Result<bool> {
     print(&format!("WARNING! {what}\nAre you sure you want to continue? [y/N] "));
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
+
     if !answer.ends_with('\n') {
         println!();
     }
+
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
@@ -129,21 +132,25 @@ pub fn padded(text: &str, width: usize) -> String {
 pub fn layout(headers: &[String], rows: &[Vec<String>]) -> String {
     let rows: Vec<Vec<String>> =
         rows.iter().map(|row| row.iter().map(|cell| one_line(cell)).collect()).collect();
+
     let mut widths: Vec<usize> = headers.iter().map(|header| header.chars().count()).collect();
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = (*width).max(cell.chars().count());
         }
     }
+
     let line = |cells: &[String]| {
         let cells: Vec<String> =
             cells.iter().zip(&widths).map(|(cell, width)| padded(cell, *width)).collect();
         format!("{}\n", cells.join("   ").trim_end())
     };
+
     let mut text = if headers.is_empty() { String::new() } else { line(headers) };
     for row in rows.iter() {
         text.push_str(&line(row));
     }
+
     text
 }
 

@@ -39,9 +39,11 @@ pub fn read_hidden() -> io::Result<String> {
             Some(byte) => typed.push(byte),
         }
     };
+
     drop(raw);
     println!();
     ended?;
+
     String::from_utf8(typed)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the input is not valid UTF-8"))
 }

@@ -33,15 +33,19 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("cargo::rerun-if-changed={file}");
         text += &fs::read_to_string(file)?.replace("\n+", "");
     }
+
     let schema = Schema::read(&text)?;
     let names = schema.rust_names()?;
+
     let mut code = String::new();
     for (name, values) in &schema.enums {
         writeln!(code, "string_enum!({name}: {});", values.join(" "))?;
     }
+
     for name in names.keys() {
         schema.write_type(name, &names, &mut code)?;
     }
+
     let markers: String = names.values().map(|name| format!("pub enum {name} {{}}\n")).collect();
     writeln!(code, "mod marker {{\n{markers}}}")?;
     Ok(fs::write(Path::new(&env::var("OUT_DIR")?).join("typed.rs"), code)?)
@@ -72,12 +76,14 @@ impl<'a> Schema<'a> {
                 _ => return Err(format!("invalid schema line: {line}")),
             }
         }
+
         for path in schema.optional.iter().chain(schema.enum_fields.keys()) {
             let (name, field) = path.rsplit_once('.').unwrap_or_default();
             if !schema.types.get(name).is_some_and(|fields| fields.iter().any(|one| one.name == field)) {
                 return Err(format!("views.schema names the unknown field {path}"));
             }
         }
+
         Ok(schema)
     }
 
@@ -90,6 +96,7 @@ impl<'a> Schema<'a> {
             let [group, _, short] = name.split('.').collect::<Vec<_>>()[..] else {
                 return Err(format!("invalid type name {name}: expected GROUP.VERSION.NAME"));
             };
+
             let has = |other: &str| self.types.contains_key(format!("{other}.v1.{short}").as_str());
             let collides = (group != "core" && has("core"))
                 || (group == "apiextensions" && has("admissionregistration"));
@@ -100,6 +107,7 @@ impl<'a> Schema<'a> {
                 pending.extend(items.filter(|item| item.contains('.')));
             }
         }
+
         Ok(names)
     }
 
@@ -107,13 +115,16 @@ impl<'a> Schema<'a> {
         let rust = &names[name];
         let mut getters = String::new();
         let mut editors = String::new();
+
         if self.kinds.contains(&name) {
             writeln!(getters, "pub const KIND: &'static Kind = Kind::builtin({name:?});")?;
             writeln!(getters, "pub const ID: GroupKind<'static> = Kind::builtin({name:?}).id();")?;
         }
+
         for field in &self.types[name] {
             let key = field.name;
             let method = method_name(field.name);
+
             let path = format!("{name}.{key}");
             let value = rust_type(field.shape, self.enum_fields.get(path.as_str()).copied(), names);
             let is_optional = field.is_optional || self.optional.contains(path.as_str());
@@ -121,6 +132,7 @@ impl<'a> Schema<'a> {
                 "&'a str" | "i64" | "bool" if is_optional => format!("Option<{value}>"),
                 _ => value.clone(),
             };
+
             // Times are written as RFC 3339 text.
             let written = if value == "Time<'a>" { "&'a str" } else { &value };
             writeln!(getters, "#[inline] pub fn {method}(self) -> {read} {{ self.field({key:?}) }}")?;
@@ -129,6 +141,7 @@ impl<'a> Schema<'a> {
                 "#[inline] pub fn {method}<'a>(&mut self) -> Edit<'_, {written}> {{ self.field({key:?}) }}"
             )?;
         }
+
         writeln!(code, "/// A view of `{name}`.\npub type {rust}<'a> = View<'a, marker::{rust}>;")?;
         writeln!(code, "impl<'a> {rust}<'a> {{\n{getters}}}\nimpl Edit<'_, {rust}<'_>> {{\n{editors}}}")
     }
@@ -158,5 +171,6 @@ fn method_name(field: &str) -> String {
         }
         name.push(letter.to_ascii_lowercase());
     }
+
     if name == "type" { "type_".into() } else { name }
 }

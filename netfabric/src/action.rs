@@ -157,6 +157,7 @@ impl Transaction {
         if self.fresh {
             return vec!["the table is missing or has a different version".into()];
         }
+
         let entry = |element: &Element, what: &str| {
             let value = element.value().map(|value| format!(" : {value}")).unwrap_or_default();
             format!("{}{value} is {what} in {}", element.key(), element.set())
@@ -165,6 +166,7 @@ impl Transaction {
             .put_chains
             .iter()
             .map(|chain| format!("chain {} is missing or has different rules", chain.name));
+
         chains
             .chain(self.delete_chains.iter().map(|name| format!("chain {name} is stale")))
             .chain(self.add.iter().map(|element| entry(element, "missing")))
@@ -292,6 +294,7 @@ impl Report {
         let reasons: Vec<String> = wide.map(|failure| failure.reason.to_string()).take(3).collect();
         let unavailable = (!reasons.is_empty()).then(|| Condition::NetworkUnavailable(reasons.join("; ")));
         let rules = self.rules_failure().map(|reason| Condition::RulesFailed(reason.to_string()));
+
         self.conditions.iter().cloned().chain(unavailable).chain(rules).collect()
     }
 

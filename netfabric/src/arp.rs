@@ -48,6 +48,7 @@ pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
         for held in &all {
             let address = held.address.and_then(|address| Some(address.as_sockaddr_in()?.ip()));
             let Some(address) = address.filter(|address| addresses.contains(address)) else { continue };
+
             let is_its = |link: &&InterfaceAddress| {
                 format!("{:.12}{HELD_LABEL}", link.interface_name) == held.interface_name
             };
@@ -55,8 +56,10 @@ pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
                 request(&socket, link, address, address);
             }
         }
+
         Ok(())
     };
+
     if let Err(error) = announced() {
         tracing::warn!(%error, ?addresses, "cannot announce addresses with ARP");
     }
@@ -71,15 +74,18 @@ pub fn announce_loose(address: Ipv4Addr) -> io::Result<()> {
             !is_our_link(&link.interface_name) && link.flags.contains(InterfaceFlags::IFF_BROADCAST)
         })
         .collect();
+
     let subnets = all.iter().filter_map(|own| {
         Some(((bits(own.address)? ^ address.to_bits()) & bits(own.netmask)? == 0, &own.interface_name))
     });
     let socket = open()?;
     let subnets: BTreeSet<_> = subnets.collect();
     let is_near = subnets.last().is_some_and(|(is_near, _)| *is_near);
+
     for link in all.iter().filter(|link| subnets.contains(&(is_near, &link.interface_name))) {
         request(&socket, link, address, address);
     }
+
     Ok(())
 }
 
@@ -96,6 +102,7 @@ pub async fn answer_for(address: Ipv4Addr) -> io::Result<()> {
         let Some(from) = from.filter(|from| is_request && from.pkttype() <= libc::PACKET_BROADCAST) else {
             continue;
         };
+
         let mut links = getifaddrs()?.filter_map(|link| link.address?.as_link_addr().copied());
         if let Some((link, mac)) =
             links.find(|link| link.ifindex() == from.ifindex()).and_then(|link| Some((link, link.addr()?)))
@@ -116,13 +123,16 @@ pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>>
             request(&socket, link, Ipv4Addr::UNSPECIFIED, *address);
         }
     }
+
     std::thread::sleep(TIMEOUT);
+
     // Two interfaces of this machine may receive each other's frames.
     let own: Vec<[u8; 6]> = links.iter().filter_map(|link| link.address?.as_link_addr()?.addr()).collect();
     let frames = std::iter::from_fn(|| {
         let mut frame = [0; 42];
         recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame).ok().map(|(_, from)| (frame, from))
     });
+
     // Ignore frames from interfaces that were not probed, because a pod can send any frame on its own.
     let probed: BTreeSet<usize> =
         links.iter().filter_map(|link| Some(link.address?.as_link_addr()?.ifindex())).collect();
@@ -130,6 +140,7 @@ pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>>
         frames.take(MAX_FRAMES).filter(|(_, from)| from.is_some_and(|from| probed.contains(&from.ifindex())));
     let foreign = frames.map(|(frame, _)| frame).filter(|frame| own.iter().all(|mac| *mac != frame[22..28]));
     let senders = foreign.map(|frame| Ipv4Addr::new(frame[28], frame[29], frame[30], frame[31]));
+
     Ok(senders.filter(|sender| addresses.contains(sender)).collect())
 }
 

@@ -78,6 +78,7 @@ impl FilterTable {
                 _ => {}
             }
         }
+
         table
     }
 

@@ -46,6 +46,7 @@ pub fn isolate(isolation: &Isolation) -> io::Result<()> {
     {
         tracing::warn!(%error, "cannot load ARP rules: this node still answers for its load balancer addresses");
     }
+
     // Load this table last, because the delay starts when it is loaded.
     nft::run_once(&rules::inet(isolation, &published), |_| ()).map_err(io::Error::other)
 }

@@ -190,11 +190,13 @@ impl Worker {
             };
             enter().map_err(|error| OpenError::Namespace(path.clone(), error))?;
         }
+
         let finds_sockets = probe::probe(pass::probe_script(true)).is_ok();
         if !finds_sockets {
             probe::probe(pass::probe_script(false))?;
             tracing::warn!("the kernel lacks nft_socket: DNS lookups may fail while this agent is down");
         }
+
         let route = Routing::open().map_err(OpenError::Netlink)?;
         Ok(Self {
             netfilter: Requester::open(NETLINK_NETFILTER).map_err(OpenError::Netlink)?,
@@ -224,6 +226,7 @@ impl Worker {
                     None => std::future::pending().await,
                 }
             };
+
             let heard = async {
                 self.monitor.hears().await;
                 tokio::time::sleep(BURST).await;
@@ -235,6 +238,7 @@ impl Worker {
                     () = rest => None,
                 }
             });
+
             match command {
                 Some(None) => return,
                 Some(Some(Command::Reconcile { desired, full, reply })) => {
@@ -246,6 +250,7 @@ impl Worker {
                 Some(Some(Command::Check { desired, reply })) => drop(reply.send(self.check(&desired))),
                 None => self.listen(),
             }
+
             if !pass_requested && self.due().is_some_and(|due| due <= now()) {
                 pass_requested = true;
                 disturbed.notify_one();

@@ -91,6 +91,7 @@ fn advice(
     let singular = if verb == "drop" { "drops" } else { verb };
     let each =
         |before: &str| -> String { ports.iter().map(|(port, of)| format!("{before} {port}/{of}")).collect() };
+
     let is_ufws = |chain| rules_of(chain, items).filter_map(target).any(|name| name.starts_with("ufw-"));
     if blocking.iter().any(is_ufws) {
         let links = "for on in skp+ skx+; do ufw allow in on $on; ufw route allow in on $on; ufw route allow out on $on; done";
@@ -99,21 +100,25 @@ fn advice(
             each("; ufw allow")
         ));
     }
+
     // With its iptables backend, firewalld has no table of its own.
     let is_firewallds = |chain: &ForeignChain<'_>| {
         chain.table == "firewalld"
             || rules_of(chain, items).filter_map(target).any(|name| name.ends_with("_ZONES"))
     };
+
     if blocking.iter().any(is_firewallds) {
         let ports = match ports {
             [] => String::new(),
             _ => format!("firewall-cmd --permanent{}; ", each(" --add-port")),
         };
+
         return Some(format!(
             "firewalld {singular} the cluster's traffic; allow it, including NodePorts, with: firewall-cmd --permanent --zone \
              trusted --add-interface skp+ --add-interface skx+; {ports}firewall-cmd --reload"
         ));
     }
+
     let names: Vec<_> = blocking.iter().map(|chain| format!("chain {}", place(chain))).collect();
     let mut commands = Vec::new();
     let mut rules = Vec::new();
@@ -123,6 +128,7 @@ fn advice(
             None => rules.extend(opening(chain, ports)),
         }
     }
+
     commands.extend((!rules.is_empty()).then(|| format!("nft '{}'", rules.join("; "))));
     (!names.is_empty()).then(|| {
         format!(
@@ -138,6 +144,7 @@ fn iptables_program(chain: &ForeignChain<'_>, items: &[Value]) -> Option<&'stati
     if chain.family == LEGACY {
         return Some("iptables-legacy");
     }
+
     let rules = items.iter().filter_map(|item| item.get("rule"));
     let mut own = rules.filter(|rule| rule["family"] == chain.family && rule["table"] == chain.table);
     own.any(|rule| parts(rule).any(|part| part.get("xt").is_some())).then_some("iptables-nft")
@@ -152,9 +159,11 @@ fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
         hook: text("hook")?,
         policy: text("policy").unwrap_or("accept"),
     };
+
     let looked_at =
         matches!(found.family, "ip" | "inet" | LEGACY) && matches!(found.hook, "forward" | "input");
     let ours = found.family == "inet" && [table::NAME, drill::TABLE].contains(&found.table);
+
     (looked_at && !ours).then_some(found)
 }
 
@@ -163,6 +172,7 @@ fn drops(chain: &ForeignChain<'_>, items: &[Value], networks: usize) -> bool {
     let mut seen = BTreeSet::new();
     let is_ours = |rule: &Value| rule["comment"].as_str().is_some_and(|comment| comment.contains(OPENED));
     let say = |word: &str| rules.iter().any(|rule| is_ours(rule) && rule.to_string().contains(word));
+
     // Rules that match an address range allow only one network. Rules that match our interfaces allow all.
     let suffice = networks == 1 || say("skp*") || !say("prefix");
     for rule in &rules {
@@ -173,6 +183,7 @@ fn drops(chain: &ForeignChain<'_>, items: &[Value], networks: usize) -> bool {
             return verdict == "drop" || (verdict == "return" && chain.policy == "drop");
         }
     }
+
     chain.policy == "drop"
 }
 
@@ -199,6 +210,7 @@ fn opens<'a>(
         return parts(rule).any(|part| part.get("accept").is_some())
             || target(rule).is_some_and(|zone| zone.ends_with("_trusted"));
     }
+
     target(rule).filter(|name| seen.insert(name)).is_some_and(|name| {
         let next = ForeignChain { name, ..*chain };
         rules_of(&next, items).any(|rule| opens(rule, &next, items, seen))
@@ -241,9 +253,11 @@ fn unconditional<'a>(
         |part: &Value| part.get("counter").or(part.get("log")).is_some() || part["xt"]["name"] == "comment";
     let first = parts(rule).find(|part| !is_neutral(part))?;
     let Some(jump) = first.get("jump").or(first.get("goto")) else { return verdict(first) };
+
     let next = ForeignChain { name: jump["target"].as_str().filter(|name| seen.insert(name))?, ..*chain };
     // A rule before the verdict may let our traffic leave that chain, as in a rate limit or an allow list.
     let returns = |rule: &Value| parts(rule).any(|part| verdict(part) == Some("return"));
+
     rules_of(&next, items)
         .take_while(|rule| !returns(rule))
         .find_map(|rule| unconditional(rule, &next, items, seen))
@@ -261,6 +275,7 @@ fn opening(chain: &ForeignChain<'_>, ports: &[(u16, &str)]) -> Vec<String> {
         _ => ports.iter().map(|(port, of)| format!("{of} dport {port}")).collect(),
     };
     let insert = |what| format!(r#"insert rule {} {what} accept comment "{OPENED}""#, place(chain));
+
     ours("iifname").into_iter().chain(more).map(insert).collect()
 }
 
@@ -273,6 +288,7 @@ fn iptables_opening(program: &str, chain: &ForeignChain<'_>, ports: &[(u16, &str
     };
     let table = if chain.table == "filter" { String::new() } else { format!(" -t {}", chain.table) };
     let insert = |what| format!("{program}{table} -I {} {what} -j ACCEPT", chain.name);
+
     ours("-i").into_iter().chain(more).map(insert).collect()
 }
 
@@ -288,6 +304,7 @@ mod tests {
                              "hook": "forward", "prio": 0, "policy": "{policy}"}}}},
                 {{"rule": {{"family": "ip", "table": "filter", "chain": "FORWARD", {rule}}}}}]}}"#
         );
+
         table::read::items(&text).unwrap()
     }
 
@@ -320,6 +337,7 @@ mod tests {
             }}));
             in_the_way(&items, 2, &[(6443, "tcp"), (4789, "udp")])
         };
+
         assert!(told("drop").unwrap().ends_with("done; ufw allow 6443/tcp; ufw allow 4789/udp"));
         assert_eq!(told("accept"), None);
     }

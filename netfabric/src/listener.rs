@@ -23,6 +23,7 @@ pub fn restrict(listener: &TcpListener, ranges: &[Ipv4Net]) -> io::Result<()> {
             step(BPF_RET | BPF_K, 0, u32::MAX),
         ]
     });
+
     let program: Vec<SockFilter> = accept.chain([step(BPF_RET | BPF_K, 0, 0)]).collect();
     SockRef::from(listener).attach_filter(&program)
 }

@@ -236,6 +236,7 @@ impl Observed {
             }
             IpAddr::V6(_) => None,
         });
+
         in_range.chain(desired.node_port_addresses.iter().copied()).collect()
     }
 
@@ -253,6 +254,7 @@ impl Observed {
                 if mac.is_some() {
                     self.neighbours.retain(|(on, _), _| *on != link);
                 }
+
                 if let Some(known) = self.links.get_mut(&link) {
                     known.mac = mac.unwrap_or(known.mac);
                     known.mtu = mtu.unwrap_or(known.mtu);
@@ -318,6 +320,7 @@ impl Observed {
         self.links.remove(link);
         self.pods.remove(link);
         self.tunnels.remove(link);
+
         self.without_offload.remove(link);
         self.addresses.retain(|(on, _)| on != link);
         self.neighbours.retain(|(on, _), _| on != link);
@@ -329,16 +332,20 @@ impl Observed {
         if transaction.fresh {
             self.table = Some(Table { version: crate::table::VERSION.to_owned(), ..Table::default() });
         }
+
         let table = self.table.get_or_insert_default();
         for chain in &transaction.put_chains {
             table.chains.insert(chain.name.clone(), chain.rule_ids());
         }
+
         for name in &transaction.delete_chains {
             table.chains.remove(name);
         }
+
         for element in &transaction.remove {
             table.elements.remove(element);
         }
+
         table.elements.extend(transaction.add);
     }
 }

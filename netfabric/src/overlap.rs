@@ -78,9 +78,11 @@ impl HostNetwork {
                 .filter(move |start| last - start >= size - 1)
                 .map(|start| Ipv4Net::around(start.into(), length))
         });
+
         let mut usable = candidates.filter(|range| {
             !range.overlaps(&taken) && self.addresses.iter().all(|own| !own.subnet().overlaps(range))
         });
+
         usable.clone().find(|range| self.overlaps(*range).is_empty()).or_else(|| usable.next())
     }
 }
@@ -109,6 +111,7 @@ mod tests {
             address: (*octets).into(),
             length: *length,
         };
+
         HostNetwork {
             addresses: addresses.iter().map(address).collect(),
             routes: routes.iter().map(|to| HostRoute { to: net(to), link: Some("wg0".into()) }).collect(),
@@ -131,6 +134,7 @@ mod tests {
         assert_eq!(free(host(&[([10, 42, 7, 5], 24)], &[]), 16), Some(net("10.44.0.0/16")));
         assert_eq!(free(host(&[], &[]), 12), Some(net("10.48.0.0/12")));
         assert_eq!(free(host(&[], &["10.0.0.0/8"]), 16), Some(net("172.24.0.0/16")));
+
         let vpn = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"];
         assert_eq!(free(host(&[], &vpn), 16), Some(net("10.42.0.0/16")));
         assert_eq!(free(host(&[], &[]), 8), None);

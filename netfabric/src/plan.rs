@@ -40,6 +40,7 @@ impl Planner {
         let scope = self.history.advance(desired, &pods, observed);
         let frontends = services::frontends(desired, &pods, observed, &scope, &mut self.history.refused);
         draft.plan.refused.extend(self.history.refused.values().flatten().cloned());
+
         let wanted = links::Wanted::of(desired, &peers, &pods, observed, &mut draft);
 
         wanted.remove_links(&mut draft);
@@ -47,18 +48,22 @@ impl Planner {
         table.add_node(desired, &peers, &pods);
         table.add_services(desired, &frontends, &mut self.history.counts);
         table.add_chains(desired, &mut self.history);
+
         let changes = table.changes();
         let bypassed = services::bypassed(&frontends, &changes.first, observed);
         draft.table(changes.first);
         services::forget(desired, &frontends, table.flows(), observed, &mut draft);
+
         if !bypassed.is_empty() {
             draft.push(Subject::Rules, Action::ForgetBypassing { frontends: bypassed });
         }
+
         forwarding::enable(&mut draft);
         wanted.settle(&mut draft);
         routing_rules::settle(desired, observed, &mut draft);
         forwarding::settle_chains(desired, observed, &mut draft);
         draft.table(changes.cleanup);
+
         draft.plan
     }
 }
@@ -86,6 +91,7 @@ impl Draft {
             tunnels: observed.tunnels.clone(),
             ..Observed::default()
         };
+
         Self { plan: Plan::default(), after }
     }
 

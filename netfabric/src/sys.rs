@@ -48,16 +48,20 @@ pub fn ethtool(link: &str, command: Ethtool, value: u32) -> io::Result<[u32; ETH
     let mut argument = [0; ETHTOOL_WORDS];
     argument[0] = command as u32;
     argument[1] = value;
+
     let mut ifr_name = [0; libc::IFNAMSIZ];
     for (to, byte) in ifr_name[..libc::IFNAMSIZ - 1].iter_mut().zip(link.bytes()) {
         *to = libc::c_char::from_ne_bytes([byte]);
     }
+
     // SAFETY: `ifreq` is plain data, for which all zeros is a valid value.
     let mut request = libc::ifreq { ifr_name, ..unsafe { std::mem::zeroed() } };
     request.ifr_ifru.ifru_data = argument.as_mut_ptr().cast();
+
     // SAFETY: the name is terminated, and `argument` outlives the call and is large enough for every command.
     nix::errno::Errno::result(unsafe {
         libc::ioctl(socket.as_raw_fd(), libc::SIOCETHTOOL as _, &raw mut request)
     })?;
+
     Ok(argument)
 }

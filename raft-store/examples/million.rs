@@ -28,25 +28,31 @@ fn main() {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let directory = words.first().map_or_else(|| std::env::temp_dir().join("skein-million"), PathBuf::from);
     let objects: u64 = words.get(1).and_then(|text| text.parse().ok()).unwrap_or(1_000_000);
+
     let only = words.get(2).map(String::as_str);
     if only == Some("again") {
         return reopen(&directory, objects);
     }
+
     let _ = std::fs::remove_dir_all(&directory);
     let replica = fill(&directory, objects);
+
     if only == Some("killed") {
         return;
     }
+
     settle(&directory, objects, replica);
     if only == Some("fill") {
         return;
     }
+
     // Reopen in separate processes, as a starting agent would.
     for _ in 0..3 {
         let own = std::env::current_exe().unwrap();
         let again = process::Command::new(own).arg(&directory).args([&objects.to_string(), "again"]).status();
         assert!(again.unwrap().success());
     }
+
     std::fs::remove_dir_all(&directory).unwrap();
 }
 
@@ -77,6 +83,7 @@ fn fill(directory: &Path, objects: u64) -> (Replica<FileDisk>, Clock) {
     let mut clock = Clock { began: Instant::now(), longest_ms: 0 };
     clock.advance(&mut replica);
     propose(&mut replica, &mut clock, 1, Command::OpenSession { session: SessionId(1) });
+
     for first in (0..objects).step_by(EACH as usize) {
         let ops = (first..(first + EACH).min(objects)).map(put).collect();
         let transaction = Transaction { compares: Vec::new(), ops };
@@ -84,6 +91,7 @@ fn fill(directory: &Path, objects: u64) -> (Replica<FileDisk>, Clock) {
         let command = Command::Transact { session: SessionId(1), sequence, epoch: None, transaction };
         propose(&mut replica, &mut clock, sequence + 1, command);
     }
+
     println!("{objects} objects of 1 KB written in {:.1} s", clock.began.elapsed().as_secs_f64());
     (replica, clock)
 }
@@ -99,6 +107,7 @@ fn settle(directory: &Path, objects: u64, (mut replica, mut clock): (Replica<Fil
         // After the snapshot is written, the segments that it covers are deleted, one per round.
         rounds += u32::from(!files().any(|name| name == "snap.new"));
     }
+
     println!("the longest advance took {} ms", clock.longest_ms);
     let (now, most) = memory();
     println!("resident memory afterwards {now} MB, peak {most} MB");
@@ -120,6 +129,7 @@ fn put(number: u64) -> Op {
 fn propose(replica: &mut Replica<FileDisk>, clock: &mut Clock, id: u64, command: Command) {
     replica.handle(clock.now(), Input::Tick);
     replica.handle(clock.now(), Input::Propose { id: ProposalId(id), command });
+
     let effects = clock.advance(replica);
     let done = effects.iter().any(|effect| {
         matches!(effect, Effect::Answer { outcome: Outcome::Applied { .. }, id: ProposalId(of) } if *of == id)
@@ -132,6 +142,7 @@ fn reopen(directory: &Path, objects: u64) {
     let mut replica = Replica::open(FileDisk::open(directory).unwrap(), config()).unwrap();
     let opened = begun.elapsed().as_millis();
     let mut clock = Clock { began: begun, longest_ms: 0 };
+
     // As in an agent, the store is opened on the main thread, and the replica then runs on its own thread and heap.
     let apply = std::thread::Builder::new().name("replica".into());
     let apply = apply.spawn(move || {
@@ -140,6 +151,7 @@ fn reopen(directory: &Path, objects: u64) {
     });
     let replica = apply.unwrap().join().unwrap();
     assert_eq!(replica.view().len() as u64, objects);
+
     println!("opened after {opened} ms, serving all objects after {} ms", begun.elapsed().as_millis());
     let (now, most) = memory();
     println!("resident memory after startup {now} MB, peak {most} MB; {} ms of CPU time", processor_ms());

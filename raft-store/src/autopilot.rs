@@ -100,6 +100,7 @@ impl Autopilot {
         if !status.established || status.joint || members.is_empty() {
             return Next::Nothing;
         }
+
         self.time_out_learners(now, status);
         let long_dead = |id: &NodeId| {
             self.dead_since.get(id).is_some_and(|since| now.since(*since) >= timing::REPLACE_VOTER_MS)
@@ -112,9 +113,11 @@ impl Autopilot {
             backing_off: &self.backoff_until,
             held: self.held.map(|(_, index)| index),
         };
+
         let wanted = look.choose(pinned);
         let step =
             look.voters(&wanted).or_else(|| look.learners(&wanted)).or_else(|| look.relieve_avoided_leader());
+
         step.unwrap_or(Next::Nothing)
     }
 
@@ -127,6 +130,7 @@ impl Autopilot {
     fn time_out_learners(&mut self, now: Millis, status: &Status) {
         self.backoff_until.retain(|_, until| *until > now);
         self.learns_since.retain(|id, _| status.learners.contains(id));
+
         for id in &status.learners {
             let since = *self.learns_since.entry(*id).or_insert(now);
             let peer = status.peers.iter().find(|peer| peer.id == *id);
@@ -135,6 +139,7 @@ impl Autopilot {
                 _ => timing::PROMOTION_MS,
             };
             let holds = peer.is_some_and(|peer| holds(peer, self.held.map(|(_, index)| index)));
+
             if holds {
                 // On slow disks it falls behind with every write, while its promotion may wait for one.
                 self.learns_since.insert(*id, now);
@@ -151,15 +156,18 @@ impl Autopilot {
     fn remember(&mut self, now: Millis, members: &[Candidate], status: &Status) {
         let dead: BTreeSet<NodeId> = members.iter().filter(|m| m.dead).map(|m| m.id).collect();
         self.dead_since.retain(|id, _| dead.contains(id));
+
         for id in dead {
             self.dead_since.entry(id).or_insert(now);
         }
+
         // A single inactive sample means little, because Raft clears the flag at each quorum check.
         for (id, at) in &self.heard {
             if !status.voters.contains(id) && now.since(*at) >= timing::MUTE_VOTER_MS {
                 self.backoff_until.insert(*id, Millis(now.0 + timing::PROMOTION_REST_MS));
             }
         }
+
         self.heard.retain(|id, _| status.voters.contains(id));
         for peer in status.peers.iter().filter(|peer| status.voters.contains(&peer.id)) {
             let heard = self.heard.entry(peer.id).or_insert(now);
@@ -167,12 +175,14 @@ impl Autopilot {
                 *heard = now;
             }
         }
+
         let look = (now, status.commit);
         let due =
             |at: &Option<(Millis, u64)>| at.is_some_and(|(at, _)| now.since(at) >= timing::CAUGHT_UP_MS);
         if due(&self.next_held) {
             self.held = self.next_held.replace(look);
         }
+
         self.next_held.get_or_insert(look);
     }
 }
@@ -187,6 +197,7 @@ impl Inputs<'_> {
         if wanted.contains(&self.status.id) {
             return self.change(&now, wanted);
         }
+
         // A leader that is losing its vote transfers leadership to a wanted voter. If none is a voter yet,
         // they are promoted first.
         let successors =
@@ -205,6 +216,7 @@ impl Inputs<'_> {
         if !answers(now) {
             return None;
         }
+
         let coming: Vec<NodeId> = wanted.difference(now).copied().collect();
         if let Some(first) = coming.iter().find(|id| !self.status.learners.contains(id)) {
             return Some(Next::Change(vec![MemberChange::AddLearner(*first)]));
@@ -212,9 +224,11 @@ impl Inputs<'_> {
         if coming.iter().any(|id| !self.could_vote(*id)) || !answers(wanted) {
             return None;
         }
+
         let leave = now.difference(wanted).map(|id| MemberChange::Remove(*id));
         let join = coming.into_iter().map(MemberChange::AddVoter);
         let changes: Vec<MemberChange> = leave.chain(join).collect();
+
         (!changes.is_empty()).then_some(Next::Change(changes))
     }
 
@@ -230,6 +244,7 @@ impl Inputs<'_> {
         let may = |id: &NodeId| self.listed.get(id).is_some_and(|candidate| candidate.may_vote);
         let avoid_as_voter = |id: &NodeId| self.is_avoided(*id);
         let eligible = self.listed.keys().filter(|id| may(id)).count();
+
         let votes = |id: &NodeId| self.status.voters.contains(id);
         let usable: Vec<NodeId> = self
             .listed
@@ -238,14 +253,17 @@ impl Inputs<'_> {
             .filter(|id| may(id) && !avoid_as_voter(id))
             .filter(|id| if votes(id) { !self.lost.contains(id) } else { self.is_promotable(*id) })
             .collect();
+
         let size = self.size(wanted_voters(eligible, pinned), usable.len());
         let lost = |id: &NodeId| self.lost.contains(id);
         let voters = || self.status.voters.iter().copied().filter(may);
         let kept = voters().filter(|id| avoid_as_voter(id) && !lost(id)).chain(voters().filter(lost));
+
         // Removed or re-identified nodes do not shrink the set either: they stay until a replacement is
         // available.
         let gone = self.status.voters.iter().copied().filter(|id| !self.listed.contains_key(id) && size >= 3);
         let mut chosen = self.spread(usable, size);
+
         // Failures and drains never shrink three voters to fewer: these keep their votes until they can be
         // replaced.
         for voter in kept.chain(gone) {
@@ -253,6 +271,7 @@ impl Inputs<'_> {
                 chosen.insert(voter);
             }
         }
+
         chosen
     }
 
@@ -294,11 +313,13 @@ impl Inputs<'_> {
                 let votes = self.status.voters.contains(id);
                 (*id != self.status.id, carries, !votes, !self.could_vote(*id), !self.is_learner(*id), *id)
             };
+
             let Some(at) = (0..usable.len()).min_by_key(|at| rank(&usable[*at])) else { break };
             let id = usable.swap_remove(at);
             *carried.entry(self.zone(id)).or_default() += 1;
             chosen.insert(id);
         }
+
         chosen
     }
 

@@ -56,6 +56,7 @@ pub(crate) fn decode_command_for(bytes: &[u8], newest: Version) -> Result<Comman
     if needed > newest {
         return Err(CodecError::ClusterVersion { needed, newest });
     }
+
     let command = decode::<Command, { limits::COMMAND_CLAIM }>(rest)?;
     if command.needs() == needed {
         Ok(command)
@@ -110,10 +111,12 @@ pub(crate) fn shared_bytes<D: Decoder>(decoder: &mut D) -> Result<Arc<[u8]>, Dec
     let length = u64::decode(decoder)?;
     let length = usize::try_from(length).map_err(|_| DecodeError::OutsideUsizeRange(length))?;
     decoder.claim_container_read::<u8>(length)?;
+
     let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
     if let Some(bytes) = Arc::get_mut(&mut bytes) {
         decoder.reader().read(bytes)?;
     }
+
     Ok(bytes)
 }
 

@@ -304,6 +304,7 @@ impl Command {
     pub(crate) fn has_room(&self, objects: &Objects, most: u64) -> bool {
         let Command::Transact { epoch, transaction, .. } = self else { return true };
         let used = objects.bytes();
+
         let weigh = |key: &Key| objects.get(&key.0).map_or(0, |entry| weight(entry.key(), entry.value()));
         let mut comes = 0;
         let mut goes = 0;
@@ -311,16 +312,19 @@ impl Command {
         for op in &transaction.ops {
             let before = weigh(op.key());
             goes += before;
+
             if let Op::Put { key, value } | Op::PutFor { key, value, .. } = op {
                 comes += weight(&key.0, &value.0);
                 adds |= before == 0;
             }
         }
+
         let reserve = match (epoch, adds) {
             (Some(_), _) => most / 6,
             (None, false) => most / 12,
             (None, true) => 0,
         };
+
         used < most + reserve || comes <= goes
     }
 

@@ -37,6 +37,7 @@ impl Marks {
         if !index.is_multiple_of(MARK_EVERY) {
             return;
         }
+
         self.every.push(self.newest);
         if self.every.len() > MARKS_KEPT {
             self.every.remove(0);
@@ -58,6 +59,7 @@ pub fn compare(replicas: &BTreeMap<NodeId, Marks>) -> Vec<Difference> {
             places.entry(index).or_default().entry(hash).or_default().insert(*node);
         }
     }
+
     let mut found: BTreeMap<NodeId, u64> = BTreeMap::new();
     for (index, hashes) in places.into_iter().filter(|(_, hashes)| hashes.len() > 1) {
         let most = hashes.values().map(BTreeSet::len).max().unwrap_or(0);
@@ -66,6 +68,7 @@ pub fn compare(replicas: &BTreeMap<NodeId, Marks>) -> Vec<Difference> {
             found.entry(node).or_insert(index);
         }
     }
+
     found.into_iter().map(|(node, index)| Difference { node, index }).collect()
 }
 
@@ -81,6 +84,7 @@ mod tests {
             hash[31] = u8::from(index >= differs_from);
             marks.applied(index, hash);
         }
+
         marks
     }
 
@@ -110,6 +114,7 @@ mod tests {
         let odd = Difference { node: NodeId(2), index: 2_048 };
         assert_eq!(compared(&[marks(9_000, never), marks(8_500, 1_500), marks(9_100, never)]), [odd]);
         assert_eq!(compared(&[marks(40, never), marks(40, 40), marks(40, never)])[0].node, NodeId(2));
+
         let both = compared(&[marks(40, never), marks(40, 40)]);
         assert_eq!(both.iter().map(|found| found.node).collect::<Vec<_>>(), [NodeId(1), NodeId(2)]);
     }

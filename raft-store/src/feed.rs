@@ -176,6 +176,7 @@ impl Feed {
             Feed::Piece(piece) => piece.data.len(),
             _ => 0,
         };
+
         128 + data
     }
 }
@@ -232,6 +233,7 @@ impl Batch {
         if !self.news.is_sane() || self.is_news() {
             return self.news.is_sane();
         }
+
         let (index, term) = self.after;
         let anchored = index > 0 && index < TERM_INDEX_LIMIT && term > 0;
         let mut before = term;
@@ -239,6 +241,7 @@ impl Batch {
             let after = std::mem::replace(&mut before, entry.term) <= entry.term;
             after && EntryType::from_i32(i32::from(entry.kind)).is_some()
         });
+
         anchored && in_order && before <= self.news.term && self.end() <= self.news.commit
     }
 }

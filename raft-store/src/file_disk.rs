@@ -53,6 +53,7 @@ impl FileDisk {
     pub fn open(directory: &Path) -> Result<FileDisk, FileDiskError> {
         let failed = |source| FileDiskError::Directory { directory: directory.to_owned(), source };
         DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
+
         let lock = options().create(true).truncate(false).open(directory.join(LOCK)).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => Ok(FileDisk {
@@ -107,6 +108,7 @@ fn write_zeros(file: &File, mut left: u64) -> io::Result<()> {
         offset += step;
         left -= step;
     }
+
     Ok(())
 }
 
@@ -120,6 +122,7 @@ impl Disk for FileDisk {
                 names.push(name);
             }
         }
+
         names.retain(|name| name != LOCK);
         Ok(names)
     }
@@ -132,6 +135,7 @@ impl Disk for FileDisk {
             let _ = fs::remove_file(self.path(name));
             return Err(failed(error));
         }
+
         self.open.insert(name.to_owned(), Arc::new(file));
         Ok(())
     }
@@ -143,9 +147,11 @@ impl Disk for FileDisk {
     fn read_back(&self, name: &str) -> Result<Vec<u8>, DiskError> {
         let failed = |e| DiskError::new("reading back", name, e);
         let mut file = File::open(self.path(name)).map_err(failed)?;
+
         // Drop the clean pages from the page cache, so that the read goes to the disk. An in-memory
         // filesystem has no other copy.
         rustix::fs::fadvise(&file, 0, None, Advice::DontNeed).map_err(|errno| failed(errno.into()))?;
+
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(failed)?;
         Ok(bytes)
@@ -165,6 +171,7 @@ impl Disk for FileDisk {
                 &opened
             }
         };
+
         let mut got = 0;
         while got < into.len() {
             match file.read_at(&mut into[got..], offset + got as u64) {
@@ -174,6 +181,7 @@ impl Disk for FileDisk {
                 Err(error) => return Err(failed(error)),
             }
         }
+
         Ok(got)
     }
 

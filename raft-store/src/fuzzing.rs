@@ -55,6 +55,7 @@ fn some_commands() -> Vec<Command> {
         Op::Delete { key: "o/b".into() },
         Op::PutFor { key: "s/c".into(), value: "x".into(), seconds: 90 },
     ];
+
     let compares = [Expect::Absent, Expect::Present, Expect::ModRevision(Revision(300))];
     let compares = compares.into_iter().map(|expect| Compare { key: "o/a".into(), expect }).collect();
     let transaction = Transaction { compares, ops };
@@ -102,6 +103,7 @@ fn log_entries() -> Vec<LogEntry> {
         data,
         ..LogEntry::default()
     };
+
     data.enumerate().map(entry).collect()
 }
 
@@ -128,11 +130,14 @@ fn check_batch(bytes: &[u8]) -> Result<bool, String> {
 fn check_whole_batch(bytes: &[u8]) -> Result<bool, String> {
     let Some(header) = batch::decode_header(bytes, SALT) else { return Ok(false) };
     let Some((found, chain)) = batch::decode(&header, bytes, SALT) else { return Ok(false) };
+
     let (again, chain_again) = found.encode(header.sequence, &header.chain_before, SALT);
     let read = batch::decode_header(&again, SALT).and_then(|header| batch::decode(&header, &again, SALT));
+
     // Protobuf has several encodings of one entry, and the chain hashes the bytes, so only our own encoding
     // must give the same chain.
     let is_ours = again == bytes;
+
     same(read == Some((found, chain_again)) && (!is_ours || chain == chain_again), "a batch")
 }
 
@@ -147,6 +152,7 @@ fn segments() -> Vec<Vec<u8>> {
         salt: SALT,
         length: 0,
     };
+
     let mut file = header((1, 1)).encode_header(&OWNER);
     let mut chain = Chain::default();
     for (sequence, batch) in (1..).zip(some_batches()) {
@@ -154,6 +160,7 @@ fn segments() -> Vec<Vec<u8>> {
         file.extend_from_slice(&bytes);
         chain = after;
     }
+
     let mut unfinished = file.clone();
     unfinished.resize(file.len() + 256, 0);
     vec![header((1, 1)).encode_header(&OWNER), file, unfinished]
@@ -162,21 +169,26 @@ fn segments() -> Vec<Vec<u8>> {
 fn check_segment(bytes: &[u8]) -> Result<bool, String> {
     let mut sealed = bytes.to_vec();
     segment::seal(&mut sealed);
+
     let header = Segment::decode_header(&sealed);
     let salt = header.map_or(SALT, |header| header.salt);
+
     let mut at = segment::HEADER_BYTES;
     let mut chain = Chain::default();
     let mut sequence = 1;
     while at + batch::HEADER_BYTES <= sealed.len() {
         let batch = batch::resealed(&sealed[at..], sequence, &chain, salt);
         let Some(header) = batch::decode_header(&batch, salt) else { break };
+
         let span = header.span().min(sealed.len() - at);
         sealed[at..at + span].copy_from_slice(&batch[..span]);
+
         let Some((_, after)) = batch::decode(&header, &sealed[at..], salt) else { break };
         at = at + span;
         chain = after;
         sequence = sequence + 1;
     }
+
     Ok(check_log(bytes)? | check_log(&sealed)?)
 }
 
@@ -187,20 +199,24 @@ fn check_log(bytes: &[u8]) -> Result<bool, String> {
     let failed = |error: crate::disk::DiskError| error.to_string();
     disk.create(&name, bytes.len() as u64).map_err(failed)?;
     disk.write_at(&name, 0, bytes).map_err(failed)?;
+
     // The snapshot that the log continues.
     let state = snapfile::encode(&OWNER, &State::first(OWNER.node), 0);
     disk.create(&snapfile::name(1), 0).map_err(failed)?;
     disk.write_at(&snapfile::name(1), 0, &state).map_err(failed)?;
+
     let Ok(first) = recover::recover(&mut disk, &OWNER) else { return Ok(false) };
     let second =
         recover::recover(&mut disk, &OWNER).map_err(|error| format!("cannot be reopened: {error}"))?;
     let what = |found: &recover::Found| (found.last, found.base, found.next_sequence, found.chain);
+
     same(what(&first) == what(&second) && first.entries == second.entries, "a log")
 }
 
 fn states() -> Vec<State> {
     let mut state = State::first(NodeId(3));
     let first = state.clone();
+
     for (index, command) in (2..).zip(some_commands()) {
         state.apply(index, 2, command, b"x");
     }
@@ -231,6 +247,7 @@ fn backups() -> Vec<Vec<u8>> {
 fn check_backup(bytes: &[u8]) -> Result<bool, String> {
     let mut sealed = bytes.to_vec();
     rescue::seal(&mut sealed);
+
     let mut taken = false;
     for bytes in [bytes, &sealed] {
         let Ok((rescued, cluster)) = Rescued::from_backup(bytes) else { continue };
@@ -238,6 +255,7 @@ fn check_backup(bytes: &[u8]) -> Result<bool, String> {
         let (read, owner) = Rescued::from_backup(&again).map_err(|error| error.to_string())?;
         taken = same(owner == cluster && rescue::backup(&read.view(), owner) == again, "a backup")?;
     }
+
     Ok(taken)
 }
 
@@ -249,6 +267,7 @@ fn messages() -> Vec<Vec<u8>> {
         MessageType::MsgHeartbeat,
         MessageType::MsgReadIndex,
     ];
+
     let message = |kind: MessageType| Message {
         msg_type: kind as i32,
         to: 3,
@@ -259,6 +278,7 @@ fn messages() -> Vec<Vec<u8>> {
         context: b"context".to_vec(),
         ..Message::default()
     };
+
     kinds.into_iter().map(|kind| envelope(&message(kind))).collect()
 }
 
@@ -278,6 +298,7 @@ fn feeds() -> Vec<Vec<u8>> {
     let news = News { term: 9, leader: 3, commit: 900, hops: 1 };
     let place = Place { index: 7, term: 2, hash: [5; 32] };
     let entries: Vec<FedEntry> = log_entries().into_iter().map(FedEntry::of).collect();
+
     let state = snapshot::encode(&State::first(NodeId(3)));
     let checksum = crc32c::crc32c(&state);
     let all = [
@@ -298,6 +319,7 @@ fn feeds() -> Vec<Vec<u8>> {
         Feed::Hurry { index: 70_000 },
         Feed::Lacks { term: 3, base: 70_000 },
     ];
+
     all.iter().map(|feed| wire::feed_envelope(&OWNER.cluster, 77, &feed::encode(feed))).collect()
 }
 
@@ -312,9 +334,11 @@ fn check_feed(bytes: &[u8]) -> Result<bool, String> {
             same(follows && batch.is_sound(), "an append")?;
         }
     }
+
     if let Feed::Piece(piece) = &feed {
         check_piece(piece)?;
     }
+
     let again = wire::feed_envelope(&OWNER.cluster, stream, &feed::encode(&feed));
     let read = wire::decode(&OWNER.cluster, &again);
     same(read == Ok(Said::Feed(stream, feed)) && again.len() <= bytes.len(), "a feed's message")
@@ -326,11 +350,14 @@ fn check_piece(piece: &Piece) -> Result<(), String> {
     if !piece.is_sound() || growing.offer(piece.clone()).is_some() {
         return same(piece.number > 0 || !piece.is_sound(), "a piece").map(drop);
     }
+
     let data = growing.next().unwrap_or_default();
     growing.take(&data);
+
     let whole = growing.is_whole();
     let decoded = snapshot::decode(&data).map(|state| snapshot::encode(&state));
     let grown = growing.finish().map(|state| snapshot::encode(&state));
+
     same(whole == piece.last && decoded == grown, "a state of one piece").map(drop)
 }
 

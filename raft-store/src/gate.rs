@@ -67,6 +67,7 @@ impl Gate<'_> {
         let Some(kind) = MessageType::from_i32(m.msg_type) else {
             return Verdict::Refuse("unknown message type");
         };
+
         let has_term = m.term > 0;
         match kind {
             MessageType::MsgPropose if planted!(ForeignProposals) => Verdict::Step,
@@ -116,6 +117,7 @@ impl Gate<'_> {
         if m.commit <= self.last || m.term < self.node.raft.term {
             return Verdict::Step;
         }
+
         let voters = self.node.raft.prs().conf().voters();
         match voters.contains(m.from) || voters.ids().is_empty() {
             true if planted!(RollbackUnnoticed) => Verdict::Refuse("commit index beyond the local log"),
@@ -135,6 +137,7 @@ impl Gate<'_> {
             before = (entry.index, entry.term);
             next && EntryType::from_i32(entry.entry_type).is_some()
         };
+
         anchored && m.entries.iter().all(follows)
     }
 
@@ -156,12 +159,14 @@ impl Gate<'_> {
     fn read_index(&self) -> bool {
         let m = self.message;
         let room = self.node.raft.pending_read_count() < crate::limits::PENDING_READS;
+
         let asks = match m.entries.as_slice() {
             [entry] => {
                 ReadContext::decode(&entry.data).is_some_and(|context| context.asker == NodeId(m.from))
             }
             _ => false,
         };
+
         m.term == 0 && self.is_member() && room && asks
     }
 
@@ -183,6 +188,7 @@ impl Gate<'_> {
         else {
             return Verdict::Refuse("snapshot without metadata");
         };
+
         let numbers = metadata.index > 0
             && metadata.index < TERM_INDEX_LIMIT
             && metadata.term > 0
@@ -190,6 +196,7 @@ impl Gate<'_> {
         if !numbers || !m.entries.is_empty() {
             return Verdict::Refuse("invalid snapshot metadata");
         }
+
         let log = &self.node.raft.raft_log;
         let known = metadata.index == log.committed && log.match_term(metadata.index, metadata.term);
         let stale = m.term < self.node.raft.term || metadata.index < log.committed || known;
@@ -201,6 +208,7 @@ impl Gate<'_> {
                 Verdict::Refuse("invalid snapshot membership")
             };
         }
+
         match snapshot::decode(data) {
             Ok(state) if self.describes(&state) => Verdict::StepSnapshot(Box::new(state)),
             _ => Verdict::Refuse("invalid snapshot"),

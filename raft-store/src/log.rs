@@ -106,9 +106,11 @@ impl<D: Disk> Log<D> {
             disk_full: false,
             rng: SmallRng::seed_from_u64(seed ^ recovered.next_sequence),
         };
+
         log.rewrite_last_segment(&recovered.last_segment)?;
         log.new_segment(0)?;
         log.restore_reserve()?;
+
         Ok(log)
     }
 
@@ -127,8 +129,10 @@ impl<D: Disk> Log<D> {
             self.disk_full = false;
             return Ok(());
         }
+
         // Check first, because a failed attempt would briefly take the remaining space from other programs.
         self.disk_full = self.disk.room().is_ok_and(|room| room < self.segment_bytes);
+
         if !self.disk_full {
             let made = self.disk.create(RESERVE, self.segment_bytes).and_then(|()| self.disk.sync(RESERVE));
             match made.and_then(|()| self.disk.sync_dir()) {
@@ -142,6 +146,7 @@ impl<D: Disk> Log<D> {
                 made => made?,
             }
         }
+
         Ok(())
     }
 
@@ -168,11 +173,13 @@ impl<D: Disk> Log<D> {
     fn rewrite_last_segment(&mut self, read: &[u8]) -> Result<(), LogError> {
         let Some(last) = self.segments.last() else { return Ok(()) };
         let name = last.name();
+
         let length = last.length;
         if planted!(ReadCountsAsDurable) {
             self.disk.truncate(&name, length)?;
             return Ok(self.disk.sync(&name)?);
         }
+
         match self.write_temporary(read) {
             Err(LogError::Disk(error)) if error.is_full() => {
                 self.disk_full = true;
@@ -183,6 +190,7 @@ impl<D: Disk> Log<D> {
             }
             written => written?,
         }
+
         self.disk.rename(segment::TEMPORARY, &name)?;
         Ok(self.disk.sync_dir()?)
     }
@@ -193,6 +201,7 @@ impl<D: Disk> Log<D> {
     fn rewrite_in_place(&mut self, name: &str, read: &[u8]) -> Result<(), LogError> {
         self.disk.truncate(name, read.len() as u64)?;
         self.disk.sync(name)?;
+
         match self.disk.read_back(name) {
             Ok(there) => {
                 let sectors = read.chunks(SECTOR).zip(there.chunks(SECTOR));
@@ -204,6 +213,7 @@ impl<D: Disk> Log<D> {
             // rest of the last block.
             Err(_) => self.disk.write_through(name, 0, read)?,
         }
+
         Ok(self.disk.sync(name)?)
     }
 
@@ -227,9 +237,11 @@ impl<D: Disk> Log<D> {
             write_whole(&mut disk, &identity, state, 0)?;
             found.begin_at(state);
         }
+
         let hard_state = found.hard_state.clone();
         let mut log = Log::start(disk, identity, segment_bytes, seed, found)?;
         log.append(Batch { hard_state, entries: Vec::new() })?;
+
         Ok(log)
     }
 
@@ -288,6 +300,7 @@ impl<D: Disk> Log<D> {
         if commit <= self.hard_state.commit {
             return Ok(());
         }
+
         let hard_state = HardState { commit, ..self.hard_state.clone() };
         self.append(Batch { hard_state, entries: Vec::new() })
     }
@@ -299,6 +312,7 @@ impl<D: Disk> Log<D> {
             self.snapshot_index = state.applied_index;
             self.drop_covered()?;
         }
+
         let sequence = self.next_sequence - 1;
         let log_bytes = self.bytes_since_snapshot;
         match snapfile::Writing::begin(&mut self.disk, &self.identity, state, sequence, log_bytes) {
@@ -316,11 +330,13 @@ impl<D: Disk> Log<D> {
         if self.delete_obsolete_step()? {
             return Ok(());
         }
+
         let Some(mut writing) = self.writing.take() else {
             // One per call, because each costs a sync.
             self.drop_oldest_covered()?;
             return Ok(());
         };
+
         let paced = writing.pace(bytes, self.bytes_since_snapshot);
         let bytes = if long_steps { paced } else { bytes };
         match writing.step(&mut self.disk, bytes) {
@@ -380,6 +396,7 @@ impl<D: Disk> Log<D> {
                 self.obsolete_files.pop();
             }
         }
+
         Ok(true)
     }
 
@@ -423,13 +440,16 @@ impl<D: Disk> Log<D> {
         if !self.has_covered_segment() {
             return Ok(false);
         }
+
         if self.next_sequence == self.current().first_sequence {
             // The term and vote are stored only in batches, so one batch must remain.
             self.append(Batch { hard_state: self.hard_state.clone(), entries: Vec::new() })?;
         }
+
         let covered = self.segments.remove(0);
         self.disk.remove(&covered.name())?;
         self.disk.sync_dir()?;
+
         Ok(true)
     }
 
@@ -476,8 +496,10 @@ impl<D: Disk> Log<D> {
             self.disk.truncate(&self.current_name, self.end)?;
             self.disk.sync(&self.current_name)?;
         }
+
         let least =
             segment::HEADER_BYTES as u64 + at_least.max(MIN_SEGMENT_BYTES.min(self.segment_bytes / 16));
+
         let mut segment = Segment {
             ordinal: self.segments.last().map_or(0, |last| last.ordinal + 1),
             first_sequence: self.next_sequence,
@@ -487,6 +509,7 @@ impl<D: Disk> Log<D> {
             salt: self.rng.random(),
             length: self.segment_bytes.max(segment::HEADER_BYTES as u64 + at_least),
         };
+
         let name = segment.name();
         loop {
             match self.with_reserve(|disk| disk.create(&name, segment.length)) {
@@ -500,14 +523,18 @@ impl<D: Disk> Log<D> {
                 created => break created?,
             }
         }
+
         self.disk.write_at(&name, 0, &segment.encode_header(&self.identity))?;
         self.disk.sync(&name)?;
+
         if !planted!(SegmentNameNotSynced) {
             self.disk.sync_dir()?;
         }
+
         self.segments.push(segment);
         self.current_name = name;
         self.end = segment::HEADER_BYTES as u64;
+
         Ok(())
     }
 }

@@ -219,6 +219,7 @@ impl<D: Disk> Replica<D> {
             Input::Synced { took_ms } if self.wrote => self.slow_disk.synced(took_ms),
             Input::Synced { .. } => {}
         }
+
         self.set_election_timeout();
     }
 
@@ -227,12 +228,14 @@ impl<D: Disk> Replica<D> {
         self.tick_raft();
         self.drop_appends_of_lost_leader();
         self.reads.tick(self.now, self.timeout_factor, &mut self.effects);
+
         for peer in self.housekeeping.overdue_snapshots(self.now) {
             if planted!(SnapshotNeverReported) {
                 continue;
             }
             self.node.report_snapshot(peer.0, SnapshotStatus::Failure);
         }
+
         self.housekeeping.ticked();
         if planted!(HistoryByLocalClock) && self.now.0 % 1_000 < timing::TICK_MS {
             self.state.history.compact(Revision(self.state.revision.0.saturating_sub(20)));
@@ -240,6 +243,7 @@ impl<D: Disk> Replica<D> {
         if planted!(RevisionByRole) && self.leads() && self.now.0 % 5_000 < timing::TICK_MS {
             self.state.revision.0 += 1;
         }
+
         self.sample_history();
         self.expire();
         self.tell_commit();
@@ -252,6 +256,7 @@ impl<D: Disk> Replica<D> {
         // Messages that a full disk cannot store are dropped. The leader treats them as lost and resends
         // them.
         let kind = MessageType::from_i32(message.msg_type);
+
         if self.log.is_disk_full() {
             let fits_on_disk = match kind {
                 Some(MessageType::MsgAppend) => self.bears(&mut message.entries),
@@ -261,6 +266,7 @@ impl<D: Disk> Replica<D> {
                 return self.refuse(from, "the disk is full");
             }
         }
+
         match gate::validate(&self.node, from, &message) {
             Verdict::Step => {}
             Verdict::StepSnapshot(_)
@@ -275,9 +281,11 @@ impl<D: Disk> Replica<D> {
                 return;
             }
         }
+
         if !self.admit_to_election(&message) {
             return;
         }
+
         let term = message.term;
         match self.node.step(message) {
             Ok(()) => self.heard_leader(kind, term),
@@ -294,6 +302,7 @@ impl<D: Disk> Replica<D> {
         if planted!(SnapshotNeverReported) {
             return;
         }
+
         self.housekeeping.snapshot_reported(peer);
         let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.node.report_snapshot(peer.0, status);
@@ -404,10 +413,12 @@ impl<D: Disk> Replica<D> {
         self.step_down_if_removed();
         self.flush_proposals();
         self.leave_joint_state();
+
         let by_raft = self.leads() || self.is_member();
         if let Some(context) = self.reads.begin_rounds(&mut self.node, self.now, by_raft) {
             self.ask_for_index(context);
         }
+
         self.set_election_timeout();
     }
 
@@ -427,10 +438,12 @@ impl<D: Disk> Replica<D> {
         if message.as_message().to == FEED {
             return self.acknowledge_feed(message.as_message());
         }
+
         let effect = wire::send(&self.config.cluster, message);
         if let Effect::Send { to, bulk: true, .. } = &effect {
             self.housekeeping.snapshot_sent(*to, self.now);
         }
+
         self.effects.push(effect);
     }
 
@@ -442,8 +455,10 @@ impl<D: Disk> Replica<D> {
             let (term, role, leader) = current;
             self.effects.push(Effect::RoleChanged { term, role, leader });
         }
+
         self.lose_what_is_lost();
         self.reads.release(self.state.applied_index, self.state.revision, &mut self.effects);
+
         if self.shown != self.state.applied_index {
             self.shown = self.state.applied_index;
             self.effects.push(Effect::Applied { view: self.view() });

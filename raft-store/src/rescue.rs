@@ -91,6 +91,7 @@ impl Rescued {
                 state.mark_applied(entry.index, entry.term, &entry.data);
             }
         }
+
         Ok(Rescued { state, confirmed: found.hard_state.commit })
     }
 
@@ -106,21 +107,26 @@ impl Rescued {
         let mut header = [0; HEADER_BYTES];
         let (magic, rest) = header.split_at_mut(MAGIC.len());
         from.read_exact(magic).map_err(|_| RescueError::NotABackup)?;
+
         if magic != MAGIC {
             return Err(RescueError::NotABackup);
         }
+
         from.read_exact(rest).map_err(|_| damaged("no header"))?;
         let inner = u64::from_le_bytes(array(&header[24..]));
         if inner.checked_add((HEADER_BYTES + CHECKSUM_BYTES) as u64) != Some(length) {
             return Err(damaged("wrong length"));
         }
+
         let state = snapshot::read(&mut from, inner).map_err(|error| damaged(&error.to_string()))?;
         let sum = from.checksum;
         let mut checksum = [0; CHECKSUM_BYTES];
         from.read_exact(&mut checksum).map_err(|error| damaged(&error.to_string()))?;
+
         if sum.to_le_bytes() != checksum {
             return Err(damaged("checksum mismatch"));
         }
+
         let confirmed = state.applied_index;
         Ok((Rescued { state, confirmed }, ClusterId(array(&header[8..24]))))
     }
@@ -148,23 +154,28 @@ impl Rescued {
         if !supported.holds(cluster) {
             return Err(OpenError::ClusterVersion { cluster, supported }.into());
         }
+
         let state = &mut self.state;
         state.members = Arc::new(Members::only(config.id));
         state.sessions = imbl::OrdMap::new();
         state.revision = Revision(state.revision.0.saturating_add(REVISION_JUMP));
         state.history.forget(state.revision);
+
         let outcome = state.transact(changes);
         if !matches!(outcome, Outcome::Applied { .. }) {
             return Err(RescueError::Changes(format!("{outcome:?}")));
         }
+
         state.history.forget(state.revision);
         state.applied_term = state.applied_term.max(1);
         state.applied_index += 1;
+
         let mut hasher = Sha256::new();
         hasher.update(state.hash);
         hasher.update(config.cluster.0);
         hasher.update(state.revision.0.to_le_bytes());
         state.hash = hasher.finalize().into();
+
         Ok(Replica::create_from(disk, config, self.state)?)
     }
 }
@@ -192,12 +203,14 @@ impl Backup {
         // The history holds deleted and overwritten values, and a restore discards it.
         let mut state = view.state().clone();
         state.history.forget(state.revision);
+
         let mut counted = Encoder::new(state.clone());
         let pieces =
             std::iter::from_fn(|| Some(counted.next(PIECE).len() as u64).filter(|length| *length > 0));
         let inner: u64 = pieces.sum();
         let header = [&MAGIC[..], &cluster.0, &inner.to_le_bytes()].concat();
         let length = inner + (HEADER_BYTES + CHECKSUM_BYTES) as u64;
+
         Backup { encoder: Encoder::new(state), header, length, checksum: 0, next: Part::Header }
     }
 
@@ -230,6 +243,7 @@ impl Iterator for Backup {
             }
             Part::Nothing => return None,
         };
+
         self.checksum = crc32c::crc32c_append(self.checksum, &piece);
         Some(piece)
     }
@@ -258,11 +272,13 @@ impl<R: Read> Read for Summed<R> {
 pub(crate) fn seal(bytes: &mut [u8]) {
     let Some(length) = bytes.len().checked_sub(HEADER_BYTES + CHECKSUM_BYTES) else { return };
     bytes[24..HEADER_BYTES].copy_from_slice(&(length as u64).to_le_bytes());
+
     if let Some(inner) = length.checked_sub(CHECKSUM_BYTES) {
         let end = HEADER_BYTES + inner;
         let checksum = crc32c::crc32c(&bytes[HEADER_BYTES..end]);
         bytes[end..end + CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
     }
+
     let end = bytes.len() - CHECKSUM_BYTES;
     let checksum = crc32c::crc32c(&bytes[..end]);
     bytes[end..].copy_from_slice(&checksum.to_le_bytes());
@@ -274,9 +290,11 @@ pub fn epoch_id(cluster: ClusterId, epoch: u64) -> ClusterId {
     if epoch == 0 {
         return cluster;
     }
+
     let mut hasher = Sha256::new();
     hasher.update(b"skein cluster epoch");
     hasher.update(cluster.0);
     hasher.update(epoch.to_le_bytes());
+
     ClusterId(array(&hasher.finalize()))
 }

@@ -130,16 +130,19 @@ impl MemDisk {
     fn change(&self, name: &str, offset: usize, count: usize, to: impl Fn(usize, u8) -> u8) -> bool {
         let mut platter = self.platter();
         let Ok(inode) = platter.inode("changing", name) else { return false };
+
         let mut changed = false;
         for (at, byte) in inode.current.iter_mut().skip(offset).take(count).enumerate() {
             let new = to(at, *byte);
             changed |= new != *byte;
             *byte = new;
         }
+
         let durable = inode.durable.iter_mut().skip(offset).take(count).enumerate();
         for (at, byte) in durable {
             *byte = to(at, *byte);
         }
+
         changed
     }
 
@@ -159,6 +162,7 @@ impl MemDisk {
             next_file: platter.next_file,
             ..Platter::default()
         };
+
         MemDisk(Arc::new(Mutex::new(image)))
     }
 
@@ -172,10 +176,12 @@ impl Platter {
         for inode in self.files.values_mut() {
             inode.crash(rng);
         }
+
         let kept = rng.random_range(0..=self.name_changes.len());
         if let Some(names) = kept.checked_sub(1).and_then(|last| self.name_changes.get(last)) {
             self.durable_names = names.clone();
         }
+
         self.names = self.durable_names.clone();
         self.name_changes.clear();
         self.forget_unnamed();
@@ -237,6 +243,7 @@ impl Platter {
             Some(left) => *left -= 1,
             None => {}
         }
+
         self.syncs += 1;
         Ok(())
     }
@@ -269,6 +276,7 @@ impl Inode {
                 _ => rng.random_bool(0.5),
             });
         }
+
         self.current = self.durable.clone();
     }
 }
@@ -285,6 +293,7 @@ impl Pending {
             bytes.truncate(bytes.len().min(begin + SECTOR - (*offset + begin) % SECTOR));
             bytes[begin..].fill_with(|| rng.random());
         }
+
         self
     }
 
@@ -323,21 +332,26 @@ impl Disk for MemDisk {
     fn create(&mut self, name: &str, zeros: u64) -> Result<(), DiskError> {
         let mut platter = self.platter();
         platter.step("creation", name)?;
+
         if platter.names.contains_key(name) {
             return Err(DiskError::new("creation", name, io::ErrorKind::AlreadyExists.into()));
         }
         if !platter.room_for(zeros) {
             return Err(DiskError::new("creation", name, io::ErrorKind::StorageFull.into()));
         }
+
         let id = platter.next_file;
         platter.next_file += 1;
+
         let inode = Inode {
             durable: Vec::new(),
             current: vec![0; zeros as usize],
             pending: vec![Pending::Length(zeros as usize)],
         };
+
         platter.files.insert(id, inode);
         platter.names.insert(name.to_owned(), id);
+
         let names = platter.names.clone();
         platter.name_changes.push(names);
         Ok(())
@@ -369,26 +383,31 @@ impl Disk for MemDisk {
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         let mut platter = self.platter();
         platter.step("writing", name)?;
+
         if platter.capacity.is_some() {
             let length = platter.inode("writing", name)?.current.len() as u64;
             if !platter.room_for((offset + bytes.len() as u64).saturating_sub(length)) {
                 return Err(DiskError::new("writing", name, io::ErrorKind::StorageFull.into()));
             }
         }
+
         let inode = platter.inode("writing", name)?;
         put(&mut inode.current, offset as usize, bytes);
         inode.pending.push(Pending::Write { offset: offset as usize, bytes: bytes.to_vec() });
+
         Ok(())
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
         let mut platter = self.platter();
         let synced = platter.step("sync", name).and_then(|()| platter.count_sync(name));
+
         let inode = platter.inode("sync", name)?;
         match &synced {
             Ok(()) => inode.settle(),
             Err(_) => inode.forget_pending(),
         }
+
         synced
     }
 
@@ -404,9 +423,11 @@ impl Disk for MemDisk {
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut platter = self.platter();
         platter.step("renaming", from)?;
+
         let missing = || DiskError::new("renaming", from, io::ErrorKind::NotFound.into());
         let id = platter.names.remove(from).ok_or_else(missing)?;
         platter.names.insert(to.to_owned(), id);
+
         let names = platter.names.clone();
         platter.name_changes.push(names);
         Ok(())
@@ -415,8 +436,10 @@ impl Disk for MemDisk {
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let mut platter = self.platter();
         platter.step("removal", name)?;
+
         let missing = || DiskError::new("removal", name, io::ErrorKind::NotFound.into());
         platter.names.remove(name).ok_or_else(missing)?;
+
         let names = platter.names.clone();
         platter.name_changes.push(names);
         Ok(())

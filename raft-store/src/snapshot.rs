@@ -107,6 +107,7 @@ impl Encoder {
                 }
             };
         }
+
         self.checksum = crc32c::crc32c_append(self.checksum, &bytes);
         bytes
     }
@@ -115,6 +116,7 @@ impl Encoder {
         let state = &self.state;
         bytes.push(FORM);
         codec::encode_into(&state.version, bytes);
+
         let head = Head {
             applied_index: state.applied_index,
             applied_term: state.applied_term,
@@ -124,6 +126,7 @@ impl Encoder {
             epoch: state.epoch,
             hash: state.hash,
         };
+
         codec::encode_into(&head, bytes);
         codec::encode_into(&state.objects.len(), bytes);
         Place::Objects(None)
@@ -138,6 +141,7 @@ impl Encoder {
                 return Place::Objects(Some(entry.clone()));
             }
         }
+
         codec::encode_into(&self.changes(), bytes);
         Place::History(0)
     }
@@ -154,6 +158,7 @@ impl Encoder {
                 return Place::History(at);
             }
         }
+
         codec::encode_into(&self.open_sessions(), bytes);
         Place::Sessions(None)
     }
@@ -172,6 +177,7 @@ impl Encoder {
                 return Place::Sessions(Some(*id));
             }
         }
+
         codec::encode_into(&self.times(), bytes);
         Place::Ttls(None)
     }
@@ -190,6 +196,7 @@ impl Encoder {
                 return Place::Ttls(Some(key.clone()));
             }
         }
+
         Place::Over
     }
 }
@@ -217,12 +224,14 @@ pub(crate) fn read(from: impl Read + Send, length: u64) -> Result<State, Snapsho
     if length >= APART {
         return read_apart(Pieces { from, left: length });
     }
+
     let mut decoder = Decoder::new();
     let mut pieces = Pieces { from, left: length };
     let mut piece = Vec::new();
     while pieces.read(&mut piece)? {
         decoder.take(&piece);
     }
+
     decoder.finish()
 }
 
@@ -239,11 +248,13 @@ fn read_apart(mut pieces: Pieces<impl Read + Send>) -> Result<State, SnapshotErr
                 let mut piece = to_fill.try_recv().unwrap_or_default();
                 let is_last = !pieces.read(&mut piece)?;
                 seal.add(&piece);
+
                 if is_last || full.send(piece).is_err() {
                     return Ok::<Seal, SnapshotError>(seal);
                 }
             }
         });
+
         let ordering = thread::Builder::new().name("order".into()).spawn_scoped(scope, move || {
             let mut objects = Summed::default();
             for entries in to_order {
@@ -251,19 +262,23 @@ fn read_apart(mut pieces: Pieces<impl Read + Send>) -> Result<State, SnapshotErr
             }
             objects
         });
+
         let failed =
             |error: io::Error| SnapshotError::Read(format!("cannot start a snapshot reader thread: {error}"));
         let reading = reading.map_err(failed)?;
         let ordering = ordering.map_err(failed)?;
+
         let mut decoder = Decoder::new();
         for piece in to_decode {
             // If the thread has exited, joining it reports why.
             let _ = decoded.send(decoder.take_apart(&piece));
             let _ = empty.try_send(piece);
         }
+
         drop(decoded);
         let objects = ordering.join().unwrap_or_else(|panic| resume_unwind(panic));
         let seal = reading.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+
         decoder.finish_with(objects, seal)
     })
 }
@@ -295,6 +310,7 @@ mod tests {
     fn state() -> State {
         let mut state = State::first(NodeId(3));
         state.apply(2, 2, Command::OpenSession { session: SessionId(1) }, b"o");
+
         for n in 0..20u64 {
             let ops = vec![Op::Put { key: format!("k{}", n % 7).into(), value: n.to_string().into() }];
             let transaction = Transaction { compares: vec![], ops };
@@ -302,6 +318,7 @@ mod tests {
                 Command::Transact { session: SessionId(1), sequence: n + 1, epoch: None, transaction };
             state.apply(3 + n, 2, command, b"t");
         }
+
         state
     }
 
@@ -318,11 +335,13 @@ mod tests {
     fn pieces_of_any_size_are_the_same_bytes_and_the_sum_of_contents_is_made_anew() {
         let state = state();
         let whole = encode(&state);
+
         for about in [1, 7, 100, 1 << 20] {
             let mut encoder = Encoder::new(state.clone());
             let pieces = std::iter::from_fn(|| Some(encoder.next(about)).filter(|piece| !piece.is_empty()));
             assert_eq!(pieces.collect::<Vec<_>>().concat(), whole, "pieces of {about}");
         }
+
         let again = decode(&whole).unwrap();
         assert_eq!(again.content, state.content);
         assert_eq!(again.content, Content::of(state.objects.iter()));
@@ -334,12 +353,15 @@ mod tests {
         let mut other = state.objects.clone();
         let changed = Entry::new(b"k0", b"another", Revision(1), Revision(2));
         other.insert(changed);
+
         let mut decoder = Decoder::beside(other);
         for piece in bytes.chunks(50) {
             decoder.take(piece);
         }
+
         let again = decoder.finish().unwrap();
         assert_eq!(encode(&again), bytes);
+
         let shared = again.objects.iter().filter(|entry| {
             let before = state.objects.get(entry.key()).unwrap();
             std::ptr::eq(before.value(), entry.value())
@@ -354,15 +376,18 @@ mod tests {
         for op in [Op::Put { key: "k".into(), value: "v".into() }, Op::Delete { key: "k".into() }] {
             state.transact(&Transaction { compares: vec![], ops: vec![op] });
         }
+
         state.transact(&Transaction {
             compares: vec![],
             ops: vec![Op::Put { key: "a".into(), value: "bc".into() }],
         });
+
         let object = [1, b'a', 2, b'b', b'c', 3, 3];
         let made = [1, 1, b'k', 0, 1, 1, b'v', 1, 1];
         let gone = [2, 1, b'k', 1, 1, b'v', 1, 1, 0];
         let second = [3, 1, b'a', 0, 1, 2, b'b', b'c', 3, 3];
         let lists = [&[1], &object[..], &[3], &made, &gone, &second, &[0, 0]].concat();
+
         let bytes = encode(&state);
         let before_checksum = &bytes[..bytes.len() - CHECKSUM_BYTES];
         assert_eq!(&before_checksum[before_checksum.len() - lists.len()..], lists);
@@ -375,6 +400,7 @@ mod tests {
         // Before the checksum: no objects, no history, no sessions, no times to live.
         let (fields, rest) = bytes.split_at(bytes.len() - CHECKSUM_BYTES - 4);
         assert_eq!(rest[..4], [0; 4]);
+
         let mut bytes = [fields, &[252], &20_000_000u32.to_le_bytes(), &[1; 40]].concat();
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         let error = decode(&bytes).err().map(|error| error.to_string()).unwrap_or_default();
@@ -392,20 +418,25 @@ mod tests {
                 Command::Transact { session: SessionId(1), sequence: 100 + n, epoch: None, transaction };
             state.apply(100 + n, 2, command, b"t");
         }
+
         let mut bytes = encode(&state);
         let length = bytes.len() as u64;
         assert!(length > APART);
+
         let apart = decode(&bytes).unwrap();
         let mut decoder = Decoder::new();
         for piece in bytes.chunks(100_000) {
             decoder.take(piece);
         }
+
         let at_once = decoder.finish().unwrap();
         assert_eq!(apart.objects.len(), 20_007);
         assert_eq!(apart.content, at_once.content);
         assert_eq!(encode(&apart), bytes);
+
         let short = read(&bytes[..bytes.len() - 9], length);
         assert!(matches!(short, Err(SnapshotError::Read(_))), "the file ends early");
+
         bytes[9_000_000] ^= 1;
         assert_eq!(decode(&bytes).err(), Some(SnapshotError::Checksum));
     }
@@ -416,6 +447,7 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(decode(&bytes[..length]).is_err(), "truncated to {length}");
         }
+
         for at in 0..bytes.len() {
             let mut flipped = bytes.clone();
             flipped[at] ^= 0x10;

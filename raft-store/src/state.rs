@@ -75,6 +75,7 @@ impl State {
     pub(crate) fn mark_applied(&mut self, index: u64, term: u64, data: &[u8]) {
         self.applied_index = index;
         self.applied_term = term;
+
         let numbers = [
             index,
             term,
@@ -87,12 +88,15 @@ impl State {
             self.ttls.len() as u64,
             data.len() as u64,
         ];
+
         let members = self.members.voters.iter().chain(&self.members.learners).map(|id| id.0);
         let mut marks = Vec::with_capacity(256);
         marks.extend_from_slice(&self.hash);
+
         for number in numbers.into_iter().chain(members) {
             marks.extend_from_slice(&number.to_le_bytes());
         }
+
         marks.extend_from_slice(&self.version.0.to_le_bytes());
         marks.extend_from_slice(&self.content.to_bytes());
         self.hash = sum::over(marks, data);

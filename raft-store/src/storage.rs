@@ -62,9 +62,11 @@ impl Memory {
             "entry {} is outside the allowed range {places:?}",
             first.index
         );
+
         if !planted!(ReplacedTailKept) {
             self.entries.truncate(first.index.saturating_sub(self.base.0 + 1) as usize);
         }
+
         for entry in entries.iter() {
             self.entries.push(entry);
         }
@@ -105,6 +107,7 @@ impl Memory {
                 None => drop(state.objects.remove(change.key())),
             }
         }
+
         state
     }
 
@@ -119,12 +122,15 @@ impl Memory {
     pub(crate) fn compact(&mut self, index: u64, trailing: u64, needed: Option<u64>) {
         let base = self.base;
         let after = self.after(index);
+
         let needed = needed.filter(|needed| *needed <= index);
         if let Some(needed) = needed {
             self.forget(needed - 1, after + trailing);
         }
+
         let kept = if needed.is_some() { trailing.max(limits::LOG_KEPT_BYTES) } else { trailing };
         self.forget(index, after + kept);
+
         if self.base != base {
             self.encoded.replace(None);
         }
@@ -202,9 +208,11 @@ impl Storage for Memory {
         if high > self.last() + 1 {
             return Err(Error::Store(StorageError::Unavailable));
         }
+
         let limit = max_size.into().unwrap_or(u64::MAX);
         let from = (low - self.base.0 - 1) as usize;
         let to = (high - self.base.0 - 1) as usize;
+
         Ok(self.entries.from(from).take(self.entries.fit(from, to, limit)).collect())
     }
 
@@ -234,15 +242,18 @@ impl Storage for Memory {
         {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
+
         if state.bytes() > self.message_bytes {
             self.lacking.borrow_mut().insert(NodeId(to));
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
+
         let metadata = SnapshotMetadata {
             conf_state: Some(state.members.to_raft()),
             index: state.applied_index,
             term: state.applied_term,
         };
+
         Ok(Snapshot { data: self.data(state), metadata: Some(metadata) })
     }
 }
@@ -270,12 +281,14 @@ mod tests {
         let mut memory = memory(20, MIB);
         memory.compact(21, MIB, needed);
         assert_eq!(memory.base(), 1, "all that it lacks is there");
+
         let count = limits::LOG_KEPT_BYTES / MIB + 10;
         memory.append(&(22..count + 2).map(|index| entry(index, MIB)).collect::<Vec<_>>());
         memory.compact(count + 1, MIB, needed);
         assert!(memory.base() > 1, "it lacks more than is kept for it");
         assert!(memory.entries.bytes() <= limits::LOG_KEPT_BYTES);
         assert!(memory.entries.bytes() > limits::LOG_KEPT_BYTES - 2 * MIB, "and not much less");
+
         memory.compact(count + 1, MIB, None);
         assert!(memory.entries.bytes() <= MIB, "nobody lacks anything");
         assert_eq!(memory.last(), count + 1);
@@ -286,6 +299,7 @@ mod tests {
         let memory = memory(3, 9);
         let for_whom = |to| memory.snapshot(0, to).map(|snapshot| snapshot.metadata.map(|about| about.index));
         assert_eq!(for_whom(1), Ok(Some(1)));
+
         let withheld = Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         assert_eq!(for_whom(2), withheld, "raft would ignore it, and be sent it again and again");
         assert_eq!(memory.snapshot(2, 1).map(drop), withheld.map(drop), "it is asked for a later state");
@@ -295,6 +309,7 @@ mod tests {
     fn a_state_that_is_too_big_for_a_message_is_withheld_and_who_lacks_it_is_named_once() {
         let mut memory = memory(3, 9).in_messages_of(30);
         assert!(memory.snapshot(0, 1).is_ok(), "it is empty");
+
         let mut state = State::first(NodeId(1));
         state.objects.insert(crate::Entry::new(b"k", b"v", Revision(1), Revision(1)));
         memory.set_state(state);

@@ -84,10 +84,12 @@ impl View {
         for change in self.changes(revision)?.filter(|change| ours(change.key())) {
             then.entry(change.key()).or_insert(change.before.as_ref());
         }
+
         let changed: BTreeSet<&[u8]> = then.keys().copied().collect();
         let mut same =
             self.prefix(prefix, from).filter(move |entry| !changed.contains(entry.key())).peekable();
         let mut before = then.into_values().flatten().peekable();
+
         Ok(std::iter::from_fn(move || match (same.peek(), before.peek()) {
             (Some(now), Some(then)) if now.key() < then.key() => same.next(),
             (_, Some(_)) => before.next(),

@@ -92,6 +92,7 @@ pub(crate) fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Said, WireErro
     if bytes.len() < HEADER_BYTES {
         return Err(WireError::Malformed);
     }
+
     let (header, body) = bytes.split_at(HEADER_BYTES);
     let sender = ClusterId(array(&header[1..]));
     match header[0] {

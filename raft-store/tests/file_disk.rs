@@ -22,11 +22,13 @@ fn run(replica: &mut Replica<FileDisk>, inputs: impl IntoIterator<Item = Input>)
     for input in inputs {
         replica.handle(Millis(1), input);
     }
+
     let effects = replica.advance(Millis(1)).unwrap();
     let outcome = |effect| match effect {
         Effect::Answer { outcome, .. } => Some(outcome),
         _ => None,
     };
+
     effects.into_iter().filter_map(outcome).collect()
 }
 
@@ -45,6 +47,7 @@ fn first(directory: &std::path::Path) -> Replica<FileDisk> {
         &mut replica,
         [Input::Propose { id: ProposalId(0), command: Command::OpenSession { session: SESSION } }],
     );
+
     replica
 }
 
@@ -58,6 +61,7 @@ fn a_store_survives_restarts_snapshots_and_segments() {
             let outcomes = run(&mut replica, [put(round * 600 + sequence, 700)]);
             assert!(matches!(outcomes[..], [Outcome::Applied { .. }]), "{outcomes:?}");
         }
+
         before = replica.view();
         drop(replica);
         replica = Replica::open(FileDisk::open(directory.path()).unwrap(), config(1)).unwrap();
@@ -65,6 +69,7 @@ fn a_store_survives_restarts_snapshots_and_segments() {
         assert_eq!(replica.view().revision(), before.revision());
         assert!(before.prefix(b"key/", None).eq(replica.view().prefix(b"key/", None)));
     }
+
     assert_eq!(before.len(), 100);
     let files = std::fs::read_dir(directory.path()).unwrap().count();
     assert!(files < 12, "old segments and snapshots are removed, {files} files are left");
@@ -77,6 +82,7 @@ fn files_are_for_the_owner_alone() {
     drop(first(&path));
     let mode = |path: &std::path::Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&path), 0o700);
+
     for entry in std::fs::read_dir(&path).unwrap() {
         assert_eq!(mode(&entry.unwrap().path()), 0o600);
     }
@@ -89,6 +95,7 @@ fn two_agents_cannot_open_one_directory() {
     let error = FileDisk::open(directory.path()).unwrap_err();
     assert!(matches!(error, FileDiskError::InUse { .. }));
     assert!(error.to_string().contains("stop the other agent"));
+
     drop(replica);
     assert!(FileDisk::open(directory.path()).is_ok());
 }
@@ -98,10 +105,12 @@ fn an_empty_directory_is_not_opened_and_a_full_one_not_made_anew() {
     let directory = tempfile::tempdir().unwrap();
     let open = || FileDisk::open(directory.path()).unwrap();
     assert!(matches!(Replica::open(open(), config(1)), Err(OpenError::Empty)));
+
     drop(first(directory.path()));
     assert!(matches!(Replica::create_first(open(), config(1)), Err(OpenError::NotEmpty { .. })));
     assert!(matches!(Replica::create_joining(open(), config(1)), Err(OpenError::NotEmpty { .. })));
     assert!(matches!(Replica::open(open(), config(2)), Err(OpenError::OtherNode { .. })));
+
     let other = Config { cluster: ClusterId([4; 16]), ..config(1) };
     assert!(matches!(Replica::open(open(), other), Err(OpenError::OtherCluster { .. })));
 }
@@ -120,6 +129,7 @@ fn measure_writes() {
             &mut replica,
             [Input::Propose { id: ProposalId(0), command: Command::OpenSession { session: SESSION } }],
         );
+
         let begin = SystemTime::now();
         let mut sequence = 0;
         let mut rounds = 0;
@@ -128,6 +138,7 @@ fn measure_writes() {
             sequence += batch;
             rounds += 1;
         }
+
         let seconds = begin.elapsed().unwrap().as_secs_f64();
         println!(
             "batches of {batch}: {:.0} writes/s, {:.0} syncs/s, {:.3} ms each",

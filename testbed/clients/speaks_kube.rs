@@ -35,6 +35,7 @@ async fn main() -> Done {
         println!("{KNOWN}");
         return Ok(());
     };
+
     let client = Client::try_default().await?;
     let user = User {
         maps: Api::namespaced(client.clone(), NAMESPACE),
@@ -42,6 +43,7 @@ async fn main() -> Done {
         deployments: Api::namespaced(client.clone(), NAMESPACE),
         client,
     };
+
     match command.as_str() {
         "create" => user.create().await,
         "get" => is(user.data().await?, json!({"a": "1"})),
@@ -78,6 +80,7 @@ async fn main() -> Done {
                 .await?;
             let mut said = String::new();
             process.stdout().ok_or("no output")?.read_to_string(&mut said).await?;
+
             is(said, "hello\n".into())
         }
         "exec_stdin" => {
@@ -148,9 +151,11 @@ async fn talk(mut process: kube::api::AttachedProcess, word: &str, code: Option<
     input.write_all(word.as_bytes()).await?;
     input.shutdown().await?;
     drop(input);
+
     let mut said = String::new();
     process.stdout().ok_or("no output")?.read_to_string(&mut said).await?;
     is(said.contains(word.trim()), true)?;
+
     let causes =
         status.await.and_then(|status| status.details).and_then(|details| details.causes).unwrap_or_default();
     is(causes.first().and_then(|cause| cause.message.as_deref()), code)
@@ -170,10 +175,12 @@ impl User {
     async fn create(&self) -> Done {
         let namespace: Namespace = from_value(json!({"metadata": {"name": NAMESPACE}}))?;
         Api::all(self.client.clone()).create(&PostParams::default(), &namespace).await?;
+
         let map = from_value(
             json!({"metadata": {"name": "settings", "labels": {"of": "kube"}}, "data": {"a": "1"}}),
         )?;
         self.maps.create(&PostParams::default(), &map).await?;
+
         Ok(())
     }
 
@@ -211,11 +218,13 @@ impl User {
             json!({"metadata": {"name": "web"}, "spec": {"selector": labels, "ports": [{"port": 80}]}}),
         )?;
         Api::namespaced(self.client.clone(), NAMESPACE).create(&PostParams::default(), &service).await?;
+
         let container = json!({"name": "web", "image": "small:1", "command": ["sh", "-c", "echo started; exec httpd -f -p 80 -h /www"]});
         let spec = json!({"containers": [container], "terminationGracePeriodSeconds": 0});
         let spec = json!({"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}});
         let deployment = from_value(json!({"metadata": {"name": "web"}, "spec": spec}))?;
         self.deployments.create(&PostParams::default(), &deployment).await?;
+
         Ok(())
     }
 
@@ -232,6 +241,7 @@ impl User {
         let pod = from_value(json!({"metadata": {"name": "reads"}, "spec": spec}))?;
         self.pods.create(&PostParams::default(), &pod).await?;
         await_condition(self.pods.clone(), "reads", conditions::is_pod_running()).await?;
+
         talk(self.pods.attach("reads", &AttachParams::default().stdin(true)).await?, "it\n", None).await
     }
 

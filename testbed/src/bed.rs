@@ -182,6 +182,7 @@ impl Bed {
                 }
             }
         }
+
         Ok(self.shared.switch.set_cuts(pairs)?)
     }
 
@@ -209,15 +210,18 @@ impl Drop for Bed {
                 tracing::warn!(host = host.name(), %error, "the host did not shut down cleanly");
             }
         }
+
         if let Err(error) = cgroups::remove_run(&self.shared.run) {
             tracing::warn!(%error, "cannot remove the testbed's cgroups");
         }
+
         if !self.shared.config.keep {
             for host in &self.hosts {
                 let _ = std::fs::remove_dir_all(host.data_path());
                 let _ = std::fs::remove_dir_all(host.srv_path());
             }
         }
+
         self.shared.record.release();
     }
 }

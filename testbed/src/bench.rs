@@ -182,14 +182,17 @@ impl Cluster {
             prepare(host)?;
             host.start_agent()?;
         }
+
         let first = cluster.host(0);
         cluster.wait("the first agent's socket", || {
             Ok(first.run(["test", "-S", "/run/skein/agent.sock"])?.success())
         })?;
         cluster.wait("init", || Ok(first.run(["skein", "init"])?.success()))?;
+
         for host in cluster.bed.hosts().iter().take(3).skip(1) {
             cluster.join(host, &[])?;
         }
+
         cluster
             .wait("three voters", || Ok(cluster.status(0)?["voters"].as_array().map_or(0, Vec::len) == 3))?;
         Ok(cluster)
@@ -213,9 +216,11 @@ impl Cluster {
             .limit(Duration::from_secs(120))
             .ok()?;
         std::fs::remove_file(&place)?;
+
         let warm = start::deployment(&self.image, "warm", 6);
         self.api(0).post(start::DEPLOYMENTS, &warm)?;
         self.wait("six warm pods", || Ok(self.running("warm")? == 6))?;
+
         self.remove("warm")
     }
 
@@ -265,6 +270,7 @@ impl Cluster {
         let limit = Duration::from_secs(60);
         let found =
             crate::clock::poll(limit, Duration::from_millis(10), || test().ok().filter(|holds| *holds));
+
         found.map(drop).ok_or_else(|| BenchError::Late {
             what: what.into(),
             limit,
@@ -305,18 +311,22 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     if config.only.first().is_some_and(|name| name == "volumes") {
         return volumes::run(config, &config.only[1..]);
     }
+
     // The words after `changes` are its arguments.
     let names: Vec<&String> = config.only.iter().take_while(|name| *name != "changes").collect();
     let is_known = |name: &str| KNOWN.contains(&name) || SEPARATE.iter().any(|(known, _)| *known == name);
     if let Some(unknown) = names.into_iter().find(|name| !is_known(name)) {
         return Err(BenchError::Unknown(unknown.clone()));
     }
+
     let named = |name: &str| config.only.iter().any(|only| only == name);
     SEPARATE.iter().filter(|(name, _)| named(name)).try_for_each(|(_, benchmark)| benchmark(config))?;
+
     let wanted = |name: &&str| config.only.is_empty() || named(name);
     if !KNOWN.iter().any(wanted) {
         return Ok(());
     }
+
     let mut cluster = Cluster::start(config)?;
     for name in KNOWN.into_iter().filter(wanted) {
         match name {
@@ -338,6 +348,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
             _ => failure::leader(&cluster)?,
         }
     }
+
     Ok(())
 }
 

@@ -65,22 +65,27 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
         &cluster,
         History { seed: config.seed, hosts: config.hosts, began, ..History::default() },
     );
+
     let harmed = clock::threads(|scope| {
         for number in 0..CLIENTS {
             let clients = &clients;
             scope.spawn(move || clients.ask_on(number));
         }
+
         for number in 0..2 {
             let clients = &clients;
             scope.spawn(move || clients.follow(number));
             scope.spawn(move || clients.resume(number));
         }
+
         let harmed = harm(config, &cluster, &clients);
         clients.stop.store(true, Ordering::Relaxed);
         harmed
     });
+
     let mut history = clients.into_history();
     history.calls.sort_by_key(|call| call.called);
+
     let faults = history.faults.len();
     let (counts, mut wrong) = judge::judge(&history);
     let (voter_sets, obeyed) = match &harmed {
@@ -90,16 +95,19 @@ pub fn run(config: &ChaosConfig) -> Result<Report, ChaosError> {
             (0, Obeyed::default())
         }
     };
+
     if let Some(first) = wrong.first() {
         let path = config.directory.join(format!("history-{}.json", config.seed));
         save(&history, &path)?;
         let what = format!("{} violations, the first: {first}", wrong.len());
         return Err(ChaosError::Wrong { seed: config.seed, what, path });
     }
+
     let text = format!(
         "seed {}: {} hosts, {} voters in {voter_sets} sets, {} s, {faults} faults; {obeyed:?}; {counts:?}: no violations",
         config.seed, config.hosts, cluster.voters, config.seconds
     );
+
     Ok(Report { text, voter_sets, obeyed })
 }
 
@@ -124,6 +132,7 @@ fn harm(
     while clock::now() < end {
         harm.once()?;
     }
+
     cluster.bed.heal()?;
     harm.undo()?;
     clients.quiet.store(true, Ordering::Relaxed);
@@ -132,6 +141,7 @@ fn harm(
     })?;
     cluster
         .wait("with everything healed, the original number of voters is restored", || cluster.all_vote())?;
+
     Ok((harm.voting.len(), harm.obeyed))
 }
 

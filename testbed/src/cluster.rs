@@ -81,10 +81,12 @@ impl Cluster {
     pub fn start(config: &ClusterConfig) -> Result<Cluster, ClusterError> {
         let cluster = Cluster::create(config, false)?;
         cluster.inner.form(config.nodes)?;
+
         let path = cluster.directory().join(KUBECONFIG);
         let kubeconfig = cluster.kubeconfig()?;
         let file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
         file.and_then(|mut file| file.write_all(kubeconfig.as_bytes())).map_err(error::at(&path))?;
+
         Ok(cluster)
     }
 
@@ -97,14 +99,17 @@ impl Cluster {
         if !(1..=usize::from(MOST_HOSTS)).contains(&config.nodes) {
             return Err(BedError::HostCount { wanted: config.nodes }.into());
         }
+
         let directory = std::path::absolute(&config.directory).map_err(error::at(&config.directory))?;
         // Every possible node has its name and address from the start, and costs nothing until it boots.
         let mut bed = BedConfig::new("cluster", MOST_HOSTS.into(), &directory);
         bed.binds.push(namespaces::settings(&directory));
+
         let bed = Arc::new(Bed::powered_off(bed)?);
         if bed.skein().is_none() && !is_bare {
             return Err(ClusterError::NoSkein);
         }
+
         let env = if config.allow_pulls { proxy::environment() } else { Vec::new() };
         let driver: Box<dyn Driver> = match config.driver {
             DriverKind::Namespaces => Box::new(namespaces::Namespaces::new(Arc::clone(&bed), env)?),
@@ -116,6 +121,7 @@ impl Cluster {
                 is_bare,
             )?),
         };
+
         let network = Network::new(Arc::clone(&bed));
         let nodes = vec![Node::default(); config.nodes];
         let inner = Nodes {
@@ -127,15 +133,18 @@ impl Cluster {
             has_ballast: Mutex::new(false),
             is_bare,
         };
+
         let mut cluster = Cluster { listeners: Vec::new(), inner: Arc::new(inner) };
         let listen = |address: Ipv4Addr, port: u16| {
             let bound = cluster.outside().within(|| TcpListener::bind((address, port)));
             bound.and_then(|listener| listener).map_err(error::doing("listen in the outside namespace"))
         };
         let mut listeners = vec![cluster.forward(listen(Ipv4Addr::LOCALHOST, API_PORT)?, None, API_PORT)?];
+
         if config.allow_pulls {
             listeners.push(proxy::serve(listen(OUTSIDE, proxy::PORT)?)?);
         }
+
         listeners.push(cluster.forward_agent(&cluster.socket())?);
         cluster.listeners = listeners;
         Ok(cluster)
@@ -260,6 +269,7 @@ impl Cluster {
             faults.extend(node.full_disk.then(|| format!("fill-disk {}", host.name())));
             faults.extend(node.clock.map(|clock| format!("clock {} {}", host.name(), clock.offset)));
         }
+
         faults
     }
 
@@ -293,6 +303,7 @@ impl Cluster {
                 .into_iter()
                 .find_map(|host| forward::connect_unix(&inner.driver.socket(host)?).ok())
         };
+
         Forward::unix(path, move |client| {
             if let Some(server) = connect() {
                 forward::relay(client.into(), server.into());

@@ -57,6 +57,7 @@ fn story(config: &DemoConfig, transcript: &Transcript, begun: Instant) -> Result
     let made = prepare(config, transcript);
     let (session, images) = made.inspect_err(|error| transcript.failed(&error.to_string()))?;
     let cluster = Cluster { session, transcript, flavor: images.flavor };
+
     let told = steps(&cluster, &images);
     if let Err(error) = &told
         && !matches!(error, DemoError::Interrupted)
@@ -67,27 +68,34 @@ fn story(config: &DemoConfig, transcript: &Transcript, begun: Instant) -> Result
             leave_running(&cluster, config);
         }
     }
+
     told?;
     transcript.done(&format!("all steps passed in {:.1} s", begun.elapsed().as_secs_f64()));
+
     let console = Console::start(&cluster.cluster);
     transcript.title("The web console");
+
     match &console {
         Ok(console) => transcript.line(&console.link),
         Err(error) => transcript.note(&error.to_string()),
     }
+
     if !config.once {
         leave_running(&cluster, config);
     }
+
     Ok(())
 }
 
 fn steps(cluster: &Cluster<'_>, images: &Images) -> Result<(), DemoError> {
     cluster.prepare(images)?;
     cluster.transcript.title("Applications");
+
     let applications = application::start(cluster)?;
     cluster.transcript.title("An agent is killed");
     failure::agent(cluster, &applications)?;
     cluster.transcript.title("The leader node is killed");
+
     let killed = failure::leader(cluster, &applications)?;
     cluster.transcript.title("The node comes back");
     failure::comes_back(cluster, &applications, &killed)
@@ -96,8 +104,10 @@ fn steps(cluster: &Cluster<'_>, images: &Images) -> Result<(), DemoError> {
 fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Images), DemoError> {
     let interrupted = on_interrupt()?;
     transcript.title("Three hosts on this machine");
+
     let images = prepare_images(transcript)?;
     transcript.title("A cluster");
+
     let cluster = transcript.step("skein init on host1, skein join on the others", || {
         let directory = config.directory.clone();
         let driver = DriverKind::Namespaces;
@@ -108,10 +118,12 @@ fn prepare(config: &DemoConfig, transcript: &Transcript) -> Result<(Session, Ima
             allow_pulls: false,
             machines: Machines::default(),
         };
+
         let cluster = crate::cluster::Cluster::start(&config)?;
         let addresses: Vec<String> = cluster.nodes().iter().map(|node| node.address.to_string()).collect();
         Ok((addresses.join(", "), cluster))
     })?;
+
     Ok((Session::new(cluster, interrupted), images))
 }
 
@@ -123,6 +135,7 @@ fn prepare_images(transcript: &Transcript) -> Result<Images, DemoError> {
             (None, Some(took)) => format!("Debian's nginx and Redis, built in {:.0} s", took.as_secs_f64()),
             (None, None) => "Debian's nginx and Redis, cached".to_owned(),
         };
+
         Ok((outcome, (images, reason)))
     })?;
 
@@ -144,12 +157,14 @@ fn tell_logs(cluster: &Cluster<'_>, directory: &Path) {
             .transcript
             .log(&words.join(" "), lines.get(lines.len().saturating_sub(EVENT_LINES)..).unwrap_or_default());
     }
+
     for host in cluster.names() {
         let log = cluster.cluster.log(&host).unwrap_or_default();
         let mut tail: Vec<&str> = log.lines().rev().take(LOG_LINES).collect();
         tail.reverse();
         cluster.transcript.log(&format!("{host}, last lines of the agent log"), &tail);
     }
+
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
     cluster.transcript.note(&match cluster.keep_evidence(&directory) {
         Ok(()) => format!(
@@ -168,6 +183,7 @@ fn leave_running(cluster: &Cluster<'_>, config: &DemoConfig) {
     let place = if default { String::new() } else { format!(" --directory {}", config.directory.display()) };
     let address = cluster.cluster.nodes().first().map(|node| node.address.to_string()).unwrap_or_default();
     cluster.transcript.title("The cluster runs until Ctrl-C. In another terminal:");
+
     for line in [
         format!(
             "{program} shell{place} host1                      # then: skein get pods -o wide, skein cluster status"
@@ -181,8 +197,10 @@ fn leave_running(cluster: &Cluster<'_>, config: &DemoConfig) {
     ] {
         cluster.transcript.line(&line);
     }
+
     while !cluster.is_interrupted() {
         std::thread::sleep(Duration::from_millis(100));
     }
+
     cluster.transcript.note("shutting down the cluster");
 }

@@ -154,18 +154,22 @@ impl Host {
         if running.is_some() {
             return Err(HostError::Up(self.name.clone()).into());
         }
+
         for directory in ["data", "srv", "stage"].map(|name| self.directory().join(name)) {
             fs::create_dir_all(&directory).map_err(|source| BedError::File { path: directory, source })?;
         }
+
         cgroups::create(&self.shared.run, &self.name)?;
         let started = self.start_init()?;
         self.shared.record.add_init(&self.name, started.init.id().cast_signed())?;
+
         let running = running.insert(started);
         self.plug(&running.network)?;
         running
             .link
             .ready(BOOT_LIMIT)
             .map_err(|reason| HostError::Boot { host: self.name.clone(), reason })?;
+
         Ok(())
     }
 
@@ -178,6 +182,7 @@ impl Host {
         if kind == Kind::Silent {
             self.shared.switch.silence(&self.port)?;
         }
+
         guard.take().map_or(Ok(()), |running| self.bury(running))
     }
 
@@ -234,17 +239,21 @@ impl Host {
         let flags = SockFlag::SOCK_CLOEXEC;
         let pair = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, flags);
         let (ours, theirs) = pair.map_err(|e| io(e.into()))?;
+
         let setup = serde_json::to_string(&self.setup()).map_err(|e| io(e.into()))?;
         let program = self.shared.program.clone();
         let spawned = namespace::on_own_thread(move || -> io::Result<(Child, OwnedFd)> {
             let own = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID;
             unshare(own | CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC)?;
+
             let network = namespace::current_network()?;
             let mut command = StdCommand::new(program);
             command.args(["host-init", &setup]).stdin(theirs).stdout(Stdio::null());
             sys::fork_and_new_session(&mut command);
+
             Ok((command.spawn()?, network))
         });
+
         let (init, network) = spawned.and_then(|made| made).map_err(BedError::Namespace)?;
         let link = Link::over(ours).map_err(io)?;
         Ok(Running { init, network: Arc::new(network), link })
@@ -258,9 +267,11 @@ impl Host {
             bind(self.srv_path(), "/srv", true),
             bind(self.shared.program.clone(), "/usr/local/bin/testbed", false),
         ];
+
         binds.extend(skein.map(|binary| bind(binary, SKEIN, false)));
         binds.extend(unlisted_kubectl().map(|binary| bind(binary, "/usr/local/bin/kubectl", false)));
         binds.extend(self.shared.config.binds.iter().cloned());
+
         Setup {
             hostname: self.name.clone(),
             address: self.address.to_string(),
@@ -279,6 +290,7 @@ impl Host {
         let lines = format!(
             "link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\nroute add default via {outside}\n"
         );
+
         namespace::ip(network, &lines)
     }
 
@@ -287,17 +299,21 @@ impl Host {
         running.init.kill().map_err(|source| self.io("killing its init", source))?;
         let run = &self.shared.run;
         let name = &self.name;
+
         let end = clock::now() + slowdown::stretch(DEATH_LIMIT);
         while running.init.try_wait().map_err(|source| self.io("waiting for its init", source))?.is_none() {
             if clock::now() > end {
                 return Err(HostError::Late { host: name.clone(), what: "shut down", limit: DEATH_LIMIT });
             }
+
             cgroups::thaw(run, name);
             std::thread::sleep(Duration::from_millis(1));
         }
+
         drop(running);
         self.shared.switch.unplug(&self.port);
         cgroups::remove_host(run, name)?;
+
         // A failure is harmless: a later testbed also compares start times.
         let _ = self.shared.record.remove_init(name);
         Ok(())

@@ -58,20 +58,24 @@ impl Api {
         let timeout = crate::slowdown::stretch(self.patience);
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
+
         let length = body.len();
         write!(
             stream,
             "{method} {path} HTTP/1.1\r\nhost: skein\r\nconnection: close\r\naccept: application/json\r\ncontent-type: {content_type}\r\ncontent-length: {length}\r\n\r\n{body}"
         )?;
+
         let mut reader = BufReader::new(stream);
         let mut line = String::new();
         reader.read_line(&mut line)?;
+
         let code = line.split_whitespace().nth(1).and_then(|code| code.parse().ok());
         let code = code.ok_or_else(|| HttpError::Nonsense(line.clone()))?;
         let mut head = Head { code, chunked: false, warned: false };
         loop {
             line.clear();
             reader.read_line(&mut line)?;
+
             match line.trim().to_ascii_lowercase().as_str() {
                 "" => return Ok((head, reader)),
                 "transfer-encoding: chunked" => head.chunked = true,
@@ -99,19 +103,23 @@ impl Api {
     ) -> Result<(Value, bool), HttpError> {
         let (head, mut reader) = self.send(method, path, content_type, body)?;
         let code = head.code;
+
         let mut bytes = Vec::new();
         if head.chunked {
             while read_chunk(&mut reader, &mut bytes)? {}
         } else {
             reader.read_to_end(&mut bytes)?;
         }
+
         let value: Value = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
         if code < 400 {
             return Ok((value, head.warned));
         }
+
         let message = value["message"]
             .as_str()
             .map_or_else(|| String::from_utf8_lossy(&bytes).into_owned(), String::from);
+
         Err(HttpError::Refused { code, message })
     }
 
@@ -146,12 +154,14 @@ impl Api {
 fn read_chunk(reader: &mut impl BufRead, bytes: &mut Vec<u8>) -> Result<bool, HttpError> {
     let mut line = String::new();
     reader.read_line(&mut line)?;
+
     let length = usize::from_str_radix(line.trim(), 16).map_err(|_| HttpError::Nonsense(line.clone()))?;
     let start = bytes.len();
     bytes.resize(start + length, 0);
     reader.read_exact(&mut bytes[start..])?;
     line.clear();
     reader.read_line(&mut line)?;
+
     Ok(length > 0)
 }
 
@@ -170,6 +180,7 @@ impl Iterator for Events {
                 let line: Vec<u8> = self.waiting.drain(..=at).collect();
                 return serde_json::from_slice(&line).ok();
             }
+
             if !read_chunk(&mut self.reader, &mut self.waiting).ok()? {
                 return None;
             }

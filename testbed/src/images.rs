@@ -83,6 +83,7 @@ pub fn cache() -> PathBuf {
             .find(|root| root.join("testbed/Cargo.toml").is_file())
             .map(|root| root.join(".cache"))
     };
+
     let variable = |name| std::env::var_os(name).map(PathBuf::from);
     variable("SKEIN_CACHE")
         .or_else(|| checkout(std::env::current_exe().ok()?))
@@ -97,10 +98,12 @@ pub fn ensure(cache: &Path) -> Result<Images, ImageError> {
     let directory = directory.canonicalize().map_err(|e| at(&directory, e))?;
     let [web, redis] = ["web.tar", "redis.tar"].map(|name| directory.join(name));
     let begun = clock::now();
+
     let missing = !web.exists() || !redis.exists();
     if missing {
         build(&directory, &web, &redis)?;
     }
+
     Ok(Images {
         flavor: Flavor::Debian,
         directory,
@@ -137,6 +140,7 @@ fn key() -> String {
 fn build(directory: &Path, web: &Path, redis: &Path) -> Result<(), ImageError> {
     let mirror = mirror::of_this_machine(SUITE)?;
     let base_file = directory.join("base.layer");
+
     let base = root::with_debian(&directory.join("root"), SUITE, PACKAGES, &mirror, |root| {
         let entries = layer::entries(root).map_err(|e| at(root, e))?;
         Layer::write(&base_file, &entries).map_err(|e| at(&base_file, e))
@@ -147,6 +151,7 @@ fn build(directory: &Path, web: &Path, redis: &Path) -> Result<(), ImageError> {
         archive::write(archive, &image, &[&base, &own]).map_err(|e| at(archive, e))?;
         fs::remove_file(&file).map_err(|e| at(&file, e))?;
     }
+
     fs::remove_file(&base_file).map_err(|e| at(&base_file, e))
 }
 
@@ -170,6 +175,7 @@ fn redis_image() -> Image {
         "--appendonly",
         "yes",
     ];
+
     Image {
         name: Flavor::Debian.store_image(),
         files: vec![Entry::directory("data")],

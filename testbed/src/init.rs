@@ -52,6 +52,7 @@ pub fn main(setup: &str) -> io::Result<()> {
     let mut signals = SigSet::empty();
     signals.add(Signal::SIGCHLD);
     signals.thread_block()?;
+
     let children = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
     let made = serde_json::from_str::<Setup>(setup).map_err(|e| e.to_string()).and_then(|setup| {
         root::build(&setup).map_err(|e| e.to_string())?;
@@ -60,6 +61,7 @@ pub fn main(setup: &str) -> io::Result<()> {
     if let Err(reason) = made {
         return wire::send(control.as_fd(), &Report::Failed { reason }, &[]);
     }
+
     wire::send(control.as_fd(), &Report::Ready, &[])?;
     serve(control.as_fd(), &children)
 }
@@ -68,11 +70,13 @@ pub fn main(setup: &str) -> io::Result<()> {
 pub fn echo(address: &str) -> io::Result<()> {
     let listener = std::net::TcpListener::bind(address)?;
     println!("listening");
+
     for stream in listener.incoming() {
         let mut stream = stream?;
         let mut back = stream.try_clone()?;
         clock::thread("echo", move || drop(io::copy(&mut stream, &mut back)))?;
     }
+
     Ok(())
 }
 
@@ -85,14 +89,18 @@ fn serve(control: BorrowedFd<'_>, children: &SignalFd) -> io::Result<()> {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
         }
+
         let ordered = fds[0].any().unwrap_or(true);
         while let Ok(Some(_)) = children.read_signal() {}
+
         for report in init.reap().into_iter().chain(init.restart_agent()) {
             wire::send(control, &report, &[])?;
         }
+
         if !ordered {
             continue;
         }
+
         let Some((order, fds)) = wire::recv(control)? else { return Ok(()) };
         if let Some(report) = init.obey(order, fds) {
             wire::send(control, &report, &[])?;
@@ -121,6 +129,7 @@ impl Init {
                         reason: "the agent is already running".to_owned(),
                     });
                 }
+
                 let agent = Agent { argv, env, log, restart, pid: None, restart_at: None };
                 Some(self.agent.insert(agent).start())
             }
@@ -130,6 +139,7 @@ impl Init {
                     agent.restart = false;
                     agent.restart_at = None;
                 }
+
                 signal_one(agent.pid, signal);
                 None
             }
@@ -140,6 +150,7 @@ impl Init {
         let Ok([input, output, error]) = <[OwnedFd; 3]>::try_from(fds) else {
             return Report::NotStarted { id, reason: "a command needs three descriptors".to_owned() };
         };
+
         match spawn(argv, env, input.into(), output.into(), error.into()) {
             Ok(pid) => {
                 self.commands.insert(id, pid);
@@ -169,6 +180,7 @@ impl Init {
             agent.restart_at = agent.restart.then(|| clock::now() + RESTART_AFTER);
             return Some(Report::AgentExited { pid: pid.as_raw(), end });
         }
+
         let id = self.commands.iter().find(|(_, running)| **running == pid).map(|(id, _)| *id)?;
         self.commands.remove(&id);
         Some(Report::Exited { id, end })
@@ -208,6 +220,7 @@ fn spawn(
     command.args(args).env_clear().envs(ENVIRONMENT).envs(env.iter().cloned()).current_dir("/");
     command.stdin(input).stdout(output).stderr(error).process_group(0);
     sys::no_blocked_signals(&mut command);
+
     let child = command.spawn()?;
     Ok(Pid::from_raw(child.id().cast_signed()))
 }

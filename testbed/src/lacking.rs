@@ -57,6 +57,7 @@ pub fn without_sync_once(what: Syncs, there: PathBuf, argv: &[String]) -> io::Er
             sys::let_go(listener, held)
         }
     };
+
     become_with(argv, || supervise(&[what.call()], decide))
 }
 
@@ -69,6 +70,7 @@ pub fn slow_sync(there: PathBuf, pause: Duration, argv: &[String]) -> io::Error 
         }
         sys::let_go(listener, held)
     };
+
     become_with(argv, || supervise(&[Syncs::Data.call()], decide))
 }
 
@@ -80,14 +82,17 @@ pub fn delay_syncs(file: PathBuf, argv: &[String]) -> io::Error {
         let Some(delay) = milliseconds.filter(|n| *n > 0).map(Duration::from_millis) else {
             return sys::let_go(listener, held);
         };
+
         let copy = listener.try_clone();
         let call = *held;
         let delayed = crate::clock::thread("testbed-sync", move || {
             std::thread::sleep(delay);
             let _ = copy.and_then(|listener| sys::let_go(&listener, &call));
         });
+
         delayed.map(drop).or_else(|_| sys::let_go(listener, held))
     };
+
     become_with(argv, || supervise(&[libc::SYS_fsync, libc::SYS_fdatasync], decide))
 }
 
@@ -130,6 +135,7 @@ fn become_with(argv: &[String], take_away: impl FnOnce() -> io::Result<()>) -> i
 fn supervise(numbers: &[libc::c_long], decide: impl Fn(&OwnedFd, &Held) -> io::Result<()>) -> io::Result<()> {
     let (mut from_us, mut to_supervisor) = io::pipe()?;
     let (mut ready, mut to_us) = io::pipe()?;
+
     let us = nix::unistd::getpid();
     let watched = sys::open_process(us)?;
     if sys::fork_child()? {
@@ -146,12 +152,15 @@ fn supervise(numbers: &[libc::c_long], decide: impl Fn(&OwnedFd, &Held) -> io::R
                 let _ = sys::held_call(&listener).and_then(|held| decide(&listener, &held));
             }
         }
+
         std::process::exit(0);
     }
+
     let listener = sys::hold_calls(numbers)?;
     // The pipe uses `write`, which the filter does not intercept.
     to_supervisor.write_all(&listener.as_raw_fd().to_le_bytes())?;
     drop(to_us);
+
     // Our descriptor is closed on exec, so wait until the supervisor has its copy.
     ready.read_exact(&mut [0])
 }
@@ -177,5 +186,6 @@ fn spoil(memory: &File, address: u64, length: usize, kind: &str) -> io::Result<(
     if let Some(at) = message[..count].windows(kind.len()).position(|window| window == kind) {
         memory.write_at(b"none.", address + at as u64 + 2)?;
     }
+
     Ok(())
 }

@@ -126,6 +126,7 @@ enum Subject {
 
 fn main() -> ExitCode {
     runtime::use_builtin_name_services();
+
     // A fault is also a line of a scenario, so `--directory` is added to it here.
     let matches = Testbed::command()
         .mut_subcommands(|command| {
@@ -136,6 +137,7 @@ fn main() -> ExitCode {
             }
         })
         .get_matches();
+
     let command = Testbed::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     match run(command, &matches) {
         Ok(code) => code,
@@ -193,6 +195,7 @@ fn run(command: Subject, matches: &clap::ArgMatches) -> io::Result<ExitCode> {
         Subject::DelaySyncs { file, command } => return Err(lacking::delay_syncs(file, &command)),
         Subject::Hold { directory } => hold(directory)?,
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -202,6 +205,7 @@ fn bench(only: Vec<String>) -> io::Result<()> {
         std::fs::create_dir_all(&directory)?;
         return bench::store::run(&directory, &only[1..]).map_err(io::Error::other);
     }
+
     let config = bench::BenchConfig { only, ..bench::BenchConfig::small(&directory)? };
     bench::run(&config).map_err(io::Error::other)
 }
@@ -213,6 +217,7 @@ fn hold(directory: PathBuf) -> io::Result<()> {
     let pids: Vec<String> =
         bed.hosts().iter().filter_map(|h| h.init_pid().ok()).map(|p| p.to_string()).collect();
     println!("{} {}", bed.run_id(), pids.join(" "));
+
     loop {
         std::thread::sleep(std::time::Duration::from_secs(60));
     }

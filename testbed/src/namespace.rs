@@ -60,15 +60,18 @@ pub fn tool(
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     sys::join_network(&mut command, namespace.try_clone_to_owned().map_err(missing)?);
+
     let mut child = command.spawn().map_err(missing)?;
     if let Some(mut input) = child.stdin.take() {
         // Ignore write errors: a tool that has already exited reports the reason on standard error.
         let _ = input.write_all(script.as_bytes());
     }
+
     let output = child.wait_with_output().map_err(missing)?;
     if output.status.success() {
         return Ok(());
     }
+
     let complaint = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     Err(ToolError::Refused { program, script: script.to_owned(), complaint })
 }

@@ -137,6 +137,7 @@ pub fn run(action: Action) -> io::Result<()> {
         }
         Action::Down(place) => place.down()?,
     }
+
     Ok(())
 }
 
@@ -150,6 +151,7 @@ pub fn inject(fault: Fault, place: &Place) -> io::Result<()> {
         (true, false) => println!("{description} {}", nodes.join(" ")),
         (false, _) => println!("{description}"),
     }
+
     Ok(())
 }
 
@@ -158,6 +160,7 @@ impl Place {
         if !nix::unistd::geteuid().is_root() {
             return Err(io::Error::other(format!("{} requires root: run it with sudo", program())));
         }
+
         let directory = self.directory.clone().unwrap_or_else(|| images::cache().join("cluster"));
         let of_run = directory.join(bed::RUN_SUBDIRECTORY);
         std::path::absolute(if bed::is_testbed(&of_run) { of_run } else { directory })
@@ -188,6 +191,7 @@ let down = self.hint("down");
                 None => format!("no cluster is running in {path}: start one with '{up}'"),
             })
         })?;
+
         protocol::send(&stream, request)?;
         protocol::receive::<Result<T, String>>(&mut BufReader::new(stream))?.map_err(io::Error::other)
     }
@@ -204,29 +208,37 @@ let down = self.hint("down");
 
         let mut owner = Command::new(std::env::current_exe()?);
         owner.args(["own", &serde_json::to_string(launch)?]);
+
         // It must not keep the caller's terminal or pipes open.
         owner.stdin(Stdio::piped()).stdout(Stdio::piped());
+
         // Only virtual machines report their progress. The init of a namespace node would inherit the pipe.
         let has_progress = launch.config.driver == DriverKind::Qemu;
         owner.stderr(if has_progress { Stdio::piped() } else { Stdio::null() });
         sys::fork_and_new_session(&mut owner);
+
         let mut owner = owner.spawn()?;
 
         let progress = owner.stderr.take().map(show_progress).transpose()?;
         let mut report = BufReader::new(owner.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?);
         if let Err(error) = protocol::receive::<Result<(), String>>(&mut report)? {
             owner.wait()?;
+
             // The owner's last messages may explain the error.
             if let Some(progress) = progress {
                 let _ = progress.join();
             }
             return Err(io::Error::other(error));
         }
+
         protocol::send(owner.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?, &())?;
+
         // The owner closes its output once it no longer depends on this process.
         report.skip_until(b'\n')?;
+
         let status: Status = self.ask(&Request::Status)?;
         print!("{status}");
+
         if !launch.bare {
             println!("\nThe cluster is ready. Next, as root:");
             println!("  export SKEIN_SOCKET={} && skein get nodes", status.socket.display());
@@ -234,9 +246,11 @@ let down = self.hint("down");
                 "  {} >kubeconfig && kubectl --kubeconfig kubeconfig get nodes",
                 self.hint("kubeconfig")
             );
+
             for w in ["shell host1", "kill leader", "heal --all", "down"].iter() {
                 println!("  {}", self.hint(w));
             }
+
             if !launch.config.allow_pulls {
                 println!(
                     "\nNodes cannot pull images unless you start the cluster with --allow-pulls. Use 'skein image load',\n\
@@ -244,6 +258,7 @@ let down = self.hint("down");
                 );
             }
         }
+
         Ok(())
     }
 
@@ -254,6 +269,7 @@ let down = self.hint("down");
             if let Some(init) = bed::init_of(&directory, &node) {
                 return Ok(cluster::shell_in(init, &node, &command));
             }
+
             if bed::owner_of(&directory).is_some() {
                 return Err(io::Error::other(format!(
                     "host {node} is not running in {}",
@@ -261,6 +277,7 @@ let down = self.hint("down");
                 )));
             }
         }
+
         self.ask(&Request::Shell { node, command })
     }
 
@@ -273,11 +290,13 @@ let down = self.hint("down");
                 || io::Error::other(format!("the cluster's process {pid} did not exit: kill it and retry"));
             clock::poll(Duration::from_secs(120), Duration::from_millis(10), gone).ok_or_else(late)?;
         }
+
         if bed::clean_up(&directory).map_err(io::Error::other)? {
             println!("The cluster is down. Its logs are in {}.", directory.display());
         } else {
             println!("No cluster is running in {}.", directory.display());
         }
+
         Ok(())
     }
 }

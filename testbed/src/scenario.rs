@@ -112,10 +112,12 @@ pub fn run(args: &RunArgs) -> ExitCode {
         Ok(scenario) => scenario,
         Err(error) => return invalid(error),
     };
+
     if args.check {
         terminal::print(&format!("{} is valid", args.file.display()));
         return ExitCode::SUCCESS;
     }
+
     let seed = args.seed.unwrap_or_else(|| u64::from(std::process::id()));
     conduct(&args.common, "run", &scenario, seed, |session| play::scenario(session, &scenario, seed))
 }
@@ -132,30 +134,37 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
             })
         }
     };
+
     let mut scenario = match scenario {
         Ok(scenario) => scenario,
         Err(code) => return code,
     };
     scenario.name = format!("Chaos ({})", scenario.name);
     scenario.nodes = args.nodes.map_or(scenario.nodes, usize::from);
+
     if scenario.nodes < 3 {
         return invalid("chaos needs at least three nodes: pass --nodes 3");
     }
+
     let seed = args.seed.unwrap_or_else(|| u64::from(std::process::id()));
     if let Some(count) = args.plan {
         terminal::print(&format!(
             "The plan for --seed {seed}. {{0}}, {{1}}, ... are an episode's nodes, and {{rest}} is all but {{0}}."
         ));
+
         for (number, episode) in (1..=count).zip(plan::Plan::new(seed, scenario.nodes)) {
             terminal::print(&format!("{number}. {episode}"));
         }
+
         return ExitCode::SUCCESS;
     }
+
     if args.file.is_some() {
         terminal::print(
             "The scenario's timeline and budgets are not used: see --max-outage and --max-total-outage.",
         );
     }
+
     // A virtual machine sets its clock from a hardware clock that counts whole seconds.
     let skew_ms = if matches!(args.common.driver, DriverKind::Qemu) { 2000 } else { 0 };
     let chaos = Chaos {
@@ -165,6 +174,7 @@ pub fn chaos(args: &ChaosArgs) -> ExitCode {
         sabotage: &args.sabotage,
         skew_ms,
     };
+
     conduct(&args.common, "chaos-run", &scenario, seed, |session| play::chaos(session, &scenario, &chaos))
 }
 
@@ -182,6 +192,7 @@ fn conduct(
 
     let directory = args.directory.clone().unwrap_or_else(|| crate::images::cache().join(default_directory));
     terminal::print(&format!("{}: starting {} nodes, seed {seed}", scenario.name, scenario.nodes));
+
     let mut session = match start(args, &directory, scenario.nodes) {
         Ok(session) => session,
         Err(error) => return invalid(error),
@@ -189,18 +200,22 @@ fn conduct(
     if session.is_interrupted() {
         return ExitCode::from(INTERRUPTED);
     }
+
     let directory = directory.canonicalize().unwrap_or(directory);
     let passed = play(&mut session)
         .and_then(|outcome| Ok(report(&session, &scenario.name, seed, outcome, &directory)?));
+
     if session.is_interrupted() {
         return ExitCode::from(INTERRUPTED);
     }
+
     if !matches!(passed, Ok(true)) {
         match keep_evidence(&session, &directory) {
             Ok(path) => terminal::print(&format!("logs: {}\nrepeat it with --seed {seed}", path.display())),
             Err(error) => eprintln!("cannot keep the logs: {error}"),
         }
     }
+
     passed.map_or_else(invalid, |passed| if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -210,14 +225,17 @@ fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, R
     if let Some(pid) = bed::owner_of(directory).or_else(|| bed::owner_of(&cluster)) {
         return Err(ClusterError::from(BedError::InUse(directory.to_owned(), pid)).into());
     }
+
     let results = RESULTS.map(|name| directory.join(name));
     if !bed::is_testbed(&cluster) && results.iter().any(|path| path.exists()) {
         return Err(ClusterError::from(BedError::Foreign(directory.to_owned())).into());
     }
+
     // A run that cannot start must not leave an earlier run's verdict for CI to read.
     for path in results.iter() {
         drop(fs::remove_file(path));
     }
+
     let config = ClusterConfig {
         nodes,
         directory: cluster,
@@ -225,6 +243,7 @@ fn start(args: &CommonArgs, directory: &Path, nodes: usize) -> Result<Session, R
         allow_pulls: args.allow_pulls,
         machines: args.machines.clone(),
     };
+
     Ok(Session::new(Cluster::start(&config)?, interrupted))
 }
 

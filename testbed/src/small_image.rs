@@ -27,6 +27,7 @@ fn header(size: u64, mode: u32, kind: tar::EntryType) -> tar::Header {
     header.set_uid(0);
     header.set_gid(0);
     header.set_entry_type(kind);
+
     header
 }
 
@@ -37,14 +38,17 @@ pub fn layer() -> io::Result<Vec<u8>> {
     for directory in ["bin/", "etc/", "tmp/", "proc/", "sys/", "dev/", "www/"] {
         tar.append_data(&mut header(0, 0o755, tar::EntryType::Directory), directory, io::empty())?;
     }
+
     tar.append_data(
         &mut header(busybox.len() as u64, 0o755, tar::EntryType::Regular),
         "bin/busybox",
         busybox.as_slice(),
     )?;
+
     for word in WORDS {
         tar.append_link(&mut header(0, 0o777, tar::EntryType::Symlink), format!("bin/{word}"), "busybox")?;
     }
+
     for (path, text) in [("etc/passwd", "root:x:0:0:root:/:/bin/sh\n"), ("www/index.html", "hello\n")] {
         tar.append_data(
             &mut header(text.len() as u64, 0o644, tar::EntryType::Regular),
@@ -52,6 +56,7 @@ pub fn layer() -> io::Result<Vec<u8>> {
             text.as_bytes(),
         )?;
     }
+
     tar.into_inner()
 }
 
@@ -72,13 +77,16 @@ pub fn archive_of(layer: &[u8], name: &str) -> io::Result<Vec<u8>> {
         "history": [{"created_by": "testbed"}],
     })
     .to_string();
+
     let manifest = json!({
         "schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
         "config": descriptor("config.v1+json", config.as_bytes()), "layers": [descriptor("layer.v1.tar", layer)],
     })
     .to_string();
+
     let mut entry = descriptor("manifest.v1+json", manifest.as_bytes());
     entry["annotations"] = json!({"org.opencontainers.image.ref.name": name});
+
     let index = json!({"schemaVersion": 2, "manifests": [entry]}).to_string();
     let mut tar = tar::Builder::new(Vec::new());
     let mut add = |path: &str, bytes: &[u8]| {
@@ -86,9 +94,11 @@ pub fn archive_of(layer: &[u8], name: &str) -> io::Result<Vec<u8>> {
     };
     add("oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)?;
     add("index.json", index.as_bytes())?;
+
     for blob in [layer, config.as_bytes(), manifest.as_bytes()] {
         add(&format!("blobs/sha256/{}", digest(blob)), blob)?;
     }
+
     tar.into_inner()
 }
 

@@ -51,7 +51,9 @@ pub fn create_tap(name: &str) -> io::Result<std::fs::File> {
     for (to, byte) in request.ifr_name.iter_mut().zip(name.bytes().take(libc::IFNAMSIZ - 1)) {
         *to = byte as libc::c_char;
     }
+
     request.ifr_ifru.ifru_flags = (libc::IFF_TAP | libc::IFF_NO_PI) as libc::c_short;
+
     // SAFETY: the kernel reads and writes only the struct, which outlives the call.
     let done = unsafe { libc::ioctl(tap.as_raw_fd(), libc::TUNSETIFF, &raw mut request) };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(tap) }
@@ -78,6 +80,7 @@ pub fn lack_sockets(family: i32, protocol: i32) -> io::Result<()> {
         step(ANSWER, 0, 0, refused),
         step(ANSWER, 0, 0, libc::SECCOMP_RET_ALLOW),
     ];
+
     filtered(filter)
 }
 
@@ -142,15 +145,19 @@ pub fn hold_calls(numbers: &[libc::c_long]) -> io::Result<OwnedFd> {
     for number in numbers {
         filter.extend([step(EQUAL, 0, 1, *number as u32), step(ANSWER, 0, 0, libc::SECCOMP_RET_USER_NOTIF)]);
     }
+
     filter.push(step(ANSWER, 0, 0, libc::SECCOMP_RET_ALLOW));
+
     // Root needs no `no_new_privs`, which containers would inherit.
     let is_root = nix::unistd::geteuid().is_root();
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
+
     // SAFETY: both calls take integers, and the second a pointer to a program that outlives it; the kernel copies it.
     let fd = unsafe {
         if !is_root && libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) != 0 {
             return Err(io::Error::last_os_error());
         }
+
         libc::syscall(
             libc::SYS_seccomp,
             libc::SECCOMP_SET_MODE_FILTER,
@@ -158,6 +165,7 @@ pub fn hold_calls(numbers: &[libc::c_long]) -> io::Result<OwnedFd> {
             &raw const program,
         )
     };
+
     // SAFETY: the kernel has just created the descriptor, and nothing else owns it.
     if fd < 0 { Err(io::Error::last_os_error()) } else { Ok(unsafe { OwnedFd::from_raw_fd(fd as RawFd) }) }
 }
@@ -176,6 +184,7 @@ nix::ioctl_readwrite!(notif_send, b'!', 1, libc::seccomp_notif_resp);
 /// Waits for an intercepted call. Returns false once no process uses the filter any more.
 pub fn has_held_call(listener: &OwnedFd) -> bool {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+
     loop {
         let mut wanted = [PollFd::new(listener.as_fd(), PollFlags::POLLIN)];
         match poll(&mut wanted, PollTimeout::NONE) {
@@ -189,8 +198,10 @@ pub fn has_held_call(listener: &OwnedFd) -> bool {
 /// Receives the next intercepted call.
 pub fn held_call(listener: &OwnedFd) -> io::Result<Held> {
     use std::os::fd::AsRawFd;
+
     // SAFETY: the struct has only integers, so all zeros is a valid value. The kernel requires it to be zeroed.
     let mut held: libc::seccomp_notif = unsafe { std::mem::zeroed() };
+
     // SAFETY: the kernel fills the struct, whose size matches the one encoded in the ioctl number.
     unsafe { notif_recv(listener.as_raw_fd(), &raw mut held) }?;
     Ok(Held { id: held.id, thread: held.pid, args: held.data.args })
@@ -208,6 +219,7 @@ pub fn refuse(listener: &OwnedFd, held: &Held, error: i32) -> io::Result<()> {
 
 fn answer(listener: &OwnedFd, held: &Held, error: i32, flags: u32) -> io::Result<()> {
     use std::os::fd::AsRawFd;
+
     let mut answer = libc::seccomp_notif_resp { id: held.id, val: 0, error, flags };
     // SAFETY: the kernel reads the struct, whose size matches the one encoded in the ioctl number.
     match unsafe { notif_send(listener.as_raw_fd(), &raw mut answer) } {
@@ -236,6 +248,7 @@ impl SharedPage {
         let file = std::fs::OpenOptions::new().read(true).write(true).open(path)?;
         let access = libc::PROT_READ | libc::PROT_WRITE;
         let anywhere = std::ptr::null_mut();
+
         // SAFETY: the kernel chooses the address, so no existing mapping is replaced.
         match unsafe { libc::mmap(anywhere, 1, access, libc::MAP_SHARED, file.as_raw_fd(), 0) } {
             libc::MAP_FAILED => Err(io::Error::last_os_error()),

@@ -88,17 +88,21 @@ pub fn recv<T: DeserializeOwned>(socket: BorrowedFd<'_>) -> io::Result<Option<(T
             Err(nix::errno::Errno::ECONNRESET) => return Ok(None),
             other => other?,
         };
+
         let mut fds = Vec::new();
         for control in message.cmsgs()? {
             if let ControlMessageOwned::ScmRights(raw) = control {
                 fds.extend(raw.into_iter().map(sys::adopt_fd));
             }
         }
+
         break (message.bytes, fds);
     };
+
     if length == 0 {
         return Ok(None);
     }
+
     let message = serde_json::from_slice(bytes.get(..length).unwrap_or_default())?;
     Ok(Some((message, fds)))
 }

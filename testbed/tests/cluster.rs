@@ -239,14 +239,17 @@ fn one_host_carries_on_through_kills_of_agent_and_host() {
     let world = World::of(1, "one");
     world.apply(0, &pod("p", "sleep 1000", "Always"));
     world.until("the pod runs", || world.phase(0, "p") == "Running");
+
     let before = world.get(0, "pod", "p");
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(nix::sys::signal::Signal::SIGKILL).unwrap();
     world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
     world.until("the API is back", || world.status(0).is_some_and(|status| status["leader"] == "host1"));
+
     let after = world.get(0, "pod", "p");
     let container = |pod: &serde_json::Value| pod["status"]["containerStatuses"][0].clone();
     assert_eq!(container(&before)["state"], container(&after)["state"], "the container never noticed");
+
     world.host(0).kill(Kind::Silent).unwrap();
     world.host(0).boot().unwrap();
     world.host(0).start_agent().unwrap();
@@ -269,6 +272,7 @@ fn a_machine_that_was_never_told_joins_nothing_and_errors_say_what_to_do() {
     assert!(
         refused(0, &["skein", "join", "10.77.0.12", "--token", "rubbish"]).contains("invalid join token")
     );
+
     world.run(0, &["skein", "init"]);
     let join = world.join_words(0);
     let other_cluster = format!("skein1.{}.{}", "0".repeat(64), "a".repeat(32));
@@ -276,6 +280,7 @@ fn a_machine_that_was_never_told_joins_nothing_and_errors_say_what_to_do() {
         refused(1, &["skein", "join", "10.77.0.11", "--token", &other_cluster])
             .contains("cannot verify the node at")
     );
+
     let secret_wrong = format!("{}x", &join[4][..join[4].len() - 1]);
     assert!(
         refused(1, &["skein", "join", "10.77.0.11", "--token", &secret_wrong])
@@ -289,8 +294,10 @@ fn a_machine_that_was_never_told_joins_nothing_and_errors_say_what_to_do() {
         refused(1, &["skein", "join", "10.77.0.11", "--token", &join[4], "--name", "host1"])
             .contains("is taken by another node")
     );
+
     let status = world.status(0).unwrap();
     assert_eq!(status["members"].as_array().unwrap().len(), 1, "nobody has joined: {status}");
+
     world.run(1, &["skein", "join", "10.77.0.11", "--token", &join[4]]);
     world.until("two members", || {
         world.status(1).is_some_and(|status| status["members"].as_array().map_or(0, Vec::len) == 2)
@@ -307,23 +314,29 @@ fn three_hosts_keep_state_through_the_loss_of_every_agent_at_once() {
     );
     let before = world.status(0).unwrap();
     assert_eq!(before["voters"].as_array().unwrap().len(), 3);
+
     let identities = |status: &serde_json::Value| -> Vec<(String, String)> {
         let members = status["members"].as_array().unwrap();
         let text = |member: &serde_json::Value, field: &str| member[field].to_string();
         members.iter().map(|member| (text(member, "name"), text(member, "id"))).collect()
     };
+
     let ids = identities(&before);
     assert!(ids.len() == 3 && ids.iter().all(|(_, id)| id != "null"), "{ids:?}");
+
     for host in 0..3 {
         world.host(host).kill_agent(nix::sys::signal::Signal::SIGKILL).unwrap();
     }
+
     world.until("a leader again", || world.status(2).is_some_and(|status| status["leader"].is_string()));
     for host in 0..3 {
         assert_eq!(world.get(host, "configmap", "c")["data"]["k"], "v", "read at host{}", host + 1);
     }
+
     let after = world.status(0).unwrap();
     assert_eq!(before["cluster"], after["cluster"]);
     assert_eq!(before["voters"], after["voters"]);
+
     for host in 0..3 {
         assert_eq!(identities(&world.status(host).unwrap()), ids, "as host{} knows them", host + 1);
     }
@@ -335,9 +348,11 @@ fn a_dead_machines_pods_run_elsewhere_and_it_cleans_up_when_it_returns() {
     world.load_image(0);
     world.apply(0, &app("web", 6));
     world.until("six pods run", || world.running(0, "web").len() == 6);
+
     let victim = world.follower();
     let name = world.host(victim).name().to_string();
     assert!(world.running(0, "web").contains(&name), "pods are spread over all hosts");
+
     world.host(victim).kill(Kind::Silent).unwrap();
     let witness = (0..3).find(|index| *index != victim).unwrap();
     world.until("six pods run on the other two", || {
@@ -346,12 +361,14 @@ fn a_dead_machines_pods_run_elsewhere_and_it_cleans_up_when_it_returns() {
     });
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();
+
     world.until("the machine is back", || {
         let status = world.status(witness);
         status.is_some_and(|status| {
             status["members"].as_array().unwrap().iter().all(|member| member["state"] == "alive")
         })
     });
+
     world.until("nothing of the old pods is left on it", || {
         let shims = world.host(victim).run(["sh", "-c", "ls /run/skein/pods 2>/dev/null | wc -l"]).unwrap();
         shims.stdout.trim() == "0"
@@ -366,6 +383,7 @@ pub fn services_names_and_node_ports_answer_from_everywhere(world: &World) {
         "spec": {"type": "NodePort", "selector": {"app": "served"}, "ports": [{"port": 80, "targetPort": 8080, "nodePort": 30080}]},
     }));
     world.until("three pods run", || world.running(0, "served").len() == 3);
+
     let name = world.pods(0, "served")[0].clone();
     world.until("the service answers by name inside a pod", || {
         let got = world.host(0).run([
@@ -379,18 +397,22 @@ pub fn services_names_and_node_ports_answer_from_everywhere(world: &World) {
             "-",
             "http://served.default.svc.cluster.local/",
         ]);
+
         got.is_ok_and(|got| got.stdout == "hello\n")
     });
+
     for host in 1..=3 {
         let address = format!("10.77.0.1{host}:30080");
         world.until("the node port answers from outside", || {
             world.http(&address).is_some_and(|text| text.ends_with("hello\n"))
         });
     }
+
     // Several times: some of its pods are here, some elsewhere.
     for _ in 0..9 {
         assert_eq!(world.run(0, &["curl", "-sm", "5", "http://localhost:30080/"]), "hello\n");
     }
+
     world.run(0, &["skein", "scale", "deployment/served", "--replicas", "0"]);
     world.until("without endpoints the connection is refused at once", || {
         let refused =
@@ -405,16 +427,19 @@ pub fn jobs_run_to_their_end_and_logs_and_exec_reach_across_hosts(world: &World)
         "spec": {"completions": 2, "parallelism": 2, "template": {"spec": {"restartPolicy": "Never", "containers": [
             {"name": "c", "image": "small:1", "command": ["sh", "-c", "echo one; echo two >&2"]}]}}},
     }));
+
     world.until("the job is complete", || {
         let job = world.get(0, "job", "count");
         job["status"]["succeeded"] == 2 && job["status"]["conditions"].to_string().contains("Complete")
     });
     let text = world.run(1, &["skein", "logs", "job/count"]);
     assert!(text.contains("one\n") && text.contains("two\n"), "{text}");
+
     let mut sleeper = pod("s", "sleep 1000", "Always");
     sleeper["spec"]["nodeName"] = json!("host2");
     world.apply(0, &sleeper);
     world.until("the pod runs", || world.phase(0, "s") == "Running");
+
     let echoed = world
         .host(0)
         .command(["skein", "exec", "-i", "s", "--", "cat"])
@@ -434,12 +459,15 @@ pub fn bad_input_is_answered_with_what_to_do(world: &World) {
             world.host(0).command(["skein", "apply", "-f", "-"]).stdin(document.to_string()).run().unwrap();
         format!("{}{}", output.stdout, output.stderr)
     };
+
     let mut wrong = pod("w", "true", "Always");
     wrong["spec"]["containers"][0]["ports"] = json!([{"containerPort": "http"}]);
     assert!(apply(&wrong).contains("spec.containers[0].ports[0].containerPort: expected an integer"));
+
     let mut unknown = pod("u", "true", "Always");
     unknown["spec"]["bogus"] = json!(1);
     assert!(apply(&unknown).contains("unknown field \"spec.bogus\""));
+
     let mut missing = pod("m", "true", "Always");
     missing["spec"]["containers"][0]["image"] = json!("nowhere:1");
     apply(&missing);
@@ -447,21 +475,25 @@ pub fn bad_input_is_answered_with_what_to_do(world: &World) {
         let text = world.run(0, &["skein", "describe", "pod", "m"]);
         text.contains("image nowhere:1 is not in this cluster")
     });
+
     let archive = testbed::small_image::archive().unwrap();
     let cut = world.host(0).srv_path().join("cut.tar");
     std::fs::write(&cut, &archive[..archive.len() / 2]).unwrap();
     let load = ["skein", "image", "load", "--name", "cut:1", "/srv/cut.tar"];
     assert!(world.fails(0, &load).contains("archive"));
+
     let mut damaged = archive.clone();
     let at = damaged.len() / 2;
     damaged[at] ^= 1;
     std::fs::write(&cut, &damaged).unwrap();
     assert!(world.fails(0, &load).contains("digest"));
+
     let images = world.run(0, &["skein", "image", "ls"]);
     assert!(
         images.contains("small:1") && !images.contains("cut:1"),
         "only the whole image is there: {images}"
     );
+
     let duplicate = world.api(0).post("/api/v1/namespaces/default/pods", &missing).unwrap_err().to_string();
     assert!(duplicate.contains("pods \"m\" already exists"), "{duplicate}");
 }
@@ -475,15 +507,19 @@ pub fn kubectl_works_unmodified(world: &World) {
             .collect();
         world.run(0, &line)
     };
+
     let manifest = world.host(0).srv_path().join("typed.json");
     std::fs::write(&manifest, app("typed", 2).to_string()).unwrap();
     assert_eq!(kubectl(&["apply", "-f", "/srv/typed.json"]).trim(), "deployment.apps/typed created");
     assert_eq!(kubectl(&["apply", "-f", "/srv/typed.json"]).trim(), "deployment.apps/typed unchanged");
+
     kubectl(&["rollout", "status", "deployment/typed", "--timeout=30s"]);
     assert!(kubectl(&["get", "pods", "-l", "app=typed", "-o", "wide"]).contains("Running"));
     assert!(kubectl(&["get", "deployment", "typed", "-o", "yaml"]).contains("readyReplicas: 2"));
+
     std::fs::write(&manifest, app("typed", 3).to_string()).unwrap();
     assert_eq!(kubectl(&["apply", "-f", "/srv/typed.json"]).trim(), "deployment.apps/typed configured");
+
     kubectl(&["scale", "deployment/typed", "--replicas=1"]);
     kubectl(&["rollout", "status", "deployment/typed", "--timeout=30s"]);
     world.until("one pod is left", || world.running(0, "typed").len() == 1);
@@ -492,6 +528,7 @@ pub fn kubectl_works_unmodified(world: &World) {
     assert!(kubectl(&["describe", "deployment", "typed"]).contains("NewReplicaSet:"));
     assert!(kubectl(&["describe", "node", "host1"]).contains("PodCIDR:"));
     assert!(kubectl(&["logs", &name]).contains("ready"));
+
     kubectl(&["delete", "deployment", "typed"]);
     world.until("its pods are gone too", || world.pods(0, "typed").is_empty());
     let nobody = world.host(0).run(["curl", "-ks", "https://10.77.0.12:6443/api/v1/nodes"]).unwrap();

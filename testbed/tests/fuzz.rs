@@ -46,9 +46,11 @@ fn judge(target: Target, bytes: &[u8]) -> Result<bool, String> {
     let judged = std::panic::catch_unwind(|| (target.2)(bytes));
     let claimed = sys::most_since(before);
     let taken = judged.map_err(|_| "a panic".to_string())??;
+
     if claimed > CLAIM + CLAIM_PER_BYTE * bytes.len() {
         return Err(format!("{claimed} bytes of memory for {} bytes of input", bytes.len()));
     }
+
     Ok(taken)
 }
 
@@ -72,6 +74,7 @@ fn fuzz(target: Target, limit: Limit, seed: u64) -> (u64, u64) {
         seeds().into_iter().chain(kept(name).into_iter().map(|(_, bytes)| bytes)).collect();
     let own = pool.len();
     assert!(own > 0, "{name} has no inputs to begin with");
+
     let began = spent();
     let mut tried = 0;
     let mut taken = 0;
@@ -79,14 +82,17 @@ fn fuzz(target: Target, limit: Limit, seed: u64) -> (u64, u64) {
         Limit::Inputs(count) => tried < count,
         Limit::Time(time) => spent() < began + time,
     };
+
     while goes_on(tried) {
         let mut bytes = pool[rng.random_range(0..pool.len())].clone();
         for _ in 0..rng.random_range(1..=4) {
             let other = &pool[rng.random_range(0..pool.len())];
             bytes = mutate::changed(&bytes, other, &mut rng);
         }
+
         bytes.truncate(LONGEST);
         tried += 1;
+
         match judge(target, &bytes) {
             Ok(true) => {
                 taken += 1;
@@ -106,6 +112,7 @@ fn fuzz(target: Target, limit: Limit, seed: u64) -> (u64, u64) {
             }
         }
     }
+
     (tried, taken)
 }
 
@@ -172,6 +179,7 @@ a_while! {
 fn every_decoder_has_its_test_and_takes_what_is_kept() {
     for target in all() {
         assert!(NAMES.contains(&target.0), "{} has no test here", target.0);
+
         for (file, bytes) in kept(target.0) {
             let judged = judge(target, &bytes);
             assert!(
@@ -316,6 +324,7 @@ fn readers(text: &str) -> Vec<&str> {
         let decodes = name.contains("decode") || name == "parse" || name.starts_with("from_backup");
         (decodes && takes.contains("[u8]") && !takes.contains("&mut [u8]")).then_some(name)
     });
+
     named.collect()
 }
 
@@ -336,6 +345,7 @@ fn sources() -> Vec<(String, String)> {
             .iter()
             .map(|of| root.join(of).join("src"))
             .collect();
+
     let mut files = Vec::new();
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(directory).unwrap() {
@@ -348,6 +358,7 @@ fn sources() -> Vec<(String, String)> {
             }
         }
     }
+
     files
 }
 
@@ -363,9 +374,11 @@ fn every_function_that_decodes_bytes_is_reached_by_a_target() {
                 Some((_, _, Ok(target))) => assert!(NAMES.contains(target), "no target {target}"),
                 None => unknown.push(format!("{file}: {name}")),
             }
+
             found.push((file.clone(), name.to_owned()));
         }
     }
+
     assert!(unknown.is_empty(), "give these a target, or say in READERS which one reaches them: {unknown:?}");
     let gone: Vec<_> = READERS
         .iter()
@@ -379,9 +392,11 @@ fn bytes_that_are_handed_to_others_decoders_are_reached_by_a_target() {
     let mut found: Vec<(String, usize)> =
         sources().into_iter().map(|(file, text)| (file, handed_on(&text))).filter(|row| row.1 > 0).collect();
     found.sort();
+
     let mut known: Vec<(String, usize)> = HANDED_ON.iter().map(|row| (row.0.to_owned(), row.1)).collect();
     known.sort();
     assert_eq!(found, known, "what is new wants a target, or a reason in HANDED_ON");
+
     let targets = HANDED_ON.iter().filter_map(|row| row.2.ok());
     for target in targets {
         assert!(NAMES.contains(&target), "no target {target}");
@@ -398,6 +413,7 @@ fn a_long_name_in_an_archive_or_a_layer_is_not_taken_into_memory() {
         header.set_size(100 << 20);
         header.set_cksum();
         archive.append(&header, std::io::repeat(b'a').take(100 << 20)).unwrap();
+
         let short = zstd::encode_all(archive.into_inner().unwrap().as_slice(), 1).unwrap();
         assert!(short.len() < 64 << 10, "{}", short.len());
         assert_eq!(judge(named("image-archive"), &short), Ok(false));
@@ -427,7 +443,9 @@ fn as_long_as_wanted() {
     let targets: Vec<Target> =
         all().into_iter().filter(|target| wanted.is_empty() || target.0 == wanted).collect();
     assert!(!targets.is_empty(), "no target {wanted}; there are {NAMES:?}");
+
     println!("seed {seed}");
+
     // Two threads, each target its share of the time.
     let share = Duration::from_millis(seconds * 1_000 * 2 / (targets.len() as u64).max(2));
     testbed::clock::threads(|scope| {
@@ -459,6 +477,7 @@ fn keep_todays_encodings() {
         let kept: Vec<Vec<u8>> = files.iter().map(|file| std::fs::read(file).unwrap()).collect();
         let generation = |file: &PathBuf| file.file_name()?.to_str()?.split('-').nth(1)?.parse::<u32>().ok();
         let next = files.iter().filter_map(generation).max().unwrap_or(0) + 1;
+
         for (n, bytes) in seeds().into_iter().enumerate() {
             if check(&bytes) == Ok(true) && !kept.contains(&bytes) {
                 std::fs::write(corpus(name).join(format!("seed-{next}-{n:02}")), bytes).unwrap();

@@ -163,16 +163,20 @@ spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
 fn every_fault_has_its_effect_on_a_cluster_that_is_used_from_the_machine() {
     let play = Playground::new();
     assert!(play.ok("up --nodes 3").contains("skein-testbed kill"));
+
     play.refuses("up", "already running");
     play.refuses("kill host9", "the nodes are host1, host2, host3");
     play.refuses("start host1", "already running");
+
     for step in [clients_use_forwards, partitions, bad_links, bad_disks, stops, power_cuts, membership] {
         step(&play);
     }
+
     let api = play.forward("api").unwrap();
     play.ok("down");
     assert!(TcpStream::connect(api).is_err());
     assert!(!play.path("cluster/host1/disk").exists() && play.path("cluster/host1/agent.log").exists());
+
     play.refuses("status", "no cluster is running");
 }
 
@@ -184,9 +188,11 @@ fn clients_use_forwards(play: &Playground) {
     std::fs::write(play.path("web.yaml"), WEB).unwrap();
     std::fs::write(play.path("kubeconfig"), play.ok("kubeconfig")).unwrap();
     ok(play.program("kubectl").args(["--kubeconfig", "kubeconfig", "apply", "-f", "web.yaml"]));
+
     for name in ["service default/web:80", "ingress http"] {
         until(name, || (play.get(&play.forward(name)?) == "hello").then_some(()));
     }
+
     assert_eq!(play.get(&play.ok("forward 80 --address 10.77.0.12 --local 0")), "hello");
     assert_eq!(play.on("outside", "kubectl get nodes -o name | wc -l"), "3");
     assert_eq!(play.on("host2", "hostname"), "host2");
@@ -205,6 +211,7 @@ fn partitions(play: &Playground) {
         assert_eq!(links(), expected, "{fault}");
         assert_eq!(play.status()["faults"][0], fault);
         assert!(play.pings("outside", "10.77.0.11"));
+
         play.ok("heal");
         until("the links", || (links() == [true; 3]).then_some(()));
     }
@@ -215,11 +222,13 @@ fn partitions(play: &Playground) {
     for node in ["host1", "host2"] {
         play.on(node, counter);
     }
+
     let requests = |node| play.on(node, "nft list table inet pings | grep counter");
     let before = (requests("host1"), requests("host2"));
     play.ok("partition --one-way host1 host2");
     assert!(!play.pings("host1", "host2") && !play.pings("host2", "host1"));
     assert!(requests("host1") != before.0 && requests("host2") == before.1);
+
     play.ok("heal");
 
     let connects = |port| {
@@ -229,14 +238,17 @@ fn partitions(play: &Playground) {
     until("TCP to pass", || connects(6443).then_some(()));
     play.ok("partition --port 6443/tcp host2");
     assert!(!connects(6443) && connects(80));
+
     play.ok("heal");
 }
 
 fn bad_links(play: &Playground) {
     let received = || play.on("outside", "ping -c200 -i0.002 -W1 10.77.0.12 | grep -c 'bytes from'");
     play.ok("loss host2 30%");
+
     // 49% of the round trips survive; these bounds are seven standard deviations away.
     assert!((48..148).contains(&received().parse::<u32>().unwrap()));
+
     play.ok("heal");
     assert_eq!(received(), "200");
 
@@ -246,13 +258,16 @@ fn bad_links(play: &Playground) {
     };
     play.ok("delay host2 200ms");
     assert!((200.0..400.0).contains(&fastest()));
+
     play.ok("reboot host2");
     assert!(fastest() >= 200.0, "the delay outlasts a reboot");
+
     until("TCP over the delayed link", || {
         (text(play.try_on("outside", "curl -s -m 5 10.77.0.12")) == "hello").then_some(())
     });
     play.ok("heal");
     assert!(fastest() < 100.0);
+
     play.wait_ready(3);
 }
 
@@ -303,18 +318,22 @@ fn stops(play: &Playground) {
     let leader = play.leader();
     progresses(&leader);
     assert_eq!(play.hit("pause leader"), leader);
+
     let before = ticks(&leader);
     let successor = play.leader();
     assert!(successor != leader && !play.pings(&successor, &leader));
     assert_eq!((ticks(&leader), play.state(&leader)), (before, "paused".into()));
+
     play.refuses(&format!("shell {leader} true"), "is paused");
     assert_eq!(play.hit("resume"), leader);
+
     progresses(&leader);
     play.wait_ready(3);
 
     let follower = play.hit("stop-agent follower");
     assert!(!play.try_on(&follower, "skein get nodes").status.success());
     assert_eq!(play.state(&follower), "agent-stopped");
+
     progresses(&follower);
     play.ok(&format!("start {follower}"));
     until("the agent", || play.try_on(&follower, "skein get nodes").status.success().then_some(()));
@@ -426,11 +445,14 @@ fn a_killed_owner_leaves_no_process_or_loop_device_and_down_removes_the_rest() {
     play.refuses("up --nodes 0", "1 to 80");
     play.ok("up --nodes 1");
     play.refuses("remove host1", "no other node");
+
     let init = testbed::bed::init_of(&play.path("cluster"), "host1").unwrap();
     play.ok("pause host1");
+
     let disk = play.path("cluster/host1/disk");
     let devices = || ok(Command::new("losetup").arg("--associated").arg(&disk));
     assert_ne!(devices(), "");
+
     ok(Command::new("sh").args(["-c", &format!("kill -KILL {}", play.status()["pid"])]));
     until("the node to end", || {
         (testbed::bed::process_start(init).is_none() && devices().is_empty()).then_some(())
@@ -438,6 +460,7 @@ fn a_killed_owner_leaves_no_process_or_loop_device_and_down_removes_the_rest() {
     play.refuses("status", "has died");
     play.ok("down");
     assert!(!disk.exists());
+
     play.refuses("status", "no cluster is running");
 }
 
@@ -452,6 +475,7 @@ fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
     let config =
         serde_json::json!({"architecture": architecture, "os": "linux", "config": {}, "rootfs": rootfs});
     let config = config.to_string().into_bytes();
+
     let describe = |kind: &str, bytes: &[u8]| serde_json::json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest(bytes), "size": bytes.len()});
     let kind = "application/vnd.oci.image.manifest.v1+json";
     let described = describe("config.v1+json", &config);
@@ -459,8 +483,10 @@ fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
     let manifest =
         serde_json::json!({"schemaVersion": 2, "mediaType": kind, "config": described, "layers": layers});
     let manifest = manifest.to_string().into_bytes();
+
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
+
     let (seen, heads) = std::sync::mpsc::channel();
     let serve = move || {
         for mut stream in listener.incoming().flatten() {
@@ -469,6 +495,7 @@ fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
             let body =
                 [&layer, &config].into_iter().find(|blob| head.contains(&digest(blob))).unwrap_or(&manifest);
             let status = if head.starts_with("CONNECT") { "403 Forbidden" } else { "200 OK" };
+
             let _ = seen.send(head);
             let length = body.len();
             let _ = write!(
@@ -478,6 +505,7 @@ fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
             let _ = stream.write_all(body);
         }
     };
+
     clock::thread("registry", serve).unwrap();
     (port, heads)
 }

@@ -45,9 +45,11 @@ fn testbed(name: &str, args: &[&str]) -> Run {
         .arg(&directory)
         .output()
         .unwrap();
+
     let report = fs::read_to_string(directory.join("report.json"))
         .map_or(Value::Null, |text| serde_json::from_str(&text).unwrap());
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+
     Run { code: output.status.code(), output: text, report, directory }
 }
 
@@ -91,6 +93,7 @@ fn sabotage_fails_every_checker_that_it_aims_at() {
         "convergence",
         "leaks",
     ];
+
     let run = testbed(
         "sabotage",
         &["chaos", "--minutes", "0.01", "--seed", "1", "--sabotage", &sabotaged.join(",")],
@@ -118,6 +121,7 @@ timeline:
 duration: 7s
 budget: 60s",
     );
+
     assert_eq!((run.code, run.checks("passed").len()), (Some(0), 10), "{}", run.output);
     assert_eq!((&run.report["version"], run.events("fault")), (&Value::from(1), 1));
     assert!(run.events("leader") >= 2, "{}", run.output);
@@ -141,6 +145,7 @@ timeline: [{at: 1s, do: kill host1}]
 duration: 2s
 budget: 2s",
     );
+
     assert_eq!((run.code, run.checks("failed")), (Some(1), vec!["budget:web"]), "{}", run.output);
     assert!(run.directory.join("evidence/host1.log").exists() && run.output.contains("--seed"));
 }
@@ -151,6 +156,7 @@ fn an_invalid_file_is_rejected_before_a_cluster_starts() {
     assert_eq!(run.code, Some(2));
     assert!(run.output.contains("scenario.yaml:4: unknown node 'host7'"), "{}", run.output);
     assert!(!run.directory.join("cluster").exists());
+
     let run = scenario("invalid", "probes: [{dns: web}]\nsetup: [skein get nodes, skein scael]\n");
     assert!(run.output.contains("scenario.yaml:3: unknown command 'skein scael'"), "{}", run.output);
 }
@@ -160,17 +166,21 @@ fn a_run_keeps_its_directory_to_itself_and_writes_a_report_when_it_is_interrupte
     let directory = directory("interrupted");
     let file = directory.join("scenario.yaml");
     fs::write(&file, "nodes: 1\nprobes: [{tcp: 'host1:6443'}]\nduration: 5m\n").unwrap();
+
     let mut command = Command::new(env!("CARGO_BIN_EXE_testbed"));
     command.arg("run").arg(&file).arg("--directory").arg(&directory).stdout(Stdio::piped());
+
     let mut first = command.spawn().unwrap();
     let mut lines = BufReader::new(first.stdout.take().unwrap()).lines().map(Result::unwrap);
     let has_started = lines.any(|line| line == "The timeline starts.");
     let second = testbed("interrupted", &["run", file.to_str().unwrap()]);
+
     kill(Pid::from_raw(first.id().cast_signed()), Signal::SIGINT).unwrap();
     let output = lines.collect::<Vec<_>>().join("\n");
     assert_eq!((has_started, first.wait().unwrap().code()), (true, Some(130)), "{output}");
     assert!(output.contains("was interrupted"), "{output}");
     assert!(fs::read_to_string(directory.join("report.html")).unwrap().contains(">interrupted<"));
+
     let down = testbed("interrupted", &["down"]);
     assert!(down.output.contains("The cluster is down"), "{}", down.output);
     assert!(second.code == Some(2) && second.output.contains(&first.id().to_string()), "{}", second.output);

@@ -31,6 +31,7 @@ fn all(view: &View, kind: &Kind) -> Vec<Object> {
 fn survey(view: &View) -> AccessStatus {
     let bindings = [all(view, ClusterRoleBinding::KIND), all(view, RoleBinding::KIND)].concat();
     let bindings = bindings.iter().filter(|binding| !is_default(binding));
+
     let is_labelled = |namespace: &&Object| {
         namespace
             .labels()
@@ -38,11 +39,13 @@ fn survey(view: &View) -> AccessStatus {
             .flatten()
             .any(|(key, _)| key.starts_with("pod-security.kubernetes.io/"))
     };
+
     let namespaces = all(view, Namespace::KIND);
     let roles = all(view, ClusterRole::KIND);
     let defaults = default_roles::all();
     let shadows =
         |role: &&Object| !is_default(role) && defaults.iter().any(|(_, other)| other.name() == role.name());
+
     AccessStatus {
         since: None,
         bindings: names(bindings),
@@ -62,6 +65,7 @@ fn names<'a>(objects: impl Iterator<Item = &'a Object>) -> Vec<String> {
         let more = format!("and {} more", names.len() - NAMED);
         names.splice(NAMED.., [more]);
     }
+
     names
 }
 
@@ -72,6 +76,7 @@ pub fn status(view: &View, now: Timestamp) -> Option<AccessStatus> {
         None if view.version() < features::ACCESS_CONTROL => survey(view),
         None => return None,
     };
+
     let is_recent = status.since.is_none_or(|since| now.as_second() - since.as_second() < SHOWN_S);
     (is_recent && !status.notes().is_empty()).then_some(status)
 }
@@ -81,18 +86,22 @@ pub async fn record(cluster: &Cluster, view: &View) -> bool {
     if view.get(KEY.as_bytes()).is_some() {
         return true;
     }
+
     let status =
         AccessStatus { since: Timestamp::from_second(clock::agreed().as_second()).ok(), ..survey(view) };
+
     let plan = TransactionBuilder::new().expect_absent(KEY).put(KEY, serde_json::json!(status).to_string());
     if cluster.store.transact(plan.build(), None).await.is_err() {
         return false;
     }
+
     let system = all(view, Namespace::KIND).into_iter().find(|namespace| namespace.name() == "kube-system");
     for (system, note) in
         system.iter().flat_map(|system| status.notes().into_iter().map(move |note| (system, note)))
     {
         Report::warning(Namespace::KIND, system, "AccessControlEnabled", &note).send_later(cluster);
     }
+
     true
 }
 
@@ -108,6 +117,7 @@ mod tests {
         let labels = json!({"metadata": {"labels": {"pod-security.kubernetes.io/warn": "baseline"}}});
         let mut objects: Vec<Object> = default_roles::all().into_iter().map(|(_, object)| object).collect();
         objects.retain(|object| object.name() != "view");
+
         objects.extend([
             object(Namespace::KIND, "", "a", labels),
             object(Namespace::KIND, "", "b", json!({})),
@@ -116,6 +126,7 @@ mod tests {
             role("", "view", &["get"], "", "pods"),
             binding("a", ("ClusterRole", "view"), ("User", "ann")),
         ]);
+
         let found = survey(&view(&objects));
         assert_eq!([found.quotas, found.limit_ranges], [["a/q"], ["b/l"]]);
         assert_eq!([found.bindings, found.namespaces, found.kept_roles], [["a/view-ann"], ["a"], ["view"]]);

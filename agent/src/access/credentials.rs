@@ -147,6 +147,7 @@ impl Certificate {
             user.uid = record.user_uid;
             user.groups = record.info.groups;
         }
+
         Some(user)
     }
 
@@ -204,6 +205,7 @@ mod tests {
         assert_eq!(certificate("a", "ann", false).user(&both).unwrap().groups, ["staff"]);
         assert_eq!(certificate("b", "ann", false).user(&both), None);
         assert_eq!(certificate("a", "bob", false).user(&both), None);
+
         let terminating = ann(json!({"uid": "1", "deletionTimestamp": "2026-01-01T00:00:00Z"}));
         for entries in [
             vec![first],
@@ -229,8 +231,10 @@ mod tests {
     fn a_new_record_clears_away_orphans_and_only_the_earliest_of_many_expired_ones() {
         let mut old = vec![record("live", "1", 50), record("expired", "1", 48), record("orphan", "0", 100)];
         old.extend((0..KEPT_EXPIRED).map(|number| record(&format!("kept{number}"), "1", 49)));
+
         let mut entries: Vec<_> = old.iter().map(stored).collect();
         entries.extend([ann(json!({"uid": "1"})), (key(LEGACY_CREDENTIALS), b"{}".into())]);
+
         let ops = record("new", "1", 100).store(&view(&entries)).build().ops;
         let deleted: Vec<&Op> = ops.iter().filter(|op| matches!(op, Op::Delete { .. })).collect();
         assert_eq!(

@@ -145,6 +145,7 @@ fn rules(rows: &[Row]) -> Vec<Rule> {
             Rule { verbs: words(verbs), api_groups: words(group), resources: words(what), ..Rule::default() }
         }
     };
+
     rows.iter().map(rule).collect()
 }
 
@@ -164,6 +165,7 @@ fn object(kind: &'static Kind, name: &str, fields: Value) -> (&'static Kind, Obj
     object.set(&["metadata", "name"], json!(name));
     object.set_label(LABEL.0, LABEL.1);
     object.set_annotation(AUTOUPDATE, "true");
+
     (kind, object)
 }
 
@@ -176,12 +178,14 @@ pub fn all() -> Vec<(&'static Kind, Object)> {
     {
         let part = json!({"metadata": {"labels": into(name)}, "rules": rules(rows)});
         all.push(object(ClusterRole::KIND, &format!("system:aggregate-to-{name}"), part));
+
         let whole = json!({
             "metadata": {"labels": part_of.map_or(json!({}), into)},
             "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": into(name)}]},
         });
         all.push(object(ClusterRole::KIND, name, whole));
     }
+
     for (name, groups, rows) in ROLES {
         all.push(object(ClusterRole::KIND, name, json!({"rules": rules(rows)})));
         let subjects: Vec<Value> =
@@ -190,11 +194,13 @@ pub fn all() -> Vec<(&'static Kind, Object)> {
             json!({"roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": name}, "subjects": subjects});
         all.extend((!groups.is_empty()).then(|| object(ClusterRoleBinding::KIND, name, binding)));
     }
+
     // Charts of API extensions and metrics proxies bind this role.
     let mut reader = rules(&[(READ, "", "configmaps")]);
     for rule in reader.iter_mut() {
         rule.resource_names = vec!["extension-apiserver-authentication".into()];
     }
+
     let reader = json!({"metadata": {"namespace": "kube-system"}, "rules": reader});
     all.push(object(Role::KIND, "extension-apiserver-authentication-reader", reader));
     all

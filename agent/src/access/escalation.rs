@@ -35,6 +35,7 @@ pub fn grant(
     if old.is_some_and(|old| without_lifecycle(old) == without_lifecycle(new)) {
         return Ok(None);
     }
+
     let may =
         |verb, kind, name| policy.allows(user, &Attributes::kind(verb, kind).named(new.namespace(), name));
     let granted = match kind.id() {
@@ -51,14 +52,17 @@ pub fn grant(
             if may("bind", binding.role_kind, &binding.role_name) {
                 return Ok(None);
             }
+
             let missing = || ApiError::NotFound {
                 resource: binding.role_kind.resource(),
                 name: binding.role_name.clone(),
             };
+
             policy.rules(&binding).ok_or_else(missing)?.clone()
         }
         _ => return Ok(None),
     };
+
     Ok(Some(Grant { granted, held: policy.rules_of(user, new.namespace()) }))
 }
 
@@ -75,6 +79,7 @@ impl Grant {
     pub fn check(&self, user: &User, kind: &Kind, name: &str) -> Result<(), ApiError> {
         let denied = |why| Err(ApiError::Denied { resource: kind.resource(), name: name.into(), why });
         let held: Vec<&Rule> = self.held.iter().flat_map(|rules| rules.iter()).collect();
+
         let size = self.granted.iter().map(Rule::size).fold(0, usize::saturating_add);
         if size.saturating_mul(held.len()) > MAX_COMPARISONS {
             let why = format!("the role has too many permissions ({size}) to compare with yours");
@@ -82,8 +87,10 @@ impl Grant {
                 "{why}: split it, or ask an administrator for the verbs escalate and bind"
             ));
         }
+
         let permissions = self.granted.iter().flat_map(Rule::permissions);
         let missing = permissions.filter(|wanted| !held.iter().any(|rule| rule.allows(wanted)));
+
         let mut missing: Vec<String> = missing.take(NAMED + 1).map(describe).collect();
         if missing.is_empty() {
             return Ok(());
@@ -91,6 +98,7 @@ impl Grant {
         if let Some(last) = missing.get_mut(NAMED) {
             *last = "and more".into();
         }
+
         denied(format!(
             "user {:?} cannot grant permissions that they do not hold: {}",
             user.name,
@@ -123,11 +131,13 @@ mod tests {
             binding("a", ("ClusterRole", "reader"), ann),
             binding("a", ("ClusterRole", extra.name()), ann),
         ]);
+
         let user = User::remote("ann", false);
         let kind = Kind::by_name(new.kind()).unwrap();
         let grant = grant(&policy, &user, kind, old, new);
         let checked =
             grant.and_then(|grant| grant.map_or(Ok(()), |grant| grant.check(&user, kind, new.name())));
+
         checked.map_or_else(|error| error.code_and_reason().0, |()| 200)
     }
 
@@ -137,6 +147,7 @@ mod tests {
         let bob = ("User", "bob");
         let mut aggregated = role("", "r", &[], "", "pods");
         aggregated.0["aggregationRule"] = json!({"clusterRoleSelectors": [{}]});
+
         for (new, code) in [
             (role("a", "r", &["get"], "", "pods"), 200),
             (role("a", "r", &["get", "delete"], "", "pods"), 403),
@@ -164,9 +175,11 @@ mod tests {
         let bind = extra("bind", "clusterroles");
         assert_eq!([status(&escalate, None, &strong), status(&escalate, None, &bound)], [200, 403]);
         assert_eq!([status(&bind, None, &strong), status(&bind, None, &bound)], [403, 200]);
+
         let mut changed = strong.clone();
         changed.set(&["metadata", "finalizers"], json!(["a.example/b"]));
         assert_eq!(status(&bind, Some(&strong), &changed), 200);
+
         changed.set_label("a", "b");
         assert_eq!(status(&bind, Some(&strong), &changed), 403, "a label can select a role for aggregation");
     }
@@ -177,6 +190,7 @@ mod tests {
         let mut huge = role("a", "r", &[], "", "");
         huge.0["rules"] = json!([{"verbs": many, "apiGroups": many, "resources": many}]);
         assert_eq!(status(&role("", "extra", &["*"], "*", "*"), None, &huge), 200, "it includes escalate");
+
         let numbers: Vec<&str> = many.iter().map(String::as_str).collect();
         assert_eq!(status(&role("", "extra", &numbers, "*", "*"), None, &huge), 403);
     }

@@ -32,6 +32,7 @@ pub async fn run(cluster: &Cluster) {
             let writes = plan(&view).into_iter().map(|(key, object)| write(cluster, &view, key, object));
             is_done &= futures_util::future::join_all(writes).await.into_iter().all(|written| written);
         }
+
         if !is_done {
             let _ = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changes.changed()).await;
         } else if changes.changed().await.is_err() {
@@ -45,16 +46,19 @@ async fn write(cluster: &Cluster, view: &View, key: String, mut object: Object) 
         object.edit_meta().uid().set(&clock::uuid());
         object.edit_meta().creation_timestamp().set(&duration::rfc3339(clock::agreed()));
     }
+
     let stored = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
     if let Some((old, kind)) = stored.zip(Kind::of(object.api_version(), object.kind())) {
         api::managed::system::record(kind, &old, &mut object, clock::agreed());
     }
+
     let plan =
         TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes())).put(&key, object.to_vec());
     let written = cluster.store.transact(plan.build(), None).await;
     if let Err(TransactError::Refused(why)) = &written {
         warn!(key, why, "cannot update a default or aggregated role");
     }
+
     written.is_ok()
 }
 
@@ -63,6 +67,7 @@ fn plan(view: &View) -> BTreeMap<String, Object> {
     let stored = |key: &str| Some(decode_object(view.get(key.as_bytes())?).ok()?.without_resource_version());
     let key_of = |kind: &Kind, object: &Object| keys::object(kind, object.namespace(), object.name());
     let roles = keys::prefix(ClusterRole::KIND, None);
+
     let all = view.prefix(roles.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
     let mut wanted: BTreeMap<String, Object> =
         all.map(|role| (key_of(ClusterRole::KIND, &role), role.without_resource_version())).collect();
@@ -72,16 +77,19 @@ fn plan(view: &View) -> BTreeMap<String, Object> {
         if kind.id() == ClusterRoleBinding::ID && !wanted.get(&role).is_some_and(is_default) {
             continue;
         }
+
         let key = key_of(kind, &default);
         let object = stored(&key).map_or_else(|| default.clone(), |stored| completed(stored, &default));
         wanted.insert(key, object);
     }
+
     let cluster_roles: Vec<_> = wanted.iter().filter(|(key, _)| key.starts_with(&roles)).collect();
     for (key, rules) in aggregate(&cluster_roles) {
         if let Some(role) = wanted.get_mut(&key).filter(|role| Rule::all_of(role) != rules) {
             role.set(&["rules"], json!(rules));
         }
     }
+
     wanted.retain(|key, object| stored(key).as_ref() != Some(object));
     wanted
 }
@@ -91,6 +99,7 @@ fn completed(mut stored: Object, default: &Object) -> Object {
     if !is_default(&stored) || stored.annotation(AUTOUPDATE) == Some("false") {
         return stored;
     }
+
     for path in [&["rules"][..], &["subjects"], &["aggregationRule", "clusterRoleSelectors"]] {
         let pointer = format!("/{}", path.join("/"));
         let has = stored.list(&pointer).to_vec();
@@ -100,9 +109,11 @@ fn completed(mut stored: Object, default: &Object) -> Object {
             stored.set(path, json!([has, lacks].concat()));
         }
     }
+
     for (label, value) in default.labels().into_iter().flatten() {
         stored.set(&["metadata", "labels", label], value.clone());
     }
+
     stored
 }
 
@@ -117,6 +128,7 @@ fn aggregate(roles: &[(&String, &Object)]) -> Vec<(String, Vec<Rule>)> {
         let matches = |at: &usize| selectors.iter().any(|selector| selector.matches(roles[*at].1.labels()));
         Some((0..roles.len()).filter(matches).collect())
     };
+
     let parts: Vec<Option<Vec<usize>>> = roles.iter().map(|(_, role)| selected(role)).collect();
     let aggregated = (0..roles.len()).filter(|at| parts[*at].is_some()).map(|start| {
         let mut reached = BTreeSet::new();
@@ -124,11 +136,14 @@ fn aggregate(roles: &[(&String, &Object)]) -> Vec<(String, Vec<Rule>)> {
         while let Some(at) = next.pop() {
             next.extend(parts[at].iter().flatten().filter(|part| reached.insert(**part)));
         }
+
         let plain = reached.into_iter().filter(|at| parts[*at].is_none());
         let mut seen = BTreeSet::new();
         let rules = plain.flat_map(|at| Rule::all_of(roles[at].1)).filter(|rule| seen.insert(rule.clone()));
+
         (roles[start].0.clone(), rules.collect())
     });
+
     aggregated.collect()
 }
 
@@ -144,6 +159,7 @@ mod tests {
             objects.retain(|old| (old.kind(), old.name()) != (new.kind(), new.name()));
             objects.push(new);
         }
+
         assert_eq!(plan(&view(&objects)), BTreeMap::new());
         objects
     }
@@ -158,6 +174,7 @@ mod tests {
     fn view_is_part_of_edit_which_is_part_of_admin() {
         let mut extension = role("", "widgets", &["get"], "a.example", "widgets");
         extension.set_label("rbac.authorization.k8s.io/aggregate-to-edit", "true");
+
         let objects = settled(vec![extension]);
         for (verb, group, resource, expected) in [
             ("list", "", "pods", [true, true, true]),
@@ -170,6 +187,7 @@ mod tests {
             let found = ["view", "edit", "admin"].map(|role| allows(&objects, role, verb, group, resource));
             assert_eq!(found, expected, "{verb} {resource}");
         }
+
         for (kind, object) in default_roles::all() {
             assert_eq!(api::validate::create(kind, &object), Ok(()));
         }
@@ -195,6 +213,7 @@ mod tests {
             role.set_annotation(AUTOUPDATE, if name == "cluster-admin" { "true" } else { "false" });
             role
         });
+
         let objects = settled([&emptied[..], std::slice::from_ref(&own)].concat());
         assert!(
             allows(&objects, "cluster-admin", "get", "", "pods")

@@ -37,6 +37,7 @@ impl Binding {
             "Role" if !namespace.is_empty() => Role::KIND,
             _ => return None,
         };
+
         let mut users = Vec::new();
         let mut groups = Vec::new();
         for subject in binding.subjects() {
@@ -50,11 +51,13 @@ impl Binding {
                 _ => {}
             }
         }
+
         let role_name = binding.role_ref().name();
         let role_key = keys::object(role_kind, namespace, role_name).into_bytes();
         let namespace = namespace.into();
         let name = object.name().into();
         let role_name = role_name.into();
+
         Some(Binding { namespace, name, role_kind, role_name, role_key, users, groups })
     }
 }
@@ -78,6 +81,7 @@ impl Index {
         for subject in subjects {
             let Some(namespaces) = self.0.get_mut(subject) else { continue };
             let Some(bindings) = namespaces.get_mut(&binding.namespace) else { continue };
+
             bindings.remove(&binding.name);
             if bindings.is_empty() {
                 namespaces.remove(&binding.namespace);
@@ -125,15 +129,18 @@ impl Policy {
         if self.revision.replace(view.revision()) == Some(view.revision()) {
             return;
         }
+
         for roles in self.roles.iter_mut() {
             roles.follow(view, |_, _, _| {});
         }
+
         for bindings in &mut self.bindings {
             bindings.follow(view, |_, old, new| {
                 if let Some(old) = old {
                     self.users.remove(&old.users, old);
                     self.groups.remove(&old.groups, old);
                 }
+
                 if let Some(new) = new {
                     self.users.insert(&new.users, new);
                     self.groups.insert(&new.groups, new);
@@ -231,6 +238,7 @@ pub(crate) mod tests {
             binding("", ("ClusterRole", "reader"), ("Group", "staff")),
             binding("", ("Role", "reader"), ("User", "eve")),
         ]);
+
         let ann = User::remote("ann", false);
         let bot = User::service_account("a", "bot");
         let staff = User::remote("bob", false).with_group("staff");

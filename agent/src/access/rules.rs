@@ -67,6 +67,7 @@ impl<'a> Attributes<'a> {
                 )
             }
         };
+
         let resource =
             if group.is_empty() { self.resource.into() } else { format!("{}.{group}", self.resource) };
         ApiError::Denied {
@@ -186,9 +187,11 @@ mod tests {
             let rule = Rule::deserialize(rule).unwrap();
             let wanted = Attributes::resource("get", "", wanted).named("n", name);
             assert_eq!(rule.allows(&wanted), allowed, "{rule:?} {wanted:?}");
+
             for other in [Attributes { verb: "list", ..wanted }, Attributes { group: "apps", ..wanted }] {
                 assert!(!rule.allows(&other), "{other:?}");
             }
+
             assert!(!rule.allows(&Attributes::url("get", "/pods")));
         }
     }

@@ -89,6 +89,7 @@ impl Manifest {
             volume.copy =
                 earlier.and_then(|earlier| earlier.copy.clone()).filter(|copy| exists(&copy.snapshot));
         }
+
         for (snapshot, blobs) in previous.blobs.iter().filter(|(snapshot, _)| exists(snapshot)) {
             let found: BTreeSet<Digest> = blobs.iter().copied().filter(|blob| missing.remove(blob)).collect();
             if !found.is_empty() {
@@ -154,6 +155,7 @@ pub fn newest_with<'a>(snapshots: &'a [Snapshot], clusters: &[String], claim: &s
         .filter(|snapshot| snapshot.tag("claim") == claim)
         .map(|copy| short(&copy.id))
         .collect();
+
     backups(snapshots).into_iter().rfind(|backup| {
         clusters.iter().any(|cluster| cluster == backup.tag("cluster"))
             && backup.values("uses").any(|used| copies.contains(used))
@@ -180,6 +182,7 @@ fn removal(
         kept.flat_map(|backup| backup.values("uses")).chain(in_use.iter().map(|id| short(id))).collect();
     let is_data = |snapshot: &Snapshot| [STATE, VOLUME, IMAGES].contains(&snapshot.tag("kind"));
     let data = snapshots.iter().filter(|one| is_data(one) && may_go(one) && !used.contains(short(&one.id)));
+
     Removal { data: data.map(|snapshot| snapshot.id.clone()).collect(), manifests }
 }
 
@@ -239,12 +242,14 @@ mod tests {
                 problem: (!has_volume).then(|| "its node is down".into()),
                 ..BackupVolume::default()
             };
+
             let contents =
                 BackupContents { id, cluster: cluster.into(), volumes: vec![volume], ..Default::default() };
             let mut manifest = Manifest { contents, state, ..Manifest::default() };
             manifest.take_over(&self.previous, &self.snapshots, &mut BTreeSet::new());
             self.add(format!("m{number}"), manifest.tags(0));
             self.previous = manifest;
+
             self.previous.result()
         }
 
@@ -264,10 +269,12 @@ mod tests {
     fn the_last_copy_of_a_volume_outlives_any_number_of_partial_backups() {
         let mut repository = Repository::default();
         assert_eq!(repository.back_up("a", 1, true), BackupResult::Complete);
+
         for number in 2..9 {
             assert_eq!(repository.back_up("a", number, false), BackupResult::Partial);
             assert_eq!(repository.retain("", 1, &[]), format!("v1 s{number} m{number}"));
         }
+
         assert_eq!(newest_with(&repository.snapshots, &["a".into()], "default/db").unwrap().id, "m8");
         repository.back_up("a", 9, true);
         assert_eq!(repository.retain("9", 1, &[]), "s9 v9 m9");
@@ -302,12 +309,14 @@ mod tests {
         repository.back_up("a", 5, true);
         repository.back_up("a", 6, true);
         assert_eq!(repository.retain("6", 1, &["v5".into()]), "v1 s2 m2 v3 x4 v5 s6 v6 m6");
+
         assert!(
             only_newest(&repository.snapshots)
                 .unwrap_err()
                 .to_string()
                 .contains("6 (cluster a), 2 (cluster b)")
         );
+
         assert!(newest_with(&repository.snapshots, &["c".into()], "default/db").is_none());
     }
 
@@ -324,6 +333,7 @@ mod tests {
         let mut repository = Repository::default();
         repository.back_up("a", 1, true);
         repository.back_up("a", 2, false);
+
         for (id, left) in [("1", "v1 s2 m2"), ("2", "")] {
             let removal = removal_of(&repository.snapshots, find(&repository.snapshots, id).unwrap(), &[]);
             assert_eq!(repository.apply(removal), left);
@@ -336,6 +346,7 @@ mod tests {
         let mut repository = Repository::default();
         repository.add("i1".into(), tags("a", "1", IMAGES));
         repository.previous.blobs = BTreeMap::from([("i1".into(), [a, b].into()), ("i2".into(), [c].into())]);
+
         let mut manifest = Manifest::default();
         let mut missing = BTreeSet::from([b, c]);
         manifest.take_over(&repository.previous, &repository.snapshots, &mut missing);

@@ -55,6 +55,7 @@ impl Tunnel {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let token = clock::uuid();
         let location = format!("rest:http://{}/{token}/", listener.local_addr()?);
+
         let task = clock::spawn(async move {
             let mut connections = FuturesUnordered::new();
             loop {
@@ -67,6 +68,7 @@ impl Tunnel {
                 }
             }
         });
+
         Ok(Tunnel { location, task })
     }
 }
@@ -74,16 +76,19 @@ impl Tunnel {
 async fn carry(cluster: &Cluster, to: NodeId, token: &str, mut stream: TcpStream) -> io::Result<()> {
     let mut start = [0; TOKEN_END];
     tokio::time::timeout(TOKEN_TIMEOUT, stream.read_exact(&mut start)).await??;
+
     let given = start.split(|byte| *byte == b'/').nth(1).unwrap_or_default();
     // Digests are compared, so that the time taken says nothing about the token.
     if images::Digest::of(given) != images::Digest::of(token.as_bytes()) {
         return Ok(());
     }
+
     stream.set_nodelay(true)?;
     let opened = cluster.mesh.open(to, Class::Bulk, &wire::Request::BackupDirectory).await;
     let (send, receive) = opened.map_err(io::Error::other)?;
     let mut remote = tokio::io::join(receive, send);
     remote.write_all(&start).await?;
+
     tokio::io::copy_bidirectional_with_sizes(&mut stream, &mut remote, CHUNK, CHUNK).await.map(drop)
 }
 
@@ -98,10 +103,12 @@ pub async fn serve(root: &Path, connection: impl AsyncRead + AsyncWrite + Unpin)
                 io::ErrorKind::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
             };
+
             warn!(%error, root = %root.display(), "a request to the backup repository failed");
             empty(code)
         }))
     });
+
     let _ =
         hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(connection), service).await;
 }
@@ -139,6 +146,7 @@ async fn answer(root: &Path, request: Request<Incoming>) -> io::Result<Answer> {
     let config = root.join("config");
     // Nothing may be written below a mount point whose disk is missing.
     tokio::fs::metadata(&config).await?;
+
     match (request.method().clone(), target(root, request.uri().path())) {
         (Method::GET | Method::HEAD, Some(Target::Config)) => download(&config, request).await,
         (Method::GET | Method::HEAD, Some(Target::File(path))) => download(&path, request).await,
@@ -181,6 +189,7 @@ fn list(directory: &Path) -> io::Result<Vec<u8>> {
             }
         }
     }
+
     json.push(b']');
     Ok(json)
 }
@@ -199,17 +208,20 @@ async fn download(path: &Path, request: Request<Incoming>) -> io::Result<Answer>
     let Some((first, end)) = wanted.map_or(Some((0, size)), |header| range(header, size)) else {
         return Ok(empty(StatusCode::RANGE_NOT_SATISFIABLE));
     };
+
     file.seek(SeekFrom::Start(first)).await?;
     let chunks = stream::try_unfold(file.take(end - first), |mut file| async move {
         let mut chunk = Vec::with_capacity(CHUNK);
         let count = file.read_buf(&mut chunk).await?;
         Ok::<_, io::Error>((count > 0).then(|| (Frame::data(Bytes::from(chunk)), file)))
     });
+
     let mut answer = Response::builder().header(CONTENT_LENGTH, end - first);
     if end - first < size {
         let part = format!("bytes {first}-{}/{size}", end - 1);
         answer = answer.status(StatusCode::PARTIAL_CONTENT).header(CONTENT_RANGE, part);
     }
+
     answer.body(BodyExt::boxed_unsync(StreamBody::new(chunks))).map_err(io::Error::other)
 }
 
@@ -217,21 +229,26 @@ async fn download(path: &Path, request: Request<Incoming>) -> io::Result<Answer>
 async fn upload(path: PathBuf, mut body: Incoming) -> io::Result<Answer> {
     let parent = path.parent().unwrap_or(&path).to_path_buf();
     tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(&parent).await?;
+
     let within = parent.clone();
     let (file, temporary) =
         clock::blocking(move || tempfile::NamedTempFile::new_in(within)).await??.into_parts();
+
     let mut file = tokio::io::BufWriter::with_capacity(4 * CHUNK, tokio::fs::File::from_std(file));
     while let Some(frame) = body.frame().await {
         if let Some(bytes) = frame.map_err(io::Error::other)?.data_ref() {
             file.write_all(bytes).await?;
         }
     }
+
     file.flush().await?;
     file.get_ref().sync_all().await?;
+
     let publish = move || {
         temporary.persist(path)?;
         std::fs::File::open(parent)?.sync_all()
     };
+
     clock::blocking(publish).await?.map(|()| empty(StatusCode::OK))
 }
 
@@ -247,6 +264,7 @@ mod tests {
         assert_eq!(named("locks/"), Some(Target::List("/r/locks".into())));
         assert_eq!(named(&format!("data/{id}")), Some(Target::File(format!("/r/data/ab/{id}").into())));
         assert_eq!(named(&format!("keys/{id}")), Some(Target::File(format!("/r/keys/{id}").into())));
+
         for path in
             ["", "../", "keys/..", "keys/../../x", "data/a", &format!("../{id}"), &format!("keys/{id}/")]
         {
@@ -260,6 +278,7 @@ mod tests {
         assert_eq!(range("bytes=2-4", 10), Some((2, 5)));
         assert_eq!(range("bytes=2-18446744073709551615", 10), Some((2, 10)));
         assert_eq!(range("bytes=0-", 0), Some((0, 0)));
+
         for header in ["bytes=10-", "bytes=4-2", "bytes=-", "2-4"] {
             assert_eq!(range(header, 10), None, "{header}");
         }

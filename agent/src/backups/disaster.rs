@@ -56,6 +56,7 @@ pub async fn fetch(config: &Config, request: ClusterRestore, state: &Path) -> Re
     };
     let manifest = super::manifest(&restic, backup).await?;
     on_disk(state.parent().unwrap_or(state), files::private_dir).await?;
+
     let keys = from_json(&Zeroizing::new(restic.split_file(&manifest.state, catalog::STATE, state).await?))?;
     Ok(Fetched { restic, repository: request.repository, manifest, keys })
 }
@@ -70,6 +71,7 @@ impl Fetched {
                 files::remove_tree(staging).and_then(|()| files::private_dir(staging))
             })
             .await?;
+
             let data = data.to_path_buf();
             let blobs = blobs.clone();
             let added = match self.restic.restore(snapshot, &staging).await {
@@ -79,9 +81,11 @@ impl Fetched {
                 }
                 Err(error) => Err(error),
             };
+
             on_disk(&staging, files::remove_tree).await?;
             warnings.extend(added?);
         }
+
         Ok(warnings)
     }
 
@@ -107,11 +111,13 @@ impl Fetched {
             let Some((parent, _)) = provisioned_path(&volume).and_then(|path| path.rsplit_once('/')) else {
                 continue;
             };
+
             let parent = parent.to_string();
             clear_move(&mut volume);
             pending::mark(&mut volume, &parent, cluster, copy);
             plan = plan.put(&keys::object(PersistentVolume::KIND, "", &listed.name), stored(volume));
         }
+
         let BackupRepository { location, credentials } = &self.repository;
         let schedule = Settings::of(view).map_or(settings::DEFAULT_SCHEDULE, |old| old.schedule);
         let new = Settings {
@@ -124,6 +130,7 @@ impl Fetched {
                 .saturating_add_unsigned(schedule.every_s.min(u32::MAX.into())),
             sealed: settings::seal(credentials, keys, super::nonce()),
         };
+
         plan.put(SETTINGS, json!(new).to_string())
     }
 }
@@ -153,5 +160,6 @@ fn add_blobs(data: &Path, from: &Path, blobs: &BTreeSet<Digest>) -> std::io::Res
         }
         files::remove_file(&path)?;
     }
+
     Ok(warnings)
 }

@@ -53,6 +53,7 @@ pub fn has_any(pod: &Object) -> bool {
 pub fn of(pod: &Object, phase: Phase) -> Result<Option<Hook>, String> {
     let [own, velero] = phase.annotations().map(|name| pod.annotation(&name));
     let Some(text) = own.or(velero) else { return Ok(None) };
+
     let option = |option: &str| match own {
         Some(_) => pod.annotation(&format!("skein.dev/backup-{option}")),
         None => pod.annotation(&phase.of_velero(option)),
@@ -62,11 +63,13 @@ pub fn of(pod: &Object, phase: Phase) -> Result<Option<Hook>, String> {
         _ if own.is_some() => vec!["sh".into(), "-c".into(), text.into()],
         _ => vec![text.into()],
     };
+
     let mut containers = Pod::of(pod).spec().containers().chain(Pod::of(pod).spec().init_containers());
     let wanted = option("container");
     let container = containers.find(|container| wanted.is_none_or(|name| name == container.name()));
     let container =
         container.ok_or_else(|| format!("the pod has no container {:.63}", wanted.unwrap_or("")))?;
+
     let timeout = match option("timeout").map(str::parse::<SignedDuration>) {
         None => Some(if own.is_some() { TIMEOUT } else { VELERO_TIMEOUT }),
         Some(parsed) => parsed.ok().and_then(|span| Duration::try_from(span).ok()),
@@ -78,6 +81,7 @@ pub fn of(pod: &Object, phase: Phase) -> Result<Option<Hook>, String> {
         Some("Continue") => true,
         Some(_) => return Err("its on-error must be Fail or Continue".into()),
     };
+
     Ok(Some(Hook { container: container.name().into(), command, timeout, may_fail }))
 }
 
@@ -101,6 +105,7 @@ mod tests {
         let own = pre(json!({"skein.dev/pre-backup": "[ -e a ] && b"})).unwrap().unwrap();
         let command = ["sh", "-c", "[ -e a ] && b"].map(String::from).into();
         assert_eq!(own, Hook { container: "first".into(), command, timeout: TIMEOUT, may_fail: false });
+
         let velero = pre(json!({
             "pre.hook.backup.velero.io/command": r#"["a", "b c"]"#, "pre.hook.backup.velero.io/container": "db",
             "pre.hook.backup.velero.io/timeout": "1m30s", "pre.hook.backup.velero.io/on-error": "Continue",

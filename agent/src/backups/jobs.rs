@@ -88,6 +88,7 @@ pub fn queue() -> (Queue, Orders) {
 pub async fn run(backups: Arc<Backups>, mut orders: Orders) {
     let recovering = backups.clone();
     clock::spawn(async move { recovering.recover().await });
+
     while let Some((job, mut reply)) = orders.0.recv().await {
         let backups = backups.clone();
         clock::spawn(async move {
@@ -134,6 +135,7 @@ impl Backups {
                 is_sent = true;
                 wire::read_frame::<Response>(&mut receive).await.ok()
             };
+
             let response = tokio::select! {
                 response = exchange => response,
                 () = lost(self.cluster.suspects.clone(), id) => None,
@@ -141,8 +143,10 @@ impl Backups {
             if response.is_none() && is_sent && matches!(job, Job::Volumes { .. } | Job::Blobs { .. }) {
                 self.has_abandoned.store(true, Ordering::Relaxed);
             }
+
             response.ok_or_else(unreachable)?
         };
+
         match response {
             Response::Usage(bytes) => from_json(&bytes),
             Response::Refused(why) => Err(BackupError::Remote(why)),
@@ -153,6 +157,7 @@ impl Backups {
     async fn respond(&self, job: Job) -> Response {
         let (reply, result) = oneshot::channel();
         let _ = self.jobs.0.send((job, reply));
+
         match result.await.unwrap_or_else(|_| Err("the agent is stopping".into())) {
             Ok(value) => Response::Usage(value.to_string().into_bytes()),
             Err(why) => Response::Refused(why),
@@ -168,6 +173,7 @@ impl Backups {
                 _ = send.stopped() => return,
             },
         };
+
         let _ = wire::write_frame(&mut send, &response).await;
         let _ = send.finish();
     }
@@ -207,6 +213,7 @@ impl Backups {
                 format!("skein manages {}: choose a directory outside it, on another disk", data.display());
             return Err(BackupError::Invalid(why));
         }
+
         let path = Path::new(&repository.location);
         if path.is_absolute()
             && let Some(why) = on_disk(path, |path| Ok(unsuitable(path))).await?
@@ -217,6 +224,7 @@ impl Backups {
                 self.cluster.name()
             )));
         }
+
         self.restic(repository, None).await?.open_or_create().await
     }
 
@@ -253,12 +261,15 @@ impl Backups {
             blobs.retain(|blob| store.link(blob, &links.join(blob.hex())).is_ok());
             Ok(blobs)
         };
+
         let blobs = on_disk(&links, link).await?;
         if blobs.is_empty() {
             return Ok(None);
         }
+
         let restic = self.open(&self.caught_up(revision).await?).await?;
         let tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::IMAGES);
+
         // A new link changes the file's ctime.
         Ok(Some((restic.save(&links, &tags, &["--ignore-ctime"]).await?, blobs)))
     }
@@ -274,10 +285,12 @@ impl Backups {
         let pods: Vec<Object> = group.pods.iter().filter_map(read).collect();
         let mut saved = SavedVolumes::default();
         let mut refusal = None::<String>;
+
         if !pods.is_empty() {
             let owed: Value = pods.iter().map(|pod| pod.0.clone()).collect();
             on_disk(&self.path(OWED_HOOKS), move |path| images::durable::write_json(path, &owed)).await?;
         }
+
         for pod in &pods {
             match self.hook(pod, Phase::Pre).await {
                 Ok(()) => {}
@@ -285,6 +298,7 @@ impl Backups {
                 Err((why, false)) => refusal = Some(why),
             }
         }
+
         for name in &group.volumes {
             let copy = match &refusal {
                 Some(why) => Err(why.clone()),
@@ -295,6 +309,7 @@ impl Backups {
             };
             saved.copies.insert(name.clone(), copy);
         }
+
         saved.warnings.extend(self.post_hooks(&pods).await);
         Ok(saved)
     }
@@ -312,11 +327,13 @@ impl Backups {
             (!volume.is_deleting() || volume.finalizers().len() > 1)
                 .then(|| (PathBuf::from(path), selection::label(&volume)))
         };
+
         let gone = || BackupError::Invalid("it was moved or deleted during the backup".into());
         let (path, claim) = here().ok_or_else(gone)?;
         let time = clock::agreed();
         let mut tags = catalog::tags(&self.cluster.identity.cluster, backup, catalog::VOLUME);
         tags.push(format!("claim={claim}"));
+
         let Saved { snapshot, bytes } = restic.save(&path, &tags, &[]).await?;
         // A directory that was being removed would give a copy that lacks files.
         here().filter(|(now, _)| *now == path).map(|_| VolumeCopy { snapshot, time, bytes }).ok_or_else(gone)
@@ -328,6 +345,7 @@ impl Backups {
         for pod in pods {
             failures.extend(self.hook(pod, Phase::Post).await.err().map(|(why, _)| why));
         }
+
         let _ = files::remove_file(&self.path(OWED_HOOKS));
         failures
     }
@@ -336,6 +354,7 @@ impl Backups {
     async fn hook(&self, pod: &Object, phase: Phase) -> Result<(), (String, bool)> {
         let Ok(uid) = PodUid::new(pod.uid()) else { return Ok(()) };
         let Some(state) = self.runtime.pod(&uid).await else { return Ok(()) };
+
         let failed = |why: String, may_fail| {
             let what =
                 format!("the {}-backup command of pod {}/{}", phase.as_str(), pod.namespace(), pod.name());
@@ -343,11 +362,13 @@ impl Backups {
             Report::warning(Pod::KIND, pod, "FailedBackupHook", &message).send_later(&self.cluster);
             (message, may_fail)
         };
+
         let Some(hook) = hooks::of(pod, phase).map_err(|why| failed(why, false))? else { return Ok(()) };
         let running = state.containers.iter().find(|one| {
             one.name.as_str() == hook.container && matches!(one.status, ContainerStatus::Running(_))
         });
         let Some(container) = running else { return Ok(()) };
+
         let command = probing::command(&self.runtime, &uid, &container.name, hook.command);
         let why = match tokio::time::timeout(hook.timeout, command).await {
             Ok(Ok((0, _))) => return Ok(()),
@@ -358,6 +379,7 @@ impl Backups {
             Ok(Err(why)) => why,
             Err(_) => format!("it did not end within {:?}", hook.timeout),
         };
+
         Err(failed(why, hook.may_fail))
     }
 }

@@ -59,6 +59,7 @@ pub async fn run(backups: Arc<Backups>) {
         for volume in volumes {
             has_failed |= !settle(&backups, volume.name()).await;
         }
+
         if has_failed {
             tokio::time::sleep(RETRY).await;
         } else if changes.changed().await.is_err() {
@@ -84,8 +85,10 @@ async fn settle(backups: &Backups, name: &str) -> bool {
     let Some(volume) = volume.filter(|volume| volume_node(volume) == Some(cluster.name())) else {
         return true;
     };
+
     let claim = selection::claim_of(&view, &volume);
     drop(view);
+
     if let Some((copy, path)) = of(&volume).zip(provisioned_path(&volume)) {
         let restored = restore(backups, name, &copy, Path::new(path)).await;
         let kind = PersistentVolumeClaim::KIND;
@@ -100,16 +103,19 @@ async fn settle(backups: &Backups, name: &str) -> bool {
                 claim.map(|claim| Report::warning(kind, &claim, "VolumeFailedRestore", &error.to_string()))
             }
         };
+
         Report::send_all(report.into_iter().collect(), cluster).await;
         if restored.is_err() {
             return false;
         }
     }
+
     let unmark = |volume: &Object| {
         let mut volume = volume.clone();
         volume.edit_meta().annotations().key(RESTORE_ANNOTATION).remove();
         Ok(volume)
     };
+
     let target = Target { kind: PersistentVolume::KIND, namespace: "", name };
     backups.objects.change(target, WriteOptions::default(), unmark).await.is_ok()
 }
@@ -119,6 +125,7 @@ async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) 
         let volume = selection::get(view, PersistentVolume::KIND, "", name);
         volume.is_none_or(|volume| provisioned_path(&volume).map(Path::new) != Some(path))
     };
+
     // An earlier agent may have published the volume without syncing the rename.
     match run_job(SyncFileSystem(path.into())).await {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -133,11 +140,13 @@ async fn restore(backups: &Backups, name: &str, copy: &VolumeCopy, path: &Path) 
         restic.restore(&copy.snapshot, &staging).await?;
         run_job(Publish { staging: staging.clone(), volume: path.into() }).await.map_err(at(path))
     };
+
     let result = tokio::select! {
         result = work => result,
         _ = changes.wait_for(is_abandoned) => Err(BackupError::Invalid("the volume was moved or deleted".into())),
     };
     let _ = run_job(Remove(staging)).await;
+
     result
 }
 
@@ -158,9 +167,11 @@ mod tests {
             "spec": {"local": {"path": "/v/pvc-1_x_db"}, "claimRef": {"namespace": "x", "name": "db"}},
         }));
         assert_eq!(of(&volume), None);
+
         mark(&mut volume, "/v/", "0123456789", VolumeCopy::default());
         assert_eq!(provisioned_path(&volume), Some("/v/pvc-1_x_db_01234567"));
         assert_eq!(of(&volume), Some(VolumeCopy::default()));
+
         volume.0["spec"]["local"]["path"] = json!("/v/pvc-1_moved");
         assert_eq!(of(&volume), None);
     }

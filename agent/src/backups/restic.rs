@@ -107,16 +107,19 @@ impl Restic {
     ) -> Result<Restic, BackupError> {
         let version = version(node).await?;
         let directory = data.join(DIRECTORY);
+
         let temporary = directory.join("tmp");
         for path in [&directory, &temporary] {
             images::files::private_dir(path).map_err(at(path))?;
         }
+
         let write = |pem: &String| {
             let file = tempfile::NamedTempFile::new_in(&temporary)?;
             std::fs::write(&file, pem).map(|()| file)
         };
         let ca = Some(&repository.credentials.ca_certificate).filter(|pem| !pem.is_empty());
         let ca_file = ca.map(write).transpose().map_err(at(&temporary))?;
+
         Ok(Restic {
             repository,
             tunnel,
@@ -133,11 +136,14 @@ impl Restic {
         let BackupRepository { location, credentials } = &self.repository;
         let mut command = Command::new(launcher[0]);
         command.args(&launcher[1..]).args(["--quiet", "--cleanup-cache"]);
+
         if let Some(file) = &self.ca_file {
             command.arg("--cacert").arg(file.path());
         }
+
         command.args(arguments).env_clear();
         command.envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
+
         let variables = [
             ("RESTIC_REPOSITORY", self.tunnel.as_ref().map_or(location, |tunnel| &tunnel.location).as_str()),
             ("RESTIC_PASSWORD", &credentials.password),
@@ -147,12 +153,14 @@ impl Restic {
             // restic's memory grows with its threads.
             ("GOMAXPROCS", "2"),
         ];
+
         command.envs(variables.into_iter().filter(|(_, value)| !value.is_empty()));
         command
             .env("RESTIC_CACHE_DIR", self.directory.join("cache"))
             .env("TMPDIR", self.directory.join("tmp"));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         sys::prepare(&mut command, format!("skein-{}", self.cluster));
+
         command
     }
 
@@ -184,6 +192,7 @@ impl Restic {
         else {
             return Err(failed("it has no pipes".into()));
         };
+
         // It would inherit the agent's protection from the OOM killer.
         let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
         let mut messages = Messages::default();
@@ -195,6 +204,7 @@ impl Restic {
             messages.add(&format!("no progress for {} s: is the repository reachable?", stall.as_secs()));
             return Err(failed(messages.text()));
         };
+
         let status = status.map_err(|error| failed(error.to_string()))?;
         let only_files_vanished = status.code() == Some(INCOMPLETE) && !messages.has_unreadable;
         let is_done = status.success() || (accept == Accept::VanishedFiles && only_files_vanished);
@@ -274,6 +284,7 @@ impl Restic {
             None => self.command(&arguments),
         };
         command.args(tags.iter().map(|tag| format!("--tag={tag}")));
+
         command
     }
 
@@ -302,13 +313,16 @@ impl Restic {
     ) -> Result<Saved, BackupError> {
         let mut command = self.backup(tags, None);
         command.args(["--stdin", "--stdin-filename", name]);
+
         let exchange = |mut input: ChildStdin, output| async move {
             for chunk in chunks {
                 input.write_all(&chunk).await?;
             }
+
             drop(input);
             read_all(output).await
         };
+
         summary(&self.run_with(command, STALL, Accept::OnlyComplete, exchange).await?)
     }
 
@@ -331,6 +345,7 @@ impl Restic {
             tokio::io::copy_buf(&mut output, &mut file).await?;
             file.flush().await.map(|()| line)
         };
+
         self.run_with(self.dump(snapshot, name), STALL, Accept::OnlyComplete, exchange).await
     }
 
@@ -388,6 +403,7 @@ async fn stalled(pid: u32, period: Duration) {
         let counters = text.lines().filter_map(|line| line.split_once("char: ")?.1.parse::<u64>().ok());
         Some(counters.sum::<u64>())
     };
+
     let mut before = 0;
     loop {
         tokio::time::sleep(period).await;
@@ -424,20 +440,24 @@ impl Messages {
             // Older versions report the error's number, newer ones its text.
             let number = error["Err"].as_i64().map(|number| io::Error::from_raw_os_error(number as i32));
             let why = text(&error["message"]).or(number.map(|error| error.to_string())).unwrap_or_default();
+
             let is_gone = why.ends_with("no such file or directory") || error["Err"] == nix::libc::ENOENT;
             if is_gone || json["during"] == "scan" {
                 return;
             }
+
             self.has_unreadable = true;
             format!("cannot read {}: {why}", text(&json["item"]).unwrap_or_default())
         } else {
             text(&json["message"]).unwrap_or_else(|| line.into())
         };
+
         // Older versions end some errors with a stack trace.
         let is_trace = line.starts_with(['\t'])
             || ["github.com/", "main.", "runtime."].iter().any(|start| line.starts_with(start));
         let line: String =
             line.trim().trim_start_matches("Fatal: ").replace('\n', " ").chars().take(400).collect();
+
         if !is_trace && !line.is_empty() && !self.lines.contains(&line) {
             self.lines.push_back(line);
             self.lines.drain(..self.lines.len().saturating_sub(LINES_KEPT));

@@ -59,8 +59,10 @@ impl Backups {
         if claims.is_empty() || (from.is_some() && claims.len() > 1) {
             return Err(BackupError::Invalid("name one volume with --from, and at least one without".into()));
         }
+
         let view = self.view().await?;
         let restic = self.open(&view).await?;
+
         let snapshots = restic.snapshots().await?;
         let mut result = VolumeRestoring::default();
         let mut origin = BTreeMap::new();
@@ -73,6 +75,7 @@ impl Backups {
                 None => catalog::newest_with(&snapshots, &self.lineage(&view), &label),
             };
             let source = source(&restic, found, &label).await?;
+
             let claim = selection::get(&view, PersistentVolumeClaim::KIND, &namespace, name);
             let is_bound = |claim: &Object| !PersistentVolumeClaim::of(claim).spec().volume_name().is_empty();
             let replaces = claim.as_ref().is_some_and(is_bound);
@@ -82,17 +85,21 @@ impl Backups {
                 let place = place(&view, node.as_deref(), &source)?;
                 new.push((new_objects(&source, claim.clone(), (&namespace, name), &place), claim.is_some()));
             }
+
             let Source { backup, copy, .. } = source;
             result.volumes.push(RestoringVolume { claim: name.clone(), backup, copy, replaces });
         }
+
         if !origin.is_empty() {
             let claims = origin.keys().cloned().collect();
             let request = MoveRequest { namespace, claims, node, dry_run, ..MoveRequest::default() };
             result.replacement = Some(mover.start(request, Some(json!(origin))).await?);
         }
+
         for (objects, has_claim) in new.into_iter().filter(|_| !dry_run) {
             self.create(objects, has_claim).await?;
         }
+
         Ok(result)
     }
 
@@ -110,6 +117,7 @@ impl Backups {
         let options = WriteOptions::default;
         let name = volume.name().to_string();
         objects.create(PersistentVolume::KIND, "", volume.0.into(), options()).await?;
+
         let kind = PersistentVolumeClaim::KIND;
         let namespace = claim.namespace();
         let bind = |claim: &Object| {
@@ -117,15 +125,18 @@ impl Backups {
             PersistentVolumeClaim::edit(&mut claim).spec().volume_name().set(&name);
             Ok(claim)
         };
+
         let bound = if has_claim {
             objects.change(Target { kind, namespace, name: claim.name() }, options(), bind).await.map(drop)
         } else {
             objects.create(kind, namespace, bind(&claim)?.0.into(), options()).await.map(drop)
         };
+
         if bound.is_err() {
             let target = Target { kind: PersistentVolume::KIND, namespace: "", name: &name };
             let _ = objects.delete(target, &DeleteOptions::default()).await;
         }
+
         Ok(bound?)
     }
 }
@@ -136,8 +147,10 @@ async fn source(restic: &Restic, backup: Option<&Snapshot>, label: &str) -> Resu
             format!("no backup of this cluster has a copy of the volume {label:.320}: see 'skein backup ls'");
         return Err(BackupError::Invalid(why));
     };
+
     let Manifest { contents, mut objects, .. } = super::manifest(restic, backup).await?;
     let copies = contents.volumes.into_iter().filter(|volume| volume.claim == label && volume.copy.is_some());
+
     // A released volume has the name of its former claim, which may have been created again.
     let found =
         copies.max_by_key(|volume| objects.get(&volume.name).is_some_and(|[_, claim]| claim.is_object()));
@@ -147,6 +160,7 @@ async fn source(restic: &Restic, backup: Option<&Snapshot>, label: &str) -> Resu
             format!("backup {id} has no copy of the volume {label:.320}: see 'skein backup inspect {id}'");
         return Err(BackupError::Invalid(why));
     };
+
     Ok(Source { backup: contents.id, node, copy, objects: objects.remove(&name).unwrap_or_default() })
 }
 
@@ -160,9 +174,11 @@ fn place(view: &View, wanted: Option<&str>, source: &Source) -> Result<(String, 
             "{name:.253} is not a ready node: choose another with --node"
         )));
     };
+
     let class = source.objects[0]["spec"]["storageClassName"].as_str().unwrap_or("");
     let class = selection::get(view, StorageClass::KIND, "", class);
     let of_class = class.and_then(|class| directory::of_class(StorageClass::of(&class)));
+
     Ok((name.into(), of_class.unwrap_or_else(|| default.into())))
 }
 
@@ -179,19 +195,23 @@ fn new_objects(
             "accessModes": old["spec"]["accessModes"], "storageClassName": old["spec"]["storageClassName"],
             "resources": {"requests": old["spec"]["capacity"]},
         });
+
         let mut metadata = json!({"namespace": namespace, "name": name});
         if old_claim["metadata"]["name"] == name {
             for field in ["labels", "annotations"] {
                 metadata[field] = old_claim["metadata"][field].clone();
             }
         }
+
         Object(
             json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}),
         )
     });
+
     let on_node =
         json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
     let id = clock::uuid();
+
     let wanted = &claim.0["spec"];
     let mut volume = Object(json!({
         "apiVersion": "v1", "kind": "PersistentVolume",
@@ -207,6 +227,7 @@ fn new_objects(
             "nodeAffinity": {"required": {"nodeSelectorTerms": [on_node]}},
         },
     }));
+
     pending::mark(&mut volume, parent, &id, source.copy.clone());
     [volume, claim]
 }

@@ -52,6 +52,7 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
             }
             continue;
         };
+
         let history = History::of(&view);
         let now = clock::agreed();
         let due = || settings.is_due(&history, now.as_second()).then(super::new_id);
@@ -62,6 +63,7 @@ pub async fn lead(backups: &Backups, epoch: Epoch) {
             let running = History { running: Some((id.clone(), now)), ..history.clone() };
             let is_started = record(backups, epoch, &view, running).await;
             drop(view);
+
             if is_started {
                 let is_over =
                     |view: &View| History::of(view).running.is_none_or(|(running, _)| running != id);
@@ -83,13 +85,16 @@ async fn record(backups: &Backups, epoch: Epoch, view: &View, history: History) 
     for key in [SETTINGS, HISTORY, REQUEST] {
         plan = plan.expect_unchanged(key, view.get(key.as_bytes()));
     }
+
     if history.running.is_some() {
         plan = plan.delete(REQUEST);
     }
+
     let store = &backups.cluster.store;
     if let Ok(revision) = store.transact(plan.build(), Some(epoch)).await {
         return store.at_least(revision).await.is_some();
     }
+
     tokio::time::sleep(timing::RETRY_PAUSE).await;
     false
 }
@@ -99,6 +104,7 @@ async fn finish(backups: &Backups, epoch: Epoch, run: BackupRun) {
         BackupResult::Complete => info!(id = run.id, warnings = ?run.warnings, "backup complete"),
         result => warn!(id = run.id, problems = ?run.problems, "backup {}", result.as_str()),
     }
+
     let has_abandoned = backups.has_abandoned.swap(false, Ordering::Relaxed);
     loop {
         let view = backups.cluster.store.view();
@@ -123,6 +129,7 @@ fn ended(id: String, started: Timestamp, saved: Result<Manifest, String>) -> Bac
         }
         lines
     });
+
     BackupRun { id, started, ended: clock::agreed(), result, problems, warnings }
 }
 
@@ -136,10 +143,12 @@ async fn attempt(backups: &Backups, id: &str, started: Timestamp) -> BackupRun {
         Err(error) => return ended(id.into(), started, Err(error.to_string())),
     };
     let saved = save(backups, &restic, id).await.map_err(|error| error.to_string());
+
     // Also after a failure, whose leftovers may be what fills the repository.
     let expired = expire(backups, &restic, id).await;
     let mut run = ended(id.into(), started, saved);
     run.warnings.extend(expired.err().map(|error| format!("old backups were not removed: {error}")));
+
     run
 }
 
@@ -147,9 +156,11 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
     let view = backups.view().await?;
     let cluster = &backups.cluster.identity.cluster;
     let time = clock::agreed();
+
     // After the view, so that they decrypt all that is in it.
     let keys = backups.objects.keys.data_keys().await?;
     let revision = view.revision().0;
+
     let read = view.clone();
     let stopped = |error: tokio::task::JoinError| BackupError::Invalid(error.to_string());
     let planned = clock::blocking(move || (selection::select(&read), images(&read))).await;
@@ -166,11 +177,14 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
         left_out,
         ..Default::default()
     };
+
     let mut manifest =
         Manifest { format: catalog::FORMAT, contents, state: state.snapshot, objects, ..Default::default() };
     save_volumes(backups, revision, groups, &mut manifest.contents).await;
+
     let mut missing = images.values().flatten().copied().collect();
     let mut bytes = state.bytes + save_blobs(backups, revision, &mut missing, &mut manifest).await;
+
     if !missing.is_empty() || manifest.result() == BackupResult::Partial {
         let snapshots = restic.snapshots().await?;
         if let Some(previous) =
@@ -179,13 +193,16 @@ async fn save(backups: &Backups, restic: &Restic, id: &str) -> Result<Manifest, 
             manifest.take_over(&super::manifest(restic, previous).await?, &snapshots, &mut missing);
         }
     }
+
     let contents = &mut manifest.contents;
     for (name, blobs) in images {
         let is_whole = blobs.iter().all(|blob| !missing.contains(blob));
         if is_whole { &mut contents.images } else { &mut contents.missing_images }.push(name);
     }
+
     bytes +=
         contents.volumes.iter().filter_map(|volume| volume.copy.as_ref()).map(|copy| copy.bytes).sum::<u64>();
+
     let text = std::iter::once(json!(manifest).to_string().into_bytes());
     restic.save_file(catalog::MANIFEST, text, &manifest.tags(bytes)).await?;
     Ok(manifest)
@@ -200,12 +217,14 @@ fn images(view: &View) -> BTreeMap<String, Vec<Digest>> {
         named.insert(spec.digest().to_string());
         images.extend(digests(&image).map(|blobs| (spec.reference().to_string(), blobs)));
     }
+
     for image in holds::all(view) {
         let digest = Image::of(&image).spec().digest();
         images.extend(
             digests(&image).filter(|_| !named.contains(digest)).map(|blobs| (digest.to_string(), blobs)),
         );
     }
+
     images
 }
 
@@ -220,10 +239,12 @@ async fn save_volumes(
         .into_iter()
         .map(|(node, groups)| save_node(backups, &slots, (&contents.id, revision), node, groups));
     let mut copies = BTreeMap::<String, Result<VolumeCopy, String>>::new();
+
     for saved in join_all(nodes).await {
         copies.extend(saved.copies);
         contents.warnings.extend(saved.warnings);
     }
+
     for volume in &mut contents.volumes {
         match copies.remove(&volume.name) {
             Some(Ok(copy)) => volume.copy = Some(copy),
@@ -250,6 +271,7 @@ async fn save_node(
         } else {
             backups.ask::<SavedVolumes>(&node, &job).await
         };
+
         match saved {
             Ok(saved) => {
                 all.copies.extend(saved.copies);
@@ -261,6 +283,7 @@ async fn save_node(
             }
         }
     }
+
     all
 }
 
@@ -273,8 +296,10 @@ async fn save_blobs(
 ) -> u64 {
     let mut members = backups.cluster.roster.all();
     let suspects = backups.cluster.suspects();
+
     // Always in the same order, so that a node finds its blobs unchanged in its previous snapshot.
     members.sort_by_key(|member| (suspects.contains(&member.node_id()), member.name.clone()));
+
     let mut bytes = 0;
     let mut failures = Vec::new();
     for member in members {
@@ -292,9 +317,11 @@ async fn save_blobs(
             }
         }
     }
+
     if !missing.is_empty() {
         manifest.contents.warnings.extend(failures);
     }
+
     bytes
 }
 
@@ -303,11 +330,13 @@ async fn expire(backups: &Backups, restic: &Restic, current: &str) -> Result<(),
     let snapshots = restic.snapshots_for_removal().await?;
     let view = backups.view().await?;
     let Some(in_use) = super::in_use(&view) else { return Ok(()) };
+
     let cluster = backups.cluster.identity.cluster.as_str();
     let keep = Settings::of(&view)?.schedule.keep;
     let may_prune = History::of(&view).may_prune(clock::agreed().as_second())
         && !backups.has_abandoned.load(Ordering::Relaxed);
     drop(view);
+
     // A node that was lost during this backup has left its lock.
     restic.unlock().await?;
     super::forget(restic, &catalog::retention(&snapshots, (cluster, current), keep, &in_use)).await?;

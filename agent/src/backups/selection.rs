@@ -76,6 +76,7 @@ fn wishes(view: &View) -> BTreeMap<String, Wishes> {
                 .extend(hooks::has_any(&pod).then(|| keys::object(Pod::KIND, pod.namespace(), pod.name())));
         }
     }
+
     wishes
 }
 
@@ -95,14 +96,17 @@ pub fn select(view: &View) -> Selection {
             selection.left_out.push(format!("{label}: it is not a directory that skein provisioned"));
             continue;
         };
+
         // Without the finalizer, it has never been used.
         if !volume.finalizers().contains(&DIRECTORY_FINALIZER) || (volume.is_deleting() && claim.is_none()) {
             continue;
         }
+
         if wishes.is_excluded || claim.as_ref().is_some_and(is_excluded) {
             selection.left_out.push(format!("{label}: it is excluded"));
             continue;
         }
+
         let name = volume.name().to_string();
         let copy = pending::of(&volume);
         if copy.is_none() {
@@ -112,13 +116,16 @@ pub fn select(view: &View) -> Selection {
                 group.volumes.extend(other.volumes);
                 group.pods.extend(other.pods);
             }
+
             groups.push(group);
         }
+
         let listed =
             BackupVolume { name: name.clone(), claim: label, node: node.into(), copy, problem: None };
         selection.volumes.push(listed);
         selection.objects.insert(name, [volume.0, claim.map_or(Value::Null, |claim| claim.0)]);
     }
+
     selection
 }
 
@@ -136,6 +143,7 @@ mod tests {
             "spec": {"local": {"path": format!("/v/pvc-{name}_x")}, "claimRef": {"namespace": "x", "name": name},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}}},
         });
+
         change(&mut volume);
         [
             (keys::object(PersistentVolume::KIND, "", &format!("pvc-{name}")), volume),
@@ -162,6 +170,7 @@ mod tests {
             pod("q", hook(), &["b", "c"]),
             pod("r", json!({}), &["a", "d"]),
         ]);
+
         let groups = &select(&crate::testing::view(&entries)).groups["n"];
         let sizes: Vec<_> = groups.iter().map(|group| (group.volumes.len(), group.pods.len())).collect();
         assert_eq!(sizes, [(3, 2), (1, 0)]);
@@ -178,6 +187,7 @@ mod tests {
             volume("f", json!({}), |_| {}),
         ]
         .concat();
+
         entries.push(pod("p", json!({"backup.velero.io/backup-volumes-excludes": "z, c"}), &["c", "f"]));
         let selection = select(&crate::testing::view(&entries));
         assert_eq!(

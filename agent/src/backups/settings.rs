@@ -84,6 +84,7 @@ pub fn check(BackupRepository { location, credentials }: &BackupRepository) -> R
         }
         _ => return Ok(()),
     };
+
     Err(BackupError::Invalid(why.into()))
 }
 
@@ -120,6 +121,7 @@ impl Settings {
         let Some(every_s) = self.every_s().filter(|_| now >= self.not_before(now)) else { return false };
         let has_passed = |since: Timestamp, seconds| !(0..seconds).contains(&(now - since.as_second()));
         let failure = history.last.as_ref().filter(|last| last.result == BackupResult::Failed);
+
         // Only once, so that a dead node does not make retention replace all older backups.
         let partial = history.last.as_ref().filter(|_| history.needs_retry);
         (history.last_success.is_none_or(|started| has_passed(started, every_s))
@@ -132,6 +134,7 @@ impl Settings {
             let next = history.last_success.map_or(0, |started| started.as_second() + every_s);
             now > next.max(self.not_before(now)) + GRACE_S.max(every_s / 2)
         });
+
         let mut notes = Vec::new();
         if let Some(BackupRun { id, result, warnings, .. }) = &history.last {
             let what = match result {
@@ -139,13 +142,16 @@ impl Settings {
                 BackupResult::Partial => Some("lacks the current data of some volumes or images"),
                 BackupResult::Complete => (!warnings.is_empty()).then_some("ended with warnings"),
             };
+
             notes
                 .extend(what.map(|what| format!("the last backup, {id}, {what}: see 'skein backup status'")));
         }
+
         if overdue {
             let since = history.last_success.map_or("yet".into(), |started| format!("since {started:.0}"));
             notes.push(format!("a backup is overdue; none has succeeded {since}: see 'skein backup status'"));
         }
+
         let last_result = history.last.as_ref().map(|last| last.result);
         BackupHealth { last_success: history.last_success, last_result, overdue, notes }
     }
@@ -208,10 +214,13 @@ mod tests {
         assert!(
             !hourly.is_due(&none, 999) && hourly.is_due(&none, 1_000) && !settings(0).is_due(&none, 1_000)
         );
+
         let first = run(&none, 950, BackupResult::Partial);
         assert!(!hourly.is_due(&first, 1_599) && hourly.is_due(&first, 1_600));
+
         let partial = run(&first, 1_000, BackupResult::Partial);
         assert!(!hourly.is_due(&partial, 4_599) && hourly.is_due(&partial, 4_600));
+
         let failed = run(&partial, 4_600, BackupResult::Failed);
         assert!(!hourly.is_due(&failed, 5_249) && hourly.is_due(&failed, 5_250));
         assert!(hourly.is_due(&run(&none, 900_000, BackupResult::Complete), 2_000), "the clock was ahead");
@@ -223,9 +232,11 @@ mod tests {
         let none = History::default();
         assert!(!hourly.health(&none, 2_800).overdue && hourly.health(&none, 2_801).overdue);
         assert!(!settings(0).health(&none, 900_000).overdue);
+
         let good = run(&none, 1_000, BackupResult::Complete);
         assert!(hourly.health(&good, 6_400).notes.is_empty());
         assert!(hourly.health(&run(&good, 4_600, BackupResult::Partial), 6_401).notes[0].contains("lacks"));
+
         let health = hourly.health(&run(&good, 4_600, BackupResult::Failed), 6_401);
         assert!(health.notes[0].contains("failed") && health.notes[1].contains("overdue"), "{health:?}");
     }
@@ -247,6 +258,7 @@ mod tests {
             settings.open(&Secrets::new(String::new(), [3; 32])),
             Err(BackupError::LostCredentials)
         ));
+
         let view = crate::testing::view(&[(SETTINGS.into(), serde_json::to_vec(&settings).unwrap())]);
         assert_eq!(crate::keyring::data_keys::generations_in_use(&view), [1].into());
     }

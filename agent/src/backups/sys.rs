@@ -17,6 +17,7 @@ pub fn prepare(command: &mut tokio::process::Command, host_name: String) {
         nix::unistd::sethostname(&host_name)?;
         Ok(())
     };
+
     // SAFETY: the closure only makes system calls with buffers that were allocated before the fork. It takes no
     // lock and allocates nothing.
     unsafe { command.pre_exec(setup) };

@@ -70,16 +70,20 @@ async fn create_image(
     let made = runtime.changes(&uid, &name, request.pause, move |image, changes| {
         let mut draft = Draft::of(&store, &image).map_err(io::Error::other)?;
         apply_settings(&mut draft, &pod, &request.container);
+
         for change in &request.changes {
             draft.change(change).map_err(|why| io::Error::other(format!("--change {change:?}: {why}")))?;
         }
+
         draft.author = request.author.or(draft.author);
         let line = json!({"created_by": format!("commit {}", pod.name()), "comment": request.message});
         draft
             .push(line, Some(Made { layer: store.put_changes(changes)?, created: clock::wall() }))
             .map_err(io::Error::other)?;
+
         draft.seal(&store)
     });
+
     super::record(images, &made.await?, request.tag.as_slice()).await.map_err(io::Error::other)
 }
 
@@ -88,6 +92,7 @@ fn apply_settings(draft: &mut Draft, pod: &Object, name: &str) {
     for (name, value) in literal_variables(container) {
         draft.set_variable(name, &value);
     }
+
     let [command, args] =
         [container.command(), container.args()].map(|list| list.map(unescape).collect::<Vec<_>>());
     let user = user(pod, container);
@@ -98,6 +103,7 @@ fn apply_settings(draft: &mut Draft, pod: &Object, name: &str) {
         ("WorkingDir", json!(container.working_dir()), !container.working_dir().is_empty()),
         ("User", json!(user), !user.is_empty()),
     ];
+
     draft.settings.extend(
         settings.into_iter().filter(|(_, _, is_set)| *is_set).map(|(name, value, _)| (name.into(), value)),
     );

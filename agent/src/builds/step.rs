@@ -35,6 +35,7 @@ pub(super) async fn run(host: &Host, run: Run) -> io::Result<Option<Layer>> {
     let _locks = lock_caches(&images.cluster.config.data, &run)?;
     let layer = in_pod(host, &uid, run).await;
     fabric.detach(uid.as_str()).await;
+
     let removed = runtime.remove_pod(&uid).await;
     addresses.release(uid.as_str());
     removed.map_err(io::Error::other).and(layer)
@@ -44,12 +45,15 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
     let runtime = &host.builder.runtime;
     let name = ContainerName::new(NAME).map_err(io::Error::other)?;
     sandbox(host, uid, if run.has_network { host.network.as_deref() } else { Some("none") }).await?;
+
     let mut spec = ContainerSpec::new(name.clone(), run.image);
     spec.command = Some(run.command);
     spec.env = run.env.into_iter().collect();
+
     // Like a best-effort pod: sudo works, and it is killed first when memory runs out.
     spec.security.no_new_privileges = false;
     spec.resources.oom_score_adj = Some(1000);
+
     for (number, mount) in run.mounts.into_iter().enumerate() {
         let source = source(host, uid, number, mount.source)?;
         let target = mount.target.display().to_string();
@@ -61,6 +65,7 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
             propagation: Propagation::default(),
         });
     }
+
     runtime.start_container(uid, spec).await.map_err(io::Error::other)?;
     let mut output = runtime
         .logs(uid, &name, LogOptions { follow: true, ..LogOptions::default() })
@@ -71,6 +76,7 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
         }
         runtime.wait(uid, &name).await.ok_or_else(|| io::Error::other("the step's container was removed"))
     });
+
     match ended.await? {
         exit if exit.oom_killed => {
             return Err(io::Error::other("the command was killed: the node ran out of memory"));
@@ -80,6 +86,7 @@ async fn in_pod(host: &Host, uid: &PodUid, run: Run) -> io::Result<Option<Layer>
         }
         _ => {}
     }
+
     let store = runtime.images().clone();
     runtime.changes(uid, &name, false, move |_, changes| store.put_changes(changes)).await
 }
@@ -88,6 +95,7 @@ async fn sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result
     let Builder { images, runtime, fabric, addresses } = &*host.builder;
     let cluster = &images.cluster;
     let is_alone = network == Some("none");
+
     let (gateways, fixed): (Vec<_>, Vec<_>) =
         host.hosts.iter().partition(|(_, address)| address == "host-gateway");
     let aliases: Vec<_> =
@@ -98,11 +106,13 @@ async fn sandbox(host: &Host, uid: &PodUid, network: Option<&str>) -> io::Result
     }));
     Sandbox { gateway_names: gateways.iter().map(|(name, _)| name.clone()).collect(), ..Sandbox::default() }
         .store(&mut pod);
+
     let block = networks::block_for(&cluster.store.view(), &pod, cluster.identity.member.block)
         .map_err(io::Error::other)?;
     let address = addresses.allocate(uid.as_str(), block).map_err(io::Error::other)?;
     let spec =
         spec::sandbox(&pod, &address.to_string(), NAME, "", cluster.network()).map_err(io::Error::other)?;
+
     match runtime.create_pod(spec.clone()).await.map_err(io::Error::other)?.network_namespace {
         Some(netns) if !is_alone => {
             fabric.attach(network::local_pod(&spec, address, netns)).await.map_err(io::Error::other)
@@ -128,6 +138,7 @@ fn source(host: &Host, uid: &PodUid, number: usize, source: Source) -> io::Resul
             return Ok(MountSource::EmptyDir { name, memory: true, size_bytes: size });
         }
     };
+
     Ok(MountSource::HostPath { path, kind: HostPathKind::Any })
 }
 
@@ -140,6 +151,7 @@ fn cache_directory(data: &Path, id: &str, mode: u32, owner: (u32, u32)) -> io::R
         chown(&path, Some(owner.0), Some(owner.1))?;
         fs::set_permissions(&path, Permissions::from_mode(mode))?;
     }
+
     Ok(path)
 }
 
@@ -152,5 +164,6 @@ fn lock_caches(data: &Path, run: &Run) -> io::Result<Vec<File>> {
             locks.insert(path.clone(), File::create(path)?);
         }
     }
+
     locks.into_values().map(|file| file.lock().map(|()| file)).collect()
 }

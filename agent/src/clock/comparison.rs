@@ -146,6 +146,7 @@ impl Comparison {
             Verdict::Suspect(new) if self.suspicion.is_some_and(|old| old.resembles(new)) => {}
             Verdict::Suspect(new) => self.suspicion = Some(new),
         }
+
         self.suspicion
     }
 
@@ -210,6 +211,7 @@ impl fmt::Display for Suspicion {
                 write!(f, "its clock is {} {direction} the voters' median", duration::human(seconds.abs()))?;
             }
         }
+
         write!(f, ". Correct the clock, for example with 'timedatectl set-ntp true'")
     }
 }

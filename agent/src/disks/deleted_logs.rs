@@ -33,11 +33,13 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>) {
         tokio::time::sleep(INTERVAL).await;
         let pods = runtime.deleted_pods(|_| true);
         let mut gone = deleted_namespaces(&cluster.store.view(), &pods);
+
         // A replica that is catching up may not have the namespace yet.
         if !gone.is_empty() {
             let view = cluster.store.linearizable().await;
             gone = view.map(|view| deleted_namespaces(&view, &pods)).unwrap_or_default();
         }
+
         runtime.prune_deleted_logs(|pod| !gone.contains(&pod.namespace_uid)).await;
     }
 }

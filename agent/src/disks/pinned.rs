@@ -39,11 +39,13 @@ pub async fn run(local: Arc<Images>) {
         if cluster.store.local().await.is_some() {
             let view = changes.view();
             is_done = true;
+
             for transaction in epoch.map(|_| plan(&view, &clock::uuid)).unwrap_or_default() {
                 is_done &= cluster.store.transact(transaction, epoch).await.is_ok();
             }
             record_local_images(&local, &view).await;
         }
+
         tokio::time::sleep(PAUSE).await;
         tokio::select! {
             () = tokio::time::sleep(if is_done { INTERVAL } else { RETRY }) => {}
@@ -61,20 +63,24 @@ fn plan(view: &View, uid: &dyn Fn() -> String) -> Vec<Transaction> {
     for pod in holds::containers(view) {
         let Some(digest) = containers::image(&pod) else { continue };
         pinned.insert(digest.to_string());
+
         // A pin that only the status knows would be lost when the container is rescheduled.
         let mut annotated = pod.clone();
         containers::pin(&mut annotated, digest);
+
         if annotated != pod {
             api::managed::system::record(Pod::KIND, &pod, &mut annotated, crate::clock::wall());
             let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
             plans.push(unchanged(&key).put(&key, annotated.to_vec()));
         }
     }
+
     let by_digest = |image: Object| (Image::of(&image).spec().digest().to_string(), image);
     let held: BTreeMap<String, Object> = holds::all(view).map(by_digest).collect();
     for key in held.keys().filter(|digest| !pinned.contains(*digest)).map(|digest| holds::key(digest)) {
         plans.push(unchanged(&key).delete(&key));
     }
+
     let prefix = keys::prefix(images(), None);
     let entries = view.prefix(prefix.as_bytes(), None).filter(|_| !pinned.is_empty());
     let named: BTreeMap<String, Object> =
@@ -97,6 +103,7 @@ fn plan(view: &View, uid: &dyn Fn() -> String) -> Vec<Transaction> {
             _ => {}
         }
     }
+
     plans.into_iter().map(TransactionBuilder::build).collect()
 }
 
@@ -119,6 +126,7 @@ pub fn untagged(image: &Object, uid: &str) -> (String, Object) {
     record.edit_meta().set_json(json!({"name": name, "uid": uid, "creationTimestamp": created}));
     record.edit_meta().annotations().key(PULLED_BY).set_if_present(image.annotation(PULLED_BY));
     Image::edit(&mut record).spec().reference().set(&reference);
+
     (keys::object(images(), "", &name), record)
 }
 
@@ -132,6 +140,7 @@ async fn record_local_images(images: &Images, view: &View) {
         let name = Pod::of(&pod).spec().containers().next().map_or("", |container| container.image());
         Some((digest.parse().ok()?, digest_reference(name, digest)))
     });
+
     for (digest, reference) in names.collect::<BTreeMap<Digest, String>>() {
         let store = images.store.clone();
         let Ok(Some(image)) = clock::blocking(move || local_image(&store, digest)).await else { continue };
@@ -177,11 +186,14 @@ mod tests {
         for transaction in plan(&bed.view(), &uid) {
             bed.write(transaction.ops);
         }
+
         let view = bed.view();
         assert!(plan(&view, &uid).is_empty(), "the second pass");
+
         let prefix = keys::prefix(images(), None);
         let records =
             view.prefix(prefix.as_bytes(), None).map(|entry| Object::from_slice(entry.value()).unwrap());
+
         records.map(|image| image.text("/spec/reference").to_string()).collect()
     }
 
@@ -189,6 +201,7 @@ mod tests {
     fn an_image_that_loses_its_tag_before_any_pass_stays_for_its_container() {
         let mut bed = Bed::new(&[]);
         tag(&mut bed, 1);
+
         let mut pod = container(&mut bed);
         containers::pin(&mut pod, &digest(1));
         bed.change("Pod", "a", |stored| *stored = pod.clone());
@@ -196,6 +209,7 @@ mod tests {
         tag(&mut bed, 2);
         let both = ["docker.io/library/app:1".to_string(), format!("docker.io/library/app@{}", digest(1))];
         assert_eq!(settle(&mut bed), both);
+
         bed.remove(&pod);
         assert_eq!(settle(&mut bed), both, "it stays until it is pruned");
         assert_eq!(holds::all(&bed.view()).count(), 0);
@@ -206,9 +220,11 @@ mod tests {
         let mut bed = Bed::new(&[]);
         tag(&mut bed, 1);
         container(&mut bed);
+
         let statuses = json!([{"name": "a", "image": "app:1", "imageID": digest(1)}]);
         bed.change("Pod", "a", |pod| pod.set(&["status", "containerStatuses"], statuses));
         assert_eq!(settle(&mut bed).len(), 1);
+
         bed.change("Pod", "a", |pod| pod.0["status"] = json!({}));
         tag(&mut bed, 2);
         assert_eq!(settle(&mut bed).len(), 2);

@@ -20,6 +20,7 @@ use crate::store::all;
 pub fn list(cx: Context<'_>, view: &View) -> Vec<Arc<Object>> {
     let mut pods = all(view, Pod::KIND, Some(cx.namespace));
     pods.retain(|pod| containers::is(pod, CONTAINER));
+
     if let Scope::Node(node) = cx.scope {
         pods.retain(|pod| Pod::of(pod).spec().node_name() == node);
     }

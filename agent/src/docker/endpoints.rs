@@ -27,6 +27,7 @@ pub async fn connect(
     let view = objects.view(Freshness::Linearizable).await?;
     let network = name_of(&view, word)?;
     let usual = networks::of_namespace(&view, pod.namespace);
+
     let (endpoint, warnings) =
         docker_compat::network::endpoint(&network, settings).map_err(ApiError::BadRequest)?;
     let changed = change(objects, pod, |object| {
@@ -39,6 +40,7 @@ pub async fn connect(
         }
         docker_compat::network::connect(object, &usual, endpoint.clone())
     });
+
     let changed = changed.await?;
     let known = Report::of(&changed).and_then(|report| report.failure);
     let is_settled = |report: &Report| {
@@ -48,9 +50,11 @@ pub async fn connect(
     let Some(why) = report.and_then(|report| report.failure).filter(|why| Some(why) != known.as_ref()) else {
         return Ok(warnings);
     };
+
     let undone =
         change(objects, pod, |object| docker_compat::network::disconnect(object, &usual, &network)).await?;
     reported(objects, pod, &undone, |report| report.failure.as_ref() != Some(&why)).await?;
+
     Err(ApiError::BadRequest(why))
 }
 
@@ -61,6 +65,7 @@ pub async fn disconnect(objects: &Objects, pod: Target<'_>, word: &str) -> Resul
     let usual = networks::of_namespace(&view, pod.namespace);
     let changed =
         change(objects, pod, |object| docker_compat::network::disconnect(object, &usual, &network)).await?;
+
     reported(objects, pod, &changed, |report| report.in_network(&network).is_none()).await.map(drop)
 }
 
@@ -103,6 +108,7 @@ async fn reported(
     let mut changes = objects.store.subscribe().key(target.key());
     let wait = async {
         objects.view(Freshness::Linearizable).await?;
+
         loop {
             let now = changes.view().get(target.key().as_bytes()).and_then(shared_object);
             let Some(now) = now.filter(|now| now.uid() == pod.uid() && is_attached(now)) else {
@@ -111,9 +117,11 @@ async fn reported(
             if let Some(report) = Report::of(&now).filter(&is_expected) {
                 return Ok(Some(report));
             }
+
             changes.changed().await.map_err(|_| ApiError::Unavailable("the agent is stopping".into()))?;
         }
     };
+
     tokio::time::timeout(NODE_TIMEOUT, wait).await.unwrap_or_else(|_| {
         let node = Pod::of(pod).spec().node_name();
         Err(ApiError::OutcomeUnknown(format!(

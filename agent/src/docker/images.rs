@@ -49,6 +49,7 @@ pub async fn details(images: &Images, view: &View, name: &str) -> Result<ImageDe
     let digest = image.text("/spec/digest").to_string();
     let names: Vec<Value> =
         images::meant(view, &digest).map_err(image_error)?.into_iter().map(|i| i.0).collect();
+
     let digest = images::parse_digest(&digest).map_err(image_error)?;
     let read = async |digest| images.documents(&image, [digest]).await.map_err(image_error);
     let [manifest] = read(digest).await?;
@@ -57,6 +58,7 @@ pub async fn details(images: &Images, view: &View, name: &str) -> Result<ImageDe
     let [config] = read(parsed.config.digest).await?;
     let [manifest, config] =
         [manifest, config].map(|bytes| serde_json::from_slice::<Value>(&bytes).unwrap_or_default());
+
     Ok(ImageDetails { image: image.0, names, manifest, config })
 }
 
@@ -154,6 +156,7 @@ fn plan_removal(
             if !force || !has_tag {
                 return Err(in_use(name, user, has_tag));
             }
+
             let (key, record) = pinned::untagged(&records[0], &clock::uuid());
             plan = plan.put(&key, record.to_vec());
         }
@@ -218,6 +221,7 @@ impl Unused {
             if is_retry {
                 *self = Unused::in_view(view);
             }
+
             is_retry = true;
             self.plan_removal(view, candidate)
         })
@@ -264,6 +268,7 @@ async fn matches_filters(images: &Images, view: &View, record: &Object, filters:
         }
         labels = config["config"]["Labels"].as_object().cloned().unwrap_or_default();
     }
+
     filters.allow_pruning(&labels, &record.0, clock::agreed())
 }
 

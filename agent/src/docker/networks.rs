@@ -56,6 +56,7 @@ pub fn list(scope: Scope<'_>, view: &View, filters: &Filters) -> Vec<Value> {
             _ => (value == "builtin") == (network.name() == DEFAULT),
         })
     });
+
     networks.iter().map(|network| describe(scope, network, &[])).collect()
 }
 
@@ -97,6 +98,7 @@ pub async fn prune(cx: Context<'_>, filters: &Filters) -> Result<Pruned<String>,
             result,
             Err(ApiError::Forbidden(_) | ApiError::Denied { .. } | ApiError::Webhook { .. })
         );
+
         if !is_refused && !pruned.record(result) {
             break;
         }
@@ -129,5 +131,6 @@ fn check_no_workload(network: &Object, view: &View) -> Result<(), ApiError> {
             }
         }
     }
+
     Ok(())
 }

@@ -217,6 +217,7 @@ pub async fn remove(cx: Context<'_>, name: &str) -> Result<(), ApiError> {
             "volume {name} belongs to another node or to a workload: use 'skein volume rm {name}'"
         )));
     }
+
     remove_claim(cx, &claim).await
 }
 
@@ -228,6 +229,7 @@ pub async fn remove_anonymous(cx: Context<'_>, pod: &Object) -> Result<(), ApiEr
             removed => removed?,
         }
     }
+
     Ok(())
 }
 

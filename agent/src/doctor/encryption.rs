@@ -45,6 +45,7 @@ pub fn examine(cluster: &Cluster) -> Option<Finding> {
         }
         None => Ok(format!("WireGuard on port {}/udp", encryption::overlay_port(&view, cluster.network()))),
     };
+
     Some(Finding::of("encryption", found))
 }
 

@@ -45,6 +45,7 @@ pub async fn examine(config: &Config, overlay_ports: &[u16]) -> Vec<Finding> {
             ("space", free_space(&data)),
         ]
     });
+
     let found = found.await.into_iter().flatten().map(|(topic, found)| Finding::of(topic, found));
     let found = user_namespace().into_iter().chain(found);
     found.chain([firewall(config, overlay_ports).await]).chain(unreadable_tables().await).collect()
@@ -67,10 +68,12 @@ async fn unreadable_tables() -> Option<Finding> {
 pub async fn firewall(config: &Config, overlay_ports: &[u16]) -> Finding {
     let mut ports = vec![(config.api_port, "tcp"), (config.mesh_port, "udp")];
     ports.extend(overlay_ports.iter().map(|port| (*port, "udp")));
+
     let find = move || {
         netfabric::firewall_in_the_way(&ports).or_else(|| netfabric::legacy_firewall_in_the_way(&ports))
     };
     let found = blocking(find).await.ok().flatten();
+
     Finding::of(
         "firewall",
         found.map_or(Ok("no nftables or iptables chain drops all pod traffic".into()), Err),
@@ -85,6 +88,7 @@ pub(super) fn own_ports(config: &Config, vxlan_port: u16) -> Finding {
             "{port}/{protocol} is in use: stop the program that 'ss -lnp --{protocol} sport = :{port}' shows"
         )
     };
+
     // An overlay outlives its agent.
     let is_ours = nix::ifaddrs::getifaddrs()
         .is_ok_and(|mut all| all.any(|link| netfabric::is_our_link(&link.interface_name)));
@@ -132,11 +136,13 @@ pub(super) async fn nfs_client(view: &raft_store::View) -> Option<Finding> {
     if !is_used {
         return None;
     }
+
     let found = if blocking(|| has_file_system("nfs")).await.ok()? {
         Ok("the kernel has an NFS client".into())
     } else {
         Err("the kernel has no NFS client, so pods with NFS volumes cannot start here: install the kernel's full module package, then run 'modprobe nfs'".into())
     };
+
     Some(Finding::of("nfs", found))
 }
 
@@ -193,11 +199,13 @@ fn disk(data: &Path) -> CheckResult {
             data.display()
         )
     };
+
     if statfs(data).is_ok_and(|disk| {
         [OVERLAYFS_SUPER_MAGIC, TMPFS_MAGIC, NFS_SUPER_MAGIC].contains(&disk.filesystem_type())
     }) {
         return Err(with_remedy("is in memory, on an overlay or on NFS".into()));
     }
+
     let time = sync_time(data).map_err(|error| with_remedy(format!("is not writable ({error})")))?;
     // A missing module and a user namespace are reported separately.
     if overlay_module().is_ok() && runtime::check_user_namespace().is_ok() {
@@ -207,6 +215,7 @@ fn disk(data: &Path) -> CheckResult {
             ))
         })?;
     }
+
     match time {
         time if time > SLOW_SYNC => Err(with_remedy(format!("takes {time:.0?} to sync a write"))),
         time => Ok(format!("syncing a write takes {time:.1?}")),
@@ -223,6 +232,7 @@ fn sync_time(directory: &Path) -> io::Result<Duration> {
         file.sync_data()?;
         *time = started.elapsed();
     }
+
     times.sort();
     Ok(times[3])
 }
@@ -249,10 +259,12 @@ mod tests {
     fn the_command_for_a_raspberry_pi_extends_the_first_line() {
         let path = std::env::temp_dir().join(format!("skein-cmdline-{}", std::process::id()));
         std::fs::write(&path, "console=tty1 rootwait\n").unwrap();
+
         let advice = enabling("memory", path.to_str());
         let command = advice.split_once(" with: ").unwrap().1;
         assert!(std::process::Command::new("sh").args(["-c", command]).status().unwrap().success());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "console=tty1 rootwait cgroup_enable=memory\n");
+
         std::fs::remove_file(path).unwrap();
     }
 }

@@ -14,6 +14,7 @@ pub fn examine(run: &Path) -> Vec<Finding> {
         .map(|link| (link.index(), link.name().to_string_lossy()))
         .filter(|(_, name)| netfabric::is_our_link(name))
         .collect();
+
     let managers: [(&str, &str, &[&str], &str); 2] = [
         (
             "NetworkManager",
@@ -28,6 +29,7 @@ pub fn examine(run: &Path) -> Vec<Finding> {
             r"printf '[Match]\nName=skp* skx*\n[Link]\nUnmanaged=yes\n' > /etc/systemd/network/00-skein.network; networkctl reload",
         ),
     ];
+
     let notes = managers.into_iter().filter_map(|(manager, directory, managed, command)| {
         let (_, link) = ours.iter().find(|(index, _)| {
             let state = std::fs::read_to_string(run.join(directory).join(index.to_string()));
@@ -36,7 +38,9 @@ pub fn examine(run: &Path) -> Vec<Finding> {
         let text = format!(
             "{manager} manages {link} and may remove its addresses and routes; exclude skein's interfaces with: {command}"
         );
+
         Some(Finding::note("manager", text))
     });
+
     notes.collect()
 }

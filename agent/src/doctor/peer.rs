@@ -57,12 +57,14 @@ impl Peer {
         let connect =
             |to: IpAddr| with_retries(move || async move { TcpStream::connect((to, *api_port)).await.ok() });
         let (mtu, api) = tokio::join!(with_retries(|| probe_mesh(*mesh, MIN_PACKET)), connect(mesh.ip()));
+
         let closed = |port, protocol| {
             format!(
                 "port {port}/{protocol} of {name} is closed; on that node, run {}",
                 open_port_commands(port, protocol)
             )
         };
+
         match (mtu, &api) {
             (None, None) => faults.push(("ports", format!("{name} does not respond on {api_port}/tcp or {0}/udp. If it is up and has joined a cluster, \
              open both ports there, for example with 'ufw allow {api_port}/tcp; ufw allow {0}/udp'", mesh.port()))),
@@ -71,6 +73,7 @@ impl Peer {
             (_, None) => faults.push(("ports", closed(*api_port, "tcp"))),
             _ => {}
         }
+
         let ports = [80, 443].into_iter().filter(|_| self.has_ingress && api.is_some());
         let notes = futures_util::future::join_all(ports.map(async |port| {
             let text = format!("as seen from this node, {}", closed(port, "tcp"));
@@ -78,6 +81,7 @@ impl Peer {
             with_retries(|| probe_tcp((mesh.ip(), port).into())).await.is_none().then_some(note)
         }))
         .await;
+
         if let Some(api) = api {
             let before = clock::wall();
             let theirs = timeout(Duration::from_secs(5), peer_time(api)).await.ok().flatten();
@@ -87,9 +91,11 @@ impl Peer {
                     format!("cannot read the clock of {name}: run 'ss -ltnp' there to see which program uses port {api_port}"),
                 )
             }));
+
             faults.extend(theirs.and_then(|theirs| skew(before, theirs, clock::wall())).map(|seconds| {
                 ("clock", format!("the clock of {name} differs by {seconds:+} s; on both nodes, run 'timedatectl set-ntp true || apt install systemd-timesyncd'"))
             }));
+
             if let Some(overlay) = self.overlay {
                 // Only a probe that starts after the set-up says something about the port.
                 let is_ready = overlay_is_ready.await;
@@ -100,12 +106,14 @@ impl Peer {
                 }
             }
         }
+
         if let Some(mtu) = mtu
             && with_retries(|| probe_mesh(*mesh, mtu)).await.is_none()
         {
             let fits = find_path_mtu(*mesh, mtu).await;
             faults.push(("MTU", format!("packets to {name} larger than {fits} bytes are dropped, but the local MTU is {mtu}; on all nodes, run 'ip link set INTERFACE mtu {fits}'")));
         }
+
         let healthy = faults.is_empty().then(|| {
             Finding::of("peer", Ok(format!("{name}: ports open, clock in sync, MTU {}", mtu.unwrap_or(0))))
         });
@@ -150,6 +158,7 @@ async fn overlay_fault(name: &str, Overlay { address, port }: Overlay) -> (&'sta
             ),
         );
     }
+
     let commands = open_port_commands(port, "udp");
     ("ports", format!("port {port}/udp is closed to or from {name}; on both nodes, run {commands}"))
 }
@@ -168,6 +177,7 @@ pub(super) async fn with_retries<T, F: Future<Output = Option<T>>>(probe: impl F
             Err(_) => {}
         }
     }
+
     None
 }
 
@@ -183,6 +193,7 @@ pub(super) async fn round_trip(api: SocketAddr) -> Option<Duration> {
             _ => {}
         }
     }
+
     shortest.map(Duration::from_millis)
 }
 
@@ -197,10 +208,12 @@ async fn probe_tcp(to: SocketAddr) -> Option<()> {
 async fn probe_mesh(mesh: SocketAddr, size: usize) -> Option<usize> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await.ok()?;
     socket.connect(mesh).await.ok()?;
+
     let mut packet = vec![0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8];
     packet.resize(size.max(MIN_PACKET) - HEADERS, 0);
     socket.send(&packet).await.ok()?;
     socket.recv(&mut packet).await.ok()?;
+
     getsockopt(&socket, sockopt::IpMtu).ok()?.try_into().ok()
 }
 
@@ -213,6 +226,7 @@ async fn find_path_mtu(mesh: SocketAddr, mut lost: usize) -> usize {
             _ => lost = size,
         }
     }
+
     fits
 }
 
@@ -221,9 +235,11 @@ async fn peer_time(api: TcpStream) -> Option<Timestamp> {
     let mut api = tls::over(api, "skein").await.ok()?;
     let mut response = [0; 512];
     api.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await.ok()?;
+
     let count = api.read(&mut response).await.ok()?;
     let date =
         std::str::from_utf8(&response[..count]).ok()?.lines().find_map(|line| line.strip_prefix("date: "))?;
+
     jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date).ok()
 }
 

@@ -9,6 +9,7 @@ pub fn examine(host: &HostNetwork, network: &ClusterNetwork) -> Vec<Finding> {
     let overlaps = [("pod", network.pod_cidr), ("Service", network.service_cidr)]
         .into_iter()
         .flat_map(|(name, range)| host.overlaps(range).into_iter().map(move |found| (name, range, found)));
+
     let finding = |(name, range, found)| {
         let text = format!("the {name} range {range} overlaps {found}");
         match found {
@@ -20,6 +21,7 @@ pub fn examine(host: &HostNetwork, network: &ClusterNetwork) -> Vec<Finding> {
             }
         }
     };
+
     overlaps.map(finding).collect()
 }
 

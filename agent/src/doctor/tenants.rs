@@ -51,10 +51,12 @@ fn findings(view: &View) -> Vec<Finding> {
             ["", name].contains(&grant.binding.namespace.as_str())
                 && if is_enforced { grant.relabels.iter().any(relabels) } else { grant.runs_pods }
         });
+
         if let Some(index) = found {
             exposed.entry((index, is_enforced)).or_default().push(name.into());
         }
     }
+
     let note = |((index, is_enforced), names): ((usize, bool), Vec<String>)| {
         let Grant { binding, subject, .. } = &grants[index];
         let kind = if binding.namespace.is_empty() { "ClusterRoleBinding" } else { "RoleBinding" };
@@ -63,6 +65,7 @@ fn findings(view: &View) -> Vec<Finding> {
         let fixes = names
             .iter()
             .map(|name| format!("skein label --overwrite namespace {name} {}=baseline", ENFORCE[0]));
+
         let text = if is_enforced {
             format!(
                 "{who} can remove the Pod Security labels of namespace {list}: bind a role that cannot change \
@@ -74,14 +77,17 @@ fn findings(view: &View) -> Vec<Finding> {
                 fixes.collect::<Vec<_>>().join("; ")
             )
         };
+
         Finding::note(TOPIC, text)
     };
+
     exposed.into_iter().map(note).collect()
 }
 
 fn grants(view: &View) -> Vec<Grant> {
     let mut policy = Policy::default();
     policy.follow(view);
+
     let grant = |object: &Object| {
         let binding = Binding::of(object)?;
         let rules = policy.rules(&binding)?;
@@ -90,8 +96,10 @@ fn grants(view: &View) -> Vec<Grant> {
         let runs_pods = WORKLOADS.iter().any(|(group, resources)| {
             resources.split(' ').any(|resource| rules.iter().any(|rule| writes_any(rule, group, resource)))
         });
+
         Some(Grant { binding, subject, runs_pods, relabels })
     };
+
     [all(view, RoleBinding::KIND), all(view, ClusterRoleBinding::KIND)]
         .iter()
         .flatten()
@@ -110,6 +118,7 @@ fn subjects(binding: &Binding) -> impl Iterator<Item = (String, User)> {
             None => (format!("user {name}"), user),
         }
     });
+
     users.chain(binding.groups.iter().map(|name| (format!("group {name}"), User::default().with_group(name))))
 }
 
@@ -157,6 +166,7 @@ mod tests {
             binding("quiet", ("ClusterRole", "read"), ("User", "ann")),
             binding("quiet", ("ClusterRole", "deploy"), ("User", "boss")),
         ];
+
         let texts =
             |objects: &[Object]| findings(&view(objects)).into_iter().map(|one| one.text).collect::<Vec<_>>();
         let found = texts(&objects);
@@ -165,6 +175,7 @@ mod tests {
             found[0].starts_with("service account open/ci (RoleBinding deploy-ci) can run privileged pods")
         );
         assert!(found[1].starts_with("user ann (RoleBinding all-ann) can remove the Pod Security labels"));
+
         objects.push(binding("", ("ClusterRole", "deploy"), ("Group", "staff")));
         assert!(
             texts(&objects)[2]

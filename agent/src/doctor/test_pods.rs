@@ -108,6 +108,7 @@ impl TestPods {
             if let Some(pods) = running.upgrade() {
                 return Ok(pods);
             }
+
             let client = Namespace::create().await?;
             let server = Namespace::create().await?;
             let listener = listen(&server, addresses.server.port()).await?;
@@ -116,8 +117,10 @@ impl TestPods {
                 client.pod("client", addresses.client, Vec::new()),
                 server.pod("server", *addresses.server.ip(), vec![service]),
             ];
+
             let (stop, stopped) = oneshot::channel();
             let (attached, ready) = oneshot::channel();
+
             let fabric = fabric.clone();
             let namespaces = (client.clone(), server);
             spawn(async move {
@@ -125,10 +128,12 @@ impl TestPods {
                 drop(namespaces);
             });
             ready.await.map_err(|_| FabricError::Ended)??;
+
             let pods = Arc::new(TestPods { client, _stop: stop });
             *running = Arc::downgrade(&pods);
             Ok(pods)
         };
+
         timeout(START_TIMEOUT, start).await.unwrap_or(Err(StartError::Timeout))
     }
 
@@ -168,10 +173,12 @@ async fn run(
     let _in_use = ADDRESSES_IN_USE.lock().await;
     let results = join_all(pods.iter().map(|pod| fabric.attach(pod.clone()))).await;
     let _ = attached.send(results.into_iter().collect());
+
     tokio::select! {
         _ = stopped => {}
         () = echo_all(listener) => {}
     }
+
     join_all(pods.iter().map(|pod| fabric.detach(&pod.uid.0))).await;
 }
 

@@ -49,6 +49,7 @@ pub async fn measure(
         resolve(&pods, layout.dns()),
         join_all(others.iter().map(remote)),
     );
+
     Ok(Measured { local, service, dns, remote })
 }
 
@@ -56,14 +57,17 @@ async fn to_node(cluster: &Cluster, pods: &TestPods, layout: &Layout, member: &M
     if member.supported().newest < TEST_PODS {
         return Remote::TooOld;
     }
+
     let Some(theirs) = layout.test_addresses(member) else {
         return Remote::NoServer(StartError::NoBlock.to_string());
     };
+
     let request = async {
         let (_, mut receive) =
             cluster.mesh.open(member.node_id(), Class::Control, &Request::RunTestPods).await.ok()?;
         Some((wire::read_frame::<Response>(&mut receive).await.ok()?, receive))
     };
+
     // A node that is known to be down would only delay the result.
     let is_suspected = cluster.suspects.borrow().contains(&member.node_id());
     let limit = if is_suspected { Duration::from_secs(2) } else { START_TIMEOUT + Duration::from_secs(1) };
@@ -81,6 +85,7 @@ async fn exchange(pods: &TestPods, server: SocketAddrV4) -> Result<(), Failure> 
     let mut sent = vec![0; PAYLOAD_BYTES];
     let mut received = vec![0; PAYLOAD_BYTES];
     clock::fill_random(&mut sent);
+
     let (mut reader, mut writer) = stream.split();
     let transfer = async { tokio::try_join!(writer.write_all(&sent), reader.read_exact(&mut received)) };
     match timeout(TRANSFER_TIMEOUT, transfer).await {
@@ -94,6 +99,7 @@ async fn exchange(pods: &TestPods, server: SocketAddrV4) -> Result<(), Failure> 
 async fn connect(pods: &TestPods, server: SocketAddrV4) -> Result<TcpStream, Failure> {
     // Rejections are rate-limited, so some attempts may time out instead.
     let rejection = OnceLock::new();
+
     let attempt = || async {
         let connected = async { pods.in_client(tcp_socket).await?.connect(server.into()).await };
         connected.await.inspect_err(|error| _ = rejection.set(error.kind())).ok()
@@ -104,6 +110,7 @@ async fn connect(pods: &TestPods, server: SocketAddrV4) -> Result<TcpStream, Fai
     if let Some(kind) = rejection.get() {
         return Err(Failure::Rejected(*kind));
     }
+
     let address = *server.ip();
     let echo = pods.in_client(move || Ok(Echo::send([address; 3].into_iter()))).await;
     Err(if replies(echo.ok().flatten(), address).await { Failure::OnlyPings } else { Failure::Dropped })
@@ -115,13 +122,16 @@ async fn resolve(pods: &TestPods, server: Ipv4Addr) -> Result<(), DnsFailure> {
     let attempt = || async {
         let socket = pods.in_client(|| std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))).await?;
         socket.set_nonblocking(true)?;
+
         let socket = UdpSocket::from_std(socket)?;
         socket.connect((server, 53)).await?;
         socket.send(&query(id, netfabric::dns::SERVER)).await?;
+
         let mut response = [0; 512];
         socket.recv(&mut response).await?;
         io::Result::Ok(response)
     };
+
     // Right after this agent starts, another node may answer for it, and an older one does not know the name.
     let has_responded = AtomicBool::new(false);
     let answered = with_retries(|| async {
@@ -130,6 +140,7 @@ async fn resolve(pods: &TestPods, server: Ipv4Addr) -> Result<(), DnsFailure> {
         // The header has the ID, the response code and the number of answers (RFC 1035, 4.1.1).
         (response[..2] == id && response[3] & 0x0f == 0 && response[6..8] != [0, 0]).then_some(())
     });
+
     answered.await.ok_or_else(|| {
         if has_responded.load(Relaxed) { DnsFailure::NoAnswer } else { DnsFailure::NoResponse }
     })

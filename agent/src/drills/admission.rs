@@ -70,12 +70,14 @@ pub fn check(view: &View, request: &DrillRequest) -> Result<Member, DrillError> 
     let node = request.node.clone();
     check_duration(request)?;
     check_version(view)?;
+
     if !records::is_enabled(view) {
         return Err(DrillError::Disabled);
     }
     if records::of_node(view, &node).is_some() {
         return Err(DrillError::Running { node });
     }
+
     let member = roster::in_view(view).into_iter().find(|member| member.name == node);
     member.ok_or(DrillError::UnknownNode { node })
 }
@@ -103,15 +105,18 @@ pub fn admit(request: &DrillRequest, situation: &Situation) -> Result<Admitted, 
     let Situation { voters, unavailable, .. } = situation;
     let remaining = voters.difference(unavailable).filter(|voter| **voter != request.node).count();
     let needed = voters.len() / 2 + 1;
+
     let mut count = format!("{remaining} of {} voters would remain, and it needs {needed}", voters.len());
     let down: Vec<&str> = voters.intersection(unavailable).map(String::as_str).collect();
     if !down.is_empty() {
         count += &format!(" (already down, unable to store writes or in a drill: {})", down.join(", "));
     }
+
     let loses_quorum = remaining < needed;
     if loses_quorum && !request.force {
         return Err(DrillError::Quorum(count));
     }
+
     let mut effects = vec![on_node(request, situation.pods)];
     if loses_quorum {
         effects.push(format!("THE CLUSTER LOSES ITS QUORUM: {count}."));
@@ -124,6 +129,7 @@ pub fn admit(request: &DrillRequest, situation: &Situation) -> Result<Admitted, 
             .extend(situation.is_leader.then(|| "It is the leader, so the others elect a new one.".into()));
         effects.push(format!("The cluster keeps its quorum: {count}."));
     }
+
     Ok(Admitted { loses_quorum, effects })
 }
 
@@ -153,6 +159,7 @@ fn on_pods(kind: DrillKind, fenced: usize) -> Vec<String> {
     let fencing = format!(
         "Its fenced pods ({fenced}) are {fencing}. A lease lasts {LEASE_SECONDS} seconds by default."
     );
+
     [replacement.into()].into_iter().chain((fenced > 0).then_some(fencing)).collect()
 }
 
@@ -203,6 +210,7 @@ mod tests {
         let old = testing::joining("drills");
         let mut request = request(DrillKind::Isolate, "a", true);
         assert_eq!(check(&old.store.view(), &request), Err(DrillError::OldCluster));
+
         for seconds in [0, MAX_DRILL_SECONDS + 1, u64::MAX] {
             request.seconds = seconds;
             assert_eq!(check(&old.store.view(), &request), Err(DrillError::Duration));

@@ -73,6 +73,7 @@ mod tests {
     fn a_drill_is_over_after_its_deadline_or_a_reboot_or_if_its_file_is_damaged() {
         let directory = tempfile::tempdir().unwrap();
         let run = directory.path();
+
         let drill = Drill {
             id: "1".into(),
             kind: DrillKind::StopAgent,
@@ -84,9 +85,11 @@ mod tests {
             forced: false,
             remaining_seconds: 0,
         };
+
         begin(run, Record { drill, stop_token: [0; 16] }, 7443).unwrap();
         let own = running(run).unwrap();
         assert!((590..=600).contains(&own.current().remaining_seconds));
+
         for over in [
             LocalDrill { ends_ms: clock::millis(), ..own.clone() },
             LocalDrill { boot_id: "0".into(), ..own },
@@ -94,6 +97,7 @@ mod tests {
             files::write_json(&path(run), &over).unwrap();
             assert!(running(run).is_none());
         }
+
         std::fs::write(path(run), "{").unwrap();
         assert!(running(run).is_none());
     }

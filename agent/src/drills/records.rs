@@ -95,6 +95,7 @@ pub async fn set_enabled(store: &Store, enabled: bool, user: &str) -> Result<(),
         if is_enabled(&view) == enabled {
             return Ok(());
         }
+
         admission::check_version(&view)?;
         let plan = change_setting(&view, &Setting { enabled, ..Setting::default() });
         let event = if enabled { "DrillsEnabled" } else { "DrillsDisabled" };
@@ -118,6 +119,7 @@ pub async fn create(cluster: &Cluster, view: &View, record: &Record) -> Result<(
         plan.put_for(&key(node), json!(record).to_string(), record.length() + timing::DRILL_RECORD_GRACE);
     cluster.store.transact(history::append(plan, view, "DrillStarted", node, &detail).build(), None).await?;
     report(cluster, node, Report::warning, "DrillStarted", &detail).await;
+
     Ok(())
 }
 
@@ -129,6 +131,7 @@ pub async fn finish(cluster: &Cluster, drill: &Drill) {
         let Some(record) = of_node(&view, &drill.node).filter(|record| record.drill.id == drill.id) else {
             return;
         };
+
         let when = if record.is_running() { "early" } else { "on time" };
         let detail = format!("{} ended {when}", drill.kind);
         let plan = TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes())).delete(&key);

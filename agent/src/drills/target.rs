@@ -52,6 +52,7 @@ impl Drills {
             let _changing = drills.changing.lock().await;
             let (record, effects) = drills.admit(&order).await?;
             let drill = record.current();
+
             if !order.request.dry_run {
                 warn!(kind = %drill.kind, seconds = drill.seconds, user = %drill.user, "starting a drill");
                 if let Err(error) = drills.perform(record).await {
@@ -59,8 +60,10 @@ impl Drills {
                     return Err(failed(error));
                 }
             }
+
             Ok(DrillResponse { drill, effects })
         });
+
         task.await.map_err(failed)?
     }
 
@@ -69,10 +72,12 @@ impl Drills {
         let DrillRequest { kind, node, seconds, .. } = request.clone();
         let mut stop_token = StopToken::default();
         clock::fill_random(&mut stop_token);
+
         let mut attempts = 1..records::ATTEMPTS;
         loop {
             let view = self.cluster.store.linearizable().await.ok_or_else(DrillError::no_leader)?;
             admission::check(&view, request)?;
+
             let admitted = admission::admit(request, &self.situation(&view).await)?;
             let drill = Drill {
                 id: id.clone(),
@@ -84,6 +89,7 @@ impl Drills {
                 forced: admitted.loses_quorum,
                 remaining_seconds: 0,
             };
+
             let record = Record { drill, stop_token };
             let stored =
                 if request.dry_run { Ok(()) } else { records::create(&self.cluster, &view, &record).await };
@@ -98,6 +104,7 @@ impl Drills {
     async fn situation(&self, view: &View) -> Situation {
         let Cluster { mesh, store, .. } = &*self.cluster;
         let me = self.cluster.me();
+
         let voters = &view.members().voters;
         let is_silent = async |id: &NodeId| (*id != me && !self.pings.reach(mesh, *id).await).then_some(*id);
         let silent = join_all(voters.iter().map(is_silent)).await.into_iter().flatten();
@@ -121,10 +128,12 @@ impl Drills {
             DrillKind::Kill | DrillKind::Isolate => Some(self.isolation(&record, mesh_port).await?),
         };
         local::begin(&run, record, mesh_port)?;
+
         if let Some(isolation) = isolation {
             clock::blocking(move || netfabric::drill::isolate(&isolation)).await??;
             netfabric::arp::set_silent(true);
         }
+
         if kind != DrillKind::Isolate {
             clock::spawn(async move {
                 sleep(DRILL_DELAY).await;
@@ -134,6 +143,7 @@ impl Drills {
                 }
             });
         }
+
         Ok(())
     }
 
@@ -147,6 +157,7 @@ impl Drills {
         };
         let mut listeners = clock::blocking(find_listeners).await?;
         listeners.insert((Protocol::Tcp, (Ipv4Addr::UNSPECIFIED, self.cluster.config.api_port).into()));
+
         let nodes = self.cluster.roster.all().into_iter().filter_map(|member| match member.address {
             SocketAddr::V4(mesh) => Some(SocketAddrV4::new(*mesh.ip(), member.api_port)),
             SocketAddr::V6(_) => None,
@@ -169,6 +180,7 @@ impl Drills {
             info!("ending the drill early");
             local::end(run).map_err(failed)?;
         }
+
         Ok(())
     }
 
@@ -182,6 +194,7 @@ impl Drills {
         {
             warn!(%error, "cannot remove the rules of a drill that has ended; they have no effect");
         }
+
         running.map(|own| own.record.drill)
     }
 }
@@ -194,6 +207,7 @@ pub async fn run(drills: Arc<Drills>) {
     loop {
         // In this order: a drill that is starting holds the lock from before its record exists.
         let record = recorded(&changes.view());
+
         let running = drills.running_or_clean_up().await;
         match (&record, &running) {
             (Some(record), None) => records::finish(cluster, record).await,
@@ -206,6 +220,7 @@ pub async fn run(drills: Arc<Drills>) {
             }
             _ => {}
         }
+
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             () = sleep(timing::DRILL_CHECK), if record.is_some() || running.is_some() => {}

@@ -58,6 +58,7 @@ fn certified(certificate: &str, authority: &str, key: &str) -> Result<Arc<Certif
     let key = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|error| read(&error))?;
     let pair = CertifiedKey::new(chain, key);
     pair.keys_match().map_err(|error| read(&error))?;
+
     Ok(Arc::new(pair))
 }
 

@@ -66,6 +66,7 @@ impl Authority {
             vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
         params.not_before = rcgen::date_time_ymd(2020, 1, 1);
         params.not_after = rcgen::date_time_ymd(2120, 1, 1);
+
         let certificate = params.self_signed(&key)?.pem();
         Ok(Authority { certificate, key: key.serialize_pem() })
     }
@@ -87,8 +88,10 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+
         set_validity(&mut params, now, i64::try_from(lifetime.as_secs()).unwrap_or(DAY_S));
         csr.params = params;
+
         Ok(csr.signed_by(&self.issuer()?)?.pem())
     }
 
@@ -113,12 +116,15 @@ impl Authority {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, user);
+
         for group in groups {
             params.distinguished_name.push(DnType::OrganizationName, *group);
         }
+
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         set_validity(&mut params, now, lifetime_s);
+
         let certificate = params.signed_by(&key, &self.issuer()?)?.pem();
         Ok(Credential { certificate, key: key.serialize_pem() })
     }
@@ -247,6 +253,7 @@ pub fn subject(certificate: &CertificateDer<'_>) -> Result<(String, Vec<String>)
     };
     let name = parsed.subject().iter_common_name().next().map(text).unwrap_or_default();
     let groups = parsed.subject().iter_organization().map(text).collect();
+
     Ok((name, groups))
 }
 
@@ -272,10 +279,12 @@ impl Token {
         else {
             return Err(TokenError);
         };
+
         let ca_hash = from_hex(hash).and_then(|bytes| <[u8; 32]>::try_from(bytes).ok()).ok_or(TokenError)?;
         if secret.len() < 16 || !secret.bytes().all(|b| b.is_ascii_alphanumeric()) {
             return Err(TokenError);
         }
+
         Ok(Token { ca_hash, secret: secret.to_string() })
     }
 
@@ -310,19 +319,24 @@ mod tests {
     fn a_member_is_signed_by_the_authority_and_keeps_its_key() {
         let now = jiff::Timestamp::from_second(1_800_000_000).unwrap();
         let ca = Authority::create("test").unwrap();
+
         let key = new_key().unwrap();
         let request = signing_request(&key).unwrap();
         let first = ca.sign_member(&request, "host1", &["10.0.0.1".into()], now, WEEK).unwrap();
+
         let again = ca.sign_member(&request, "host1", &[], now, WEEK).unwrap();
         let hash = |pem: &str| key_hash(&certificate_der(pem).unwrap()).unwrap();
         assert_eq!(hash(&first), hash(&again));
         assert_ne!(hash(&first), hash(&ca.certificate));
         assert!(key.contains("PRIVATE KEY"));
         assert!(ca.matches().unwrap());
+
         let foreign = Authority { certificate: ca.certificate.clone(), key };
         assert!(!foreign.matches().unwrap());
+
         let valid = validity(&certificate_der(&first).unwrap()).unwrap();
         assert_eq!(valid, (now.as_second() - BACKDATED_S, now.as_second() + 604_800));
+
         let (name, groups) = subject(&certificate_der(&first).unwrap()).unwrap();
         assert_eq!(
             (name.as_str(), groups.as_slice()),

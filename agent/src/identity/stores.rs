@@ -74,6 +74,7 @@ impl Stores {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(cause) => return Err(IdentityError::File { path: log, cause }),
         }
+
         let kept = self.unused_path(&format!("log.{name}"));
         self.rename(&log, &kept)?;
         Ok(Some(kept))
@@ -89,6 +90,7 @@ impl Stores {
                 needed += file.metadata()?.len();
             }
         }
+
         match free_bytes(&self.0)? {
             free if free < needed => Err(SpaceError::Full { directory: self.0.clone(), free, needed }),
             _ => Ok(()),
@@ -116,6 +118,7 @@ impl Stores {
             count += 1;
             path = self.0.join(format!("{name}.{count}"));
         }
+
         path
     }
 
@@ -145,6 +148,7 @@ mod tests {
         let _ = fs::remove_dir_all(&data);
         let stores = Stores::in_data_dir(&data);
         assert_eq!(stores.move_aside("epoch-0").unwrap(), None, "there is no store");
+
         for name in ["log.epoch-0", "log.epoch-0.2"] {
             fs::create_dir_all(stores.log()).unwrap();
             fs::write(stores.untrusted(), name).unwrap();
@@ -153,6 +157,7 @@ mod tests {
             assert_eq!(fs::read_to_string(kept.join("untrusted")).unwrap(), name);
             assert!(!stores.log().exists());
         }
+
         fs::create_dir_all(stores.log()).unwrap();
         stores.forget();
         assert_eq!(
@@ -160,6 +165,7 @@ mod tests {
             2,
             "stores that were moved aside are kept"
         );
+
         fs::remove_dir_all(&data).unwrap();
     }
 }

@@ -37,9 +37,11 @@ pub async fn recall(images: &Images, key: &Digest) -> Option<Made> {
     {
         return None;
     }
+
     if clock::agreed().as_second() - used_seconds > DAY_SECONDS {
         remember(&images.cluster.store, key, made).await;
     }
+
     Some(made)
 }
 
@@ -68,5 +70,6 @@ pub async fn forget(store: &Store, view: &View) -> Result<usize, TransactError> 
             .transact(some.iter().fold(TransactionBuilder::new(), |plan, key| plan.delete(key)).build(), None)
             .await?;
     }
+
     Ok(keys.len())
 }

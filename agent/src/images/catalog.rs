@@ -46,6 +46,7 @@ impl Catalog {
             *revision = view.revision();
             records.follow(view, |key, before, after| index.change(key, before, after));
         }
+
         query(index)
     }
 }

@@ -79,10 +79,12 @@ impl Images {
         if platforms::manifest(image) == Image::of(image).spec().digest() {
             return Ok((digest, primary_blobs(image)?));
         }
+
         let [bytes] = self.documents(image, [digest]).await?;
         let manifest =
             Manifest::parse(&digest, &bytes).map_err(|error| ImageError::Damaged(error.to_string()))?;
         let blobs = manifest.blobs().map(|blob| (blob.digest, blob.size));
+
         Ok((digest, std::iter::once((digest, bytes.len() as u64)).chain(blobs).collect()))
     }
 
@@ -90,9 +92,11 @@ impl Images {
     pub(super) async fn architecture(&self, manifest: Digest) -> Option<String> {
         let store = self.store.clone();
         let config = clock::blocking(move || store.config(&store.manifest(&manifest)?)).await.ok()?.ok()?;
+
         // Tools write anything here, and it ends up in messages.
         let is_name =
             |name: &String| (1..=16).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric());
+
         Some(config.architecture).filter(is_name)
     }
 
@@ -104,6 +108,7 @@ impl Images {
     ) -> Result<[Vec<u8>; N], ImageError> {
         let blobs: Vec<_> = blobs_of(image)?.into_iter().filter(|(blob, _)| wanted.contains(blob)).collect();
         self.fetch_missing(image, &blobs).await?;
+
         let store = self.store.clone();
         let read = clock::blocking(move || {
             let mut documents = [const { Vec::new() }; N];
@@ -112,6 +117,7 @@ impl Images {
             }
             Ok(documents)
         });
+
         let read = read.await.map_err(|error| ImageError::Damaged(error.to_string()))?;
         read.map_err(|error: ManifestError| ImageError::Damaged(error.to_string()))
     }
@@ -121,24 +127,29 @@ impl Images {
         if blobs.iter().all(|(digest, _)| self.store.has(digest)) {
             return Ok(());
         }
+
         let holders = holders(image);
         let failed = Mutex::new(self.cluster.suspects());
         let fetch = async |(digest, size): &(Digest, u64)| {
             let lock = self.lock_of(digest);
             let _one = lock.lock().await;
+
             if self.store.has(digest) || self.fetch_from_any(&holders, &failed, digest, *size).await {
                 return Ok(());
             }
+
             let damaged = self.store.is_damaged(digest);
             let holders = if holders.is_empty() { "none".into() } else { holders.join(", ") };
             let digest = digest.to_string();
             let reference = Image::of(image).spec().reference().to_string();
+
             Err(if damaged {
                 ImageError::NoGoodCopy { digest, reference, holders }
             } else {
                 ImageError::NoHolder { digest, holders }
             })
         };
+
         stream::iter(blobs.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_BLOBS, fetch).await
     }
 
@@ -172,6 +183,7 @@ impl Images {
         let failed = || failed.lock();
         let before = failed().clone();
         candidates.sort_by_key(|member| before.contains(&member.node_id()));
+
         let mut tried = BTreeSet::new();
         for member in candidates {
             if !tried.insert(member.id) {
@@ -180,8 +192,10 @@ impl Images {
             if self.download(member.node_id(), digest, size).await.is_ok() {
                 return true;
             }
+
             failed().insert(member.node_id());
         }
+
         false
     }
 
@@ -196,6 +210,7 @@ impl Images {
     async fn download(&self, from: NodeId, digest: &Digest, size: u64) -> Result<(), ImageError> {
         let name = self.cluster.roster.get(from).map_or_else(|| from.to_string(), |member| member.name);
         let failed = |why: String| ImageError::Fetch { from: name.clone(), why };
+
         let request = Request::FetchBlob(digest.to_string());
         let (_send, mut receive) = self
             .cluster
@@ -203,6 +218,7 @@ impl Images {
             .open(from, Class::Bulk, &request)
             .await
             .map_err(|error: MeshError| failed(error.to_string()))?;
+
         let silent = || failed(format!("the peer sent no data for {} s", IDLE_TIMEOUT.as_secs()));
         let answer = tokio::time::timeout(IDLE_TIMEOUT, wire::read_frame::<Response>(&mut receive)).await;
         match answer.map_err(|_| silent())? {
@@ -211,6 +227,7 @@ impl Images {
             Ok(_) => return Err(failed("the peer's copy has a different size".into())),
             Err(error) => return Err(failed(error.to_string())),
         }
+
         let (sender, writer) = self.writer(*digest, size);
         // The writer detects a truncated stream, whatever the cause.
         loop {
@@ -223,6 +240,7 @@ impl Images {
                 break;
             }
         }
+
         drop(sender);
         written(writer, size).await.map_err(failed)
     }
@@ -238,6 +256,7 @@ impl Images {
             }
             ingest.finish()
         });
+
         (sender, writer)
     }
 
@@ -252,6 +271,7 @@ impl Images {
                 return;
             }
         }
+
         if Digest::from_bytes(hasher.finalize().into()) != *digest {
             let store = self.store.clone();
             let digest = *digest;
@@ -273,6 +293,7 @@ impl Images {
             None => Some(ImageError::NoName.to_string()),
             Some(name) => named(name).err().map(|error| error.to_string()),
         };
+
         let loading = clock::blocking(move || store.load_if(archive, name.as_deref(), &wanted, refuses));
         let loaded = loading.await.map_err(|error| ImageError::Archive(error.to_string()))?;
         let loaded = loaded.map_err(|error| ImageError::Archive(error.to_string()))?;
@@ -281,6 +302,7 @@ impl Images {
             let reference = named(image.name.as_deref().unwrap_or(""))?.to_string();
             recorded.push(keep_and_record(self, &reference, &image, false).await?);
         }
+
         Ok(recorded)
     }
 }
@@ -322,15 +344,18 @@ pub(super) async fn keep_and_record_with(
         };
         entries.extend(architecture.map(|architecture| (architecture, Some(variant.manifest))));
     }
+
     let is_absent = |wanted: &&String| {
         image.index.is_some() && image.all().all(|one| one.architecture.as_ref() != Some(wanted))
     };
     entries.extend(searched.iter().filter(is_absent).map(|architecture| (architecture.clone(), None)));
     platforms::record(&mut spec, &images.cluster.store.view(), entries);
+
     let mut holders = Vec::new();
     loop {
         let placed = place(images, &blobs, holders).await;
         holders = placed.map_err(|why| ImageError::TooFewCopies { reference: reference.into(), why })?;
+
         let (object, revision) = record(&images.cluster.store, reference, &spec, &holders, pulled_by).await?;
         if is_placed(&images.cluster, &holders, revision).await {
             return Ok(object);
@@ -364,6 +389,7 @@ fn spec_of(reference: &str, image: &Loaded, is_built: bool) -> (Value, Vec<(Dige
         ImageBlob::edit_json(&mut blob).is_elsewhere().set_or_omit(position >= image.blobs.len());
         blob
     });
+
     let size: u64 = image.blobs.iter().map(|(_, size)| size).sum();
     let mut spec = json!({
         "reference": reference, "digest": image.manifest.to_string(), "size": size, "blobs": listed.collect::<Value>(),
@@ -371,6 +397,7 @@ fn spec_of(reference: &str, image: &Loaded, is_built: bool) -> (Value, Vec<(Dige
     if let Some(index) = &image.index {
         ImageSpec::edit_json(&mut spec).index().set(&index.to_string());
     }
+
     ImageSpec::edit_json(&mut spec).built().set_or_omit(is_built);
     (spec, blobs)
 }
@@ -389,7 +416,9 @@ async fn record(
         "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())},
         "spec": spec, "status": {"holders": holders},
     }));
+
     object.edit_meta().annotations().key(PULLED_BY).set_if_present(pulled_by);
+
     // The last load of a name wins, as with a tag.
     let revision = store.transact(TransactionBuilder::new().put(&key, object.to_vec()).build(), None).await?;
     Ok((object, revision))
@@ -411,5 +440,6 @@ pub fn with_name(image: &Object, reference: &str) -> (String, Object) {
         "name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed()),
     }));
     Image::edit(&mut tagged).spec().reference().set(reference);
+
     (key, tagged)
 }

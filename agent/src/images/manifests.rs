@@ -42,10 +42,12 @@ impl Needed {
         if self.seen.insert(digest, size).is_some() {
             return false;
         }
+
         let mut blob = json!({"digest": digest.to_string(), "size": size});
         ImageBlob::edit_json(&mut blob).is_manifest().set_or_omit(is_manifest);
         ImageBlob::edit_json(&mut blob).is_elsewhere().set_or_omit(is_elsewhere);
         self.blobs.push(blob);
+
         true
     }
 }
@@ -65,39 +67,48 @@ impl Images {
         {
             return Err(Fault::OtherDigest { said: *declared, got: digest });
         }
+
         let document = Document::parse(bytes, media_type)?;
         let view = self.objects.view(Freshness::Linearizable).await.map_err(|error| busy(&error))?;
         let mut entries = self.pushed_platforms(&view, repository, &document).await?;
         let image = entries.first().and_then(|(_, image)| *image);
         let needed = self.needed(&view, repository, (digest, bytes), image).await?;
+
         let store = self.store.clone();
         let copy = bytes.to_vec();
         let put = clock::blocking(move || store.put(&digest, copy.len() as u64, copy.as_slice())).await;
         put.map_err(|error| busy(&error))?.map_err(|error| busy(&error))?;
+
         for blob in needed.seen.iter().filter(|(blob, _)| !self.store.renew(blob)) {
             if !self.fetch_from_any_node(blob.0, *blob.1).await {
                 self.catalog.uploads.take_away(repository, blob.0);
                 return Err(Fault::ManifestBlob(*blob.0, repository.into()));
             }
         }
+
         let mut blobs: Vec<(Digest, u64)> =
             needed.seen.iter().map(|(digest, size)| (*digest, *size)).collect();
+
         // The largest blob selects the second node, which may already have that layer from another image.
         blobs.sort_by_key(|(_, size)| Reverse(*size));
+
         let is_index = document.manifests().next().is_some();
         let local = needed.blobs.iter().map(ImageBlob::new).filter(|blob| !blob.is_elsewhere());
         let size: i64 = local.map(|blob| blob.size()).sum();
         let mut spec = json!({
             "digest": image.unwrap_or(digest).to_string(), "size": size, "blobs": needed.blobs,
         });
+
         if is_index {
             ImageSpec::edit_json(&mut spec).index().set(&digest.to_string());
         }
         if let Some(subject) = document.subject() {
             ImageSpec::edit_json(&mut spec).subject().set(&subject.to_string());
         }
+
         entries.extend(self.architecture(digest).await.map(|architecture| (architecture, Some(digest))));
         platforms::record(&mut spec, &view, entries);
+
         let mut holders = Vec::new();
         loop {
             holders = place(self, &blobs, holders).await.map_err(|why| {
@@ -105,6 +116,7 @@ impl Images {
                     "the push failed because {why}: check 'skein cluster status' and push again"
                 ))
             })?;
+
             let revision = self.write(repository, name, &spec, &json!({"holders": holders})).await?;
             if is_placed(&self.cluster, &holders, revision).await {
                 return Ok((digest, document.subject()));
@@ -123,6 +135,7 @@ impl Images {
         let mut entries = Vec::new();
         let wanted = platforms::wanted(view);
         architectures.sort_by_key(|architecture| !wanted.contains(architecture));
+
         for architecture in architectures {
             for image in index.images_for(&architecture).collect::<Vec<_>>() {
                 if self.manifest(view, repository, &ManifestName::Digest(image)).await?.is_some() {
@@ -131,6 +144,7 @@ impl Images {
                 }
             }
         }
+
         Ok(entries)
     }
 
@@ -151,6 +165,7 @@ impl Images {
             if waiting.len() > MANIFESTS_MAX {
                 return Err(Fault::Manifest(format!("the index has more than {MANIFESTS_MAX} manifests")));
             }
+
             let document = Document::parse(&bytes, "")?;
             for blob in document.blobs() {
                 let known = self.size_in(view, repository, &blob.digest);
@@ -159,11 +174,14 @@ impl Images {
                     let declared = blob.size;
                     return Err(Fault::Manifest(format!("{} has {size} bytes, not {declared}", blob.digest)));
                 }
+
                 needed.add(blob.digest, size, false, is_elsewhere);
             }
+
             // An index may list images that were never pushed here, because users push only the platforms that they have.
             let mut found: Vec<_> = document.manifests().map(|manifest| manifest.digest).collect();
             found.sort_by_key(|digest| Some(*digest) != own);
+
             for manifest in found {
                 let name = ManifestName::Digest(manifest);
                 if let Some((_, bytes)) = self.manifest(view, repository, &name).await? {
@@ -171,6 +189,7 @@ impl Images {
                 }
             }
         }
+
         Ok(needed)
     }
 
@@ -198,6 +217,7 @@ impl Images {
         if self.store.has(digest) {
             return true;
         }
+
         let suspects = cluster.suspects();
         for member in cluster.roster.all().iter().map(|member| member.node_id()) {
             if member != cluster.me() && !suspects.contains(&member) {
@@ -208,6 +228,7 @@ impl Images {
                 }
             }
         }
+
         false
     }
 
@@ -225,12 +246,15 @@ impl Images {
             if is_image_lost(key) && (is_tag || index.holding(repository, &digest).all(is_image_lost)) {
                 return None;
             }
+
             Some((digest, index.blob(repository, &digest)?.1))
         });
+
         let Some((digest, size)) = found else { return Ok(None) };
         if !self.store.has(&digest) && !self.fetch_from_any_node(&digest, size).await {
             return Err(Fault::Unavailable(format!("no reachable node has {digest}")));
         }
+
         let store = self.store.clone();
         let read = clock::blocking(move || store.document(&digest)).await.map_err(|error| busy(&error))?;
         read.map(|bytes| Some((digest, bytes))).map_err(|error| busy(&error))
@@ -256,19 +280,23 @@ impl Images {
             let mut plan = TransactionBuilder::new().put(&key, image.to_vec());
             let before = view.get(key.as_bytes());
             plan = plan.expect_unchanged(&key, before);
+
             if let Some((kept, object)) = self.kept_by_digest(&view, repository, key.as_bytes(), &brought) {
                 plan = plan.put(&kept, object.to_vec());
             }
+
             for gone in self.catalog.ask(&view, |index| index.nameless(repository, &brought)) {
                 if gone != key.as_bytes() {
                     plan = plan.delete(&String::from_utf8_lossy(&gone));
                 }
             }
+
             match self.cluster.store.transact(plan.build(), None).await {
                 Err(TransactError::CompareFailed { .. }) => {}
                 done => return done.map_err(|error| busy(&error)),
             }
         }
+
         Err(Fault::Unavailable(CONTENDED.into()))
     }
 
@@ -285,10 +313,12 @@ impl Images {
             let digest = index.digest_at(repository, &key.to_vec())?;
             Some((digest, index.holding(repository, &digest).count() > 1))
         })?;
+
         let has_subject = !Image::of(&old).spec().subject().is_empty();
         if has_others || brought.first() == Some(&digest) || (!has_subject && brought.contains(&digest)) {
             return None;
         }
+
         let reference = reference(repository, &ManifestName::Digest(digest));
         let kept = image_object(&reference, Image::of(&old).spec().json(), Image::of(&old).status().json());
         Some((keys::object(images(), "", kept.name()), kept))
@@ -304,6 +334,7 @@ impl Images {
                 done => return done.map(drop).map_err(|error| busy(&error)),
             }
         }
+
         Err(Fault::Unavailable(CONTENDED.into()))
     }
 
@@ -318,12 +349,14 @@ impl Images {
             .catalog
             .ask(view, |index| index.find(repository, name).map(|(key, digest)| (key.clone(), digest)))
             .ok_or_else(missing)?;
+
         // A concurrent push to the same name is not deleted.
         let delete = |plan: TransactionBuilder, key: &Key| {
             let text = String::from_utf8_lossy(key);
             plan.expect_unchanged(&text, view.get(key)).delete(&text)
         };
         let mut plan = TransactionBuilder::new();
+
         match name {
             ManifestName::Tag(_) => {
                 plan = delete(plan, &key);
@@ -338,9 +371,11 @@ impl Images {
                         "an index references {digest}: delete the index first"
                     )));
                 }
+
                 plan = records.iter().fold(plan, delete);
             }
         }
+
         Ok(plan)
     }
 }
@@ -352,6 +387,7 @@ fn image_object(reference: &str, spec: &Value, status: &Value) -> Object {
         "metadata": {"name": name, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())},
         "spec": spec, "status": status,
     }));
+
     Image::edit(&mut image).spec().reference().set(reference);
     image
 }

@@ -20,10 +20,12 @@ pub fn wanted(view: &View) -> Vec<String> {
     if view.version() < features::PLATFORMS {
         return vec![LEGACY.into()];
     }
+
     let prefix = keys::prefix(Node::KIND, None);
     let nodes = view.prefix(prefix.as_bytes(), None).filter_map(|entry| decode_object(entry).ok());
     let reported = nodes.map(|node| Node::of(&node).status().node_info().architecture().to_string());
     let all: std::collections::BTreeSet<String> = reported.chain([ARCHITECTURE.into()]).collect();
+
     all.into_iter().filter(|architecture| !architecture.is_empty()).collect()
 }
 
@@ -77,9 +79,11 @@ pub fn mismatch(image: &Object) -> Option<ImageError> {
     if own(image).is_some() {
         return None;
     }
+
     let present = entries(image).into_iter().filter(|(_, digest)| !digest.is_empty());
     let present: Vec<&str> = present.map(|(architecture, _)| architecture).collect();
     let reference = Image::of(image).spec().reference().into();
+
     Some(ImageError::WrongPlatform { reference, present: present.join(", ") })
 }
 
@@ -100,9 +104,11 @@ mod tests {
         let own = json!({"architecture": ARCHITECTURE, "digest": "own"});
         assert_eq!(state(image("i", &[own])), ("own".into(), false, true, false));
         assert_eq!(state(image("i", &[])), ("first".into(), true, false, true));
+
         let not_offered = json!({"architecture": ARCHITECTURE});
         assert_eq!(state(image("i", &[not_offered])), ("first".into(), false, false, true));
         assert_eq!(state(image("", &[])), ("first".into(), false, true, true));
+
         let legacy = Object(json!({"spec": {"digest": "first", "index": "i"}}));
         assert!(!is_pending(&legacy, "amd64") && is_pending(&legacy, "arm64"));
     }

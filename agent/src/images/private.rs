@@ -29,6 +29,7 @@ impl Images {
     pub async fn prove_access(&self, image: &Object, namespace: &str, keys: &[Key]) -> Result<(), String> {
         let spec = Image::of(image).spec();
         let name = named(spec.reference()).map_err(|error| error.to_string())?;
+
         let digest = if spec.index().is_empty() { spec.digest() } else { spec.index() };
         let exact = named(&format!("{}/{}@{digest}", name.registry(), name.path()));
         let exact = exact.map_err(|error| error.to_string())?;
@@ -37,6 +38,7 @@ impl Images {
         response
             .map_err(|_| "the registry did not respond".to_string())?
             .map_err(|error| error.to_string())?;
+
         let add = |current: &Object| {
             let mut current = current.clone();
             let is_same = Image::of(&current).spec().digest() == spec.digest();
@@ -44,11 +46,14 @@ impl Images {
             if let Some(names) = names.map(|names| format!("{names},{namespace}")) {
                 current.set_annotation(PULLED_BY, &names);
             }
+
             Ok(current)
         };
+
         // If this fails, the namespace's next pod asks the registry again.
         let target = Target { kind: Image::KIND, namespace: "", name: image.name() };
         let _ = self.objects.change(target, WriteOptions::default(), add).await;
+
         Ok(())
     }
 }

@@ -41,6 +41,7 @@ impl Progress {
             stage: stage(digest),
             moved: Arc::default(),
         });
+
         let mut known = BTreeMap::new();
         *self.layers() = all.filter(|layer| known.insert(layer.digest, ()).is_none()).collect();
     }
@@ -72,9 +73,11 @@ impl Progress {
                 Stage::Exists => ("there", None),
                 Stage::Mounted(from) => ("there", Some(from)),
             };
+
             let moved = layer.moved.load(Ordering::Relaxed).min(layer.size);
             json!({"digest": layer.digest.to_string(), "size": layer.size, "stage": stage, "from": from, "moved": moved})
         });
+
         report.collect()
     }
 
@@ -94,6 +97,7 @@ mod tests {
         progress.begin(&[(old, 5), (new, 9), (old, 5)], |digest| *digest == old);
         progress.set_stage(&new, Stage::Moving);
         progress.counter(&new).store(12, Ordering::Relaxed);
+
         let report = progress.report();
         assert_eq!(report.as_array().unwrap().len(), 2);
         assert_eq!((&report[0]["stage"], &report[0]["moved"]), (&json!("there"), &json!(0)));

@@ -106,13 +106,16 @@ impl Images {
             let why = of_podman.map_or(why.clone(), |error| format!("{error}; {why}"));
             ImageError::NotPulled { reference: pull_request.reference.clone(), why }
         };
+
         // Normalized, so that equivalent references share a pull.
         let reference = named(&pull_request.reference)?;
         let pull_request = &PullRequest { reference: reference.to_string(), ..pull_request.clone() };
+
         if reference.registry() == OWN_REGISTRY {
             let known = find(&cluster.store.view(), &pull_request.reference);
             return known.ok_or_else(|| refused("the image is not in the cluster's registry".into()));
         }
+
         let first = puller(cluster, &pull_request.reference);
         // A registry on the loopback interface is this node's own.
         let host = reference.registry().rsplit_once(':').map_or(reference.registry(), |(host, _)| host);
@@ -121,6 +124,7 @@ impl Images {
                 .trim_matches(['[', ']'])
                 .parse::<std::net::IpAddr>()
                 .is_ok_and(|address| address.is_loopback());
+
         if first != cluster.me() && !is_local && cluster.store.view().version() >= features::PULLS {
             let request = Request::Pull(serde_json::to_vec(pull_request).unwrap_or_default());
             match cluster.mesh.request_bulk(first, request).await {
@@ -142,6 +146,7 @@ impl Images {
                 }
             }
         }
+
         self.pull_here(pull_request).await.map_err(|refusal| refused(refusal.why))
     }
 
@@ -151,13 +156,16 @@ impl Images {
         let Ok(reference) = named(&pull_request.reference).map(|reference| reference.to_string()) else {
             return Value::Null;
         };
+
         let pull_request = PullRequest { reference, ..pull_request.clone() };
         let key = pull_request.key();
         let first = puller(cluster, &pull_request.reference);
+
         let here = self.progress_of(&key);
         if !here.is_null() || first == cluster.me() || cluster.store.view().version() < features::PULLS {
             return here;
         }
+
         match cluster.mesh.request(first, Request::PullProgress(key)).await {
             Ok(Response::PullProgress(report)) => serde_json::from_slice(&report).unwrap_or_default(),
             _ => Value::Null,
@@ -175,6 +183,7 @@ impl Images {
         let Ok(pull_request) = serde_json::from_slice(pull_request) else {
             return Response::Refused("invalid pull request".into());
         };
+
         match self.pull_here(&pull_request).await {
             Ok(image) => Response::Pulled(image.to_vec()),
             Err(Refusal { why, settled }) => Response::NotPulled { why, settled },
@@ -191,6 +200,7 @@ impl Images {
                 let (sender, ended) = watch::channel(None);
                 let progress = Arc::<Progress>::default();
                 running.insert(key.clone(), Running { ended: ended.clone(), progress: progress.clone() });
+
                 let images = self.clone();
                 let pull_request = pull_request.clone();
                 clock::spawn(async move {
@@ -199,9 +209,11 @@ impl Images {
                     running.remove(&key);
                     sender.send_replace(Some(outcome));
                 });
+
                 ended
             })
         };
+
         let outcome = ended.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
         outcome.unwrap_or_else(|| Err(Refusal { why: "the pull was interrupted".into(), settled: false }))
     }
@@ -212,6 +224,7 @@ impl Images {
         let mut wanted = platforms::wanted(&cluster.store.view());
         let is_complete =
             known.as_ref().is_some_and(|known| !wanted.iter().any(|one| platforms::is_pending(known, one)));
+
         let reference = named(&pull_request.reference).map_err(settled)?;
         let source = match known.as_ref().filter(|_| !pull_request.refresh) {
             Some(known) if is_complete => return Ok(known.clone()),
@@ -222,9 +235,11 @@ impl Images {
             }
             None => reference.clone(),
         };
+
         // Keeps the image's ID.
         let first = known.as_ref().map(|known| platforms::entries(known)[0].0);
         wanted.sort_by_key(|architecture| Some(architecture.as_str()) != first);
+
         let host = reference.registry().to_string();
         if known.is_some() && !pull_request.typed && self.pulls.is_silent(&host) {
             return Err(Refusal {
@@ -232,9 +247,11 @@ impl Images {
                 settled: false,
             });
         }
+
         if let Some((_, why)) = self.pulls.paused().get(&pull_request.key()).filter(|_| !pull_request.typed) {
             return Err(Refusal { why: why.clone(), settled: true });
         }
+
         let pulled = async {
             let registry = Registry::new(&source, Path::new(PLACES), &pull_request.keys)?;
             // An image without a reachable copy is downloaded again, even if its tag has not moved.
@@ -243,17 +260,21 @@ impl Images {
             {
                 return Ok(known);
             }
+
             let began = clock::millis();
             let found = registry.find(&wanted).await?;
             let blobs: Vec<_> = found.iter().flat_map(|found| found.blobs.clone()).collect();
             check_space(&cluster.config.data, &blobs)?;
+
             // Each manifest's first blob is its config, not a layer.
             let layers: Vec<_> = found.iter().flat_map(|found| found.blobs.iter().skip(1).copied()).collect();
             progress.begin(&layers, |digest| self.store.has(digest));
+
             let mut others = Vec::new();
             for found in found {
                 others.push(self.take(&registry, found, progress).await?);
             }
+
             let first = others.remove(0);
             let loaded = Loaded { others, ..first };
             let pulled_by = pull_request.namespace.as_deref().filter(|_| registry.has_credentials());
@@ -261,8 +282,10 @@ impl Images {
                 keep_and_record_with(self, &reference.to_string(), &loaded, false, &wanted, pulled_by)
                     .await?;
             info!(image = %reference, took_ms = clock::millis() - began, "pulled");
+
             Ok(image)
         };
+
         pulled.await.map_err(|error: PullError| {
             let settled = matches!(&error, PullError::Registry(error) if error.is_settled());
             if let PullError::Registry(error) = &error
@@ -271,10 +294,12 @@ impl Images {
                 let until = clock::millis() + pause.as_secs() * 1000;
                 self.pulls.paused().insert(pull_request.key(), (until, error.to_string()));
             }
+
             if !settled {
                 let mut silent = self.pulls.silent.lock();
                 silent.insert(host, clock::millis() + SILENT_MS);
             }
+
             Refusal { why: error.to_string(), settled }
         })
     }
@@ -291,11 +316,13 @@ impl Images {
         stream::iter(lacking.into_iter().map(Ok))
             .try_for_each_concurrent(CONCURRENT_BLOBS, |blob| self.download_blob(registry, blob, progress))
             .await?;
+
         let store = self.store.clone();
         let manifest = found.manifest;
         let size = found.document.len() as u64;
         let put = clock::blocking(move || store.put(&manifest, size, found.document.as_slice()));
         put.await.map_err(|error| PullError::Store(error.to_string()))?.map_err(store_error)?;
+
         let blobs = std::iter::once((manifest, size)).chain(found.blobs).collect();
         Ok(Loaded { index: found.index, architecture: found.architecture, ..Loaded::new(manifest, blobs) })
     }
@@ -308,16 +335,20 @@ impl Images {
     ) -> Result<(), PullError> {
         let (sender, writer) = self.writer(digest, size);
         progress.set_stage(&digest, Stage::Moving);
+
         let downloaded = registry.blob(&digest, size, &sender, &progress.counter(&digest)).await;
         drop(sender);
+
         let unkept = |why| {
             PullError::Store(format!("cannot store the image from registry {}: {why}", registry.name()))
         };
         let written = written(writer, size).await.map_err(unkept);
+
         // A failed download is the cause of a failed write, so it is reported first.
         downloaded?;
         written?;
         progress.set_stage(&digest, Stage::Done);
+
         Ok(())
     }
 }
@@ -339,6 +370,7 @@ fn check_space(data: &Path, blobs: &[(Digest, u64)]) -> Result<(), PullError> {
     if needed <= free {
         return Ok(());
     }
+
     let needed = needed >> 20;
     let free = free >> 20;
     Err(PullError::Store(format!(

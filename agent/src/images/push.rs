@@ -53,14 +53,18 @@ impl Images {
             let size = all.iter().find(|(digest, _)| *digest == meant).map_or(0, |(_, size)| *size);
             return Ok(Pushed { digest: meant, size });
         }
+
         let Payload { manifests, blobs } = self.payload(image).await?;
         progress.begin(blobs.get(1..).unwrap_or_default(), |_| false);
+
         let failed = |error: RegistryError| ImageError::NotPushed(error.to_string());
         let mut neighbours = neighbours(&self.cluster.store.view(), reference);
         neighbours.retain(|digest, _| blobs.iter().any(|(needed, _)| needed == digest));
+
         let others = neighbours.values().cloned().collect();
         let registry = Registry::to_push(reference, Path::new(PLACES), keys, others).map_err(failed)?;
         self.fetch_missing(image, &blobs).await?;
+
         stream::iter(blobs.iter().map(Ok))
             .try_for_each_concurrent(CONCURRENT_BLOBS, |(digest, size)| {
                 let perhaps_of = neighbours.get(digest).map(String::as_str);
@@ -68,11 +72,13 @@ impl Images {
             })
             .await
             .map_err(failed)?;
+
         let (last, below) =
             manifests.split_last().ok_or_else(|| ImageError::Damaged("the image is empty".into()))?;
         for (digest, kind, document) in below {
             registry.push_manifest(document, kind, Some(digest)).await.map_err(failed)?;
         }
+
         let (digest, kind, document) = last;
         registry.push_manifest(document, kind, None).await.map_err(failed)?;
         Ok(Pushed { digest: *digest, size: document.len() as u64 })
@@ -82,11 +88,13 @@ impl Images {
     async fn payload(&self, image: &Object) -> Result<Payload, ImageError> {
         let all = blobs_of(image)?;
         let own = parse_digest(super::platforms::manifest(image))?;
+
         if let Some(index) = index_of(image, &all)
             && let Some(payload) = self.gathered(image, index, &all).await?
         {
             return Ok(payload);
         }
+
         let alone = self.gathered(image, own, &all).await?;
         alone.ok_or_else(|| ImageError::Damaged("the image's manifest is missing".into()))
     }
@@ -106,14 +114,17 @@ impl Images {
             if !all.iter().any(|(blob, _)| *blob == digest) {
                 return Ok(None);
             }
+
             let [bytes] = self.documents(image, [digest]).await?;
             let document = Document::parse(&bytes, "").map_err(|why| ImageError::Damaged(why.to_string()))?;
             let new = document.blobs().filter(|blob| seen.insert(blob.digest));
             blobs.extend(new.map(|blob| (blob.digest, blob.size)));
+
             let below = document.manifests().filter(|manifest| seen.insert(manifest.digest));
             waiting.extend(below.map(|manifest| manifest.digest));
             manifests.push((digest, document.media_type, bytes));
         }
+
         manifests.reverse();
         Ok(Some(Payload { manifests, blobs }))
     }
@@ -127,6 +138,7 @@ impl Images {
     ) -> Result<(), RegistryError> {
         let sent = progress.counter(&digest);
         progress.set_stage(&digest, Stage::Moving);
+
         let open = || self.store.read(&digest).map_err(std::io::Error::other);
         let blob = Blob { digest, size, perhaps_of, open: &open, sent: &sent };
         let stage = match registry.push_blob(&blob).await? {
@@ -134,6 +146,7 @@ impl Images {
             Sent::WasThere => Stage::Exists,
             Sent::Mounted(from) => Stage::Mounted(from),
         };
+
         progress.set_stage(&digest, stage);
         Ok(())
     }
@@ -151,10 +164,12 @@ fn neighbours(view: &View, reference: &Reference) -> BTreeMap<Digest, String> {
     for entry in view.prefix(keys::prefix(images(), None).as_bytes(), None) {
         let Ok(image) = decode_object(entry) else { continue };
         let Ok(other) = Reference::parse(Image::of(&image).spec().reference()) else { continue };
+
         if other.registry() == reference.registry() && other.path() != reference.path() {
             let blobs = blobs_of(&image).unwrap_or_default();
             found.extend(blobs.into_iter().map(|(digest, _)| (digest, other.path().to_string())));
         }
     }
+
     found
 }

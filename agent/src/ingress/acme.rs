@@ -47,6 +47,7 @@ fn desired_certificates(
         if is_taken_over(kind, view) || issuer.as_ref().is_ok_and(|issuer| issuer.acme.is_null()) {
             continue;
         }
+
         let listed = Ingress::of(ingress).spec().tls();
         let absent = listed.is_empty().then_some(IngressTLS::new(&Value::Null));
         for tls in listed.chain(absent) {
@@ -59,11 +60,13 @@ fn desired_certificates(
                 issuer: issuer.clone(),
                 retry: String::new(),
             };
+
             let desired = all.entry((ingress.namespace().into(), new.secret.clone())).or_insert(new);
             desired.names.extend(tls.hosts().map(String::from));
             desired.retry += ingress.annotation(ACME_RETRY).unwrap_or("");
         }
     }
+
     all
 }
 
@@ -75,6 +78,7 @@ fn issuer_settings(ingress: &Object, kind: &Kind, name: &str, view: &View) -> Re
         api::ingress::flag(object, ACME_SELF_CHECK)
             .map_err(|cause| format!("{} of {}: {}", cause.field, object.name(), cause.message))
     };
+
     Ok(IssuerSettings {
         acme: Issuer::of(&issuer).spec().acme().json().clone(),
         namespace: if kind.namespaced { ingress.namespace() } else { "kube-system" }.into(),
@@ -111,20 +115,25 @@ pub async fn run(cluster: Arc<Cluster>, objects: Objects) {
         let kinds = [ISSUERS[0], ISSUERS[1], Certificate::KIND];
         let mut changes = cluster.store.subscribe().kinds(&Ingresses::KINDS).kinds(&kinds);
         changes.set_keys(kinds.map(|kind| api::definitions::key(kind.group, kind.plural)));
+
         let leader = Arc::new(Leader::new(cluster.clone(), objects.clone(), epoch));
         let mut ordering = BTreeMap::new();
         let mut signing = BTreeMap::new();
         loop {
             let view = changes.view();
             ingresses.follow(&view);
+
             let mut ordered = desired_certificates(&ingresses, &view);
             let signed = signed::desired(&ingresses.ours(), &view);
             drop(view);
+
             for place in signed.values().filter_map(signed::Desired::claim) {
                 ordered.remove(&place);
             }
+
             update(&mut ordering, ordered, |desired| spawn(certificate::maintain(leader.clone(), desired)));
             update(&mut signing, signed, |desired| spawn(signed::maintain(leader.clone(), desired)));
+
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 _ = leadership.wait_for(|now| now.epoch != Some(epoch)) => break,

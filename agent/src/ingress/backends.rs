@@ -56,6 +56,7 @@ impl Backends {
             self.slices_of.extend(new.map(|new| (new.service.clone(), key.clone())));
             changed.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
         });
+
         (!affects_all).then_some(changed)
     }
 
@@ -67,12 +68,15 @@ impl Backends {
             .filter(|(_, health)| *health == Health::Dead)
             .map(|(name, _)| name)
             .collect();
+
         if dead.is_empty() {
             return Vec::new();
         }
+
         let networks = Networks::in_view(view);
         let members = roster::in_view(view);
         let members = members.iter().filter(|member| dead.contains(&&member.name));
+
         members.flat_map(|member| networks.all().filter_map(|network| network.block(member.block))).collect()
     }
 
@@ -88,6 +92,7 @@ impl Backends {
                 let ready = number.parse().map(|number| (outside.into(), number)).into_iter().collect();
                 return Ok(Endpoints { protocol, ready, lost: Vec::new() });
             };
+
             (key, port, _) = self.port(namespace, name, &number, read)?;
         }
 
@@ -99,6 +104,7 @@ impl Backends {
             let Some((_, number)) = slice.ports.iter().find(|(name, _)| name == port.name()) else {
                 continue;
             };
+
             for candidate in &slice.endpoints {
                 let address = (candidate.address.to_string(), *number);
                 let unhealthy = self.unhealthy.all().find(|(name, _)| *name == candidate.node);
@@ -130,6 +136,7 @@ impl Backends {
     ) -> Result<(Key, ServicePort<'_>, &str), String> {
         let key = keys::object(Service::KIND, namespace, name).into_bytes();
         read.insert(key.clone());
+
         let (ports, outside) = self
             .services
             .get(&key)
@@ -140,6 +147,7 @@ impl Backends {
         };
         let unlisted = (!outside.is_empty()).then_some(ServicePort::new(&Value::Null));
         let port = ports.iter().map(ServicePort::new).find(is_wanted).or(unlisted);
+
         Ok((
             key,
             port.ok_or_else(|| {

@@ -109,6 +109,7 @@ impl Groups {
         let mut changed = self.ingresses.follow(view);
         let mut stale = self.with_changed_secrets(view);
         stale.extend(changed.iter().flat_map(|key| self.readers_of(key)));
+
         changed.retain(|key| {
             match self.ingresses.why_unserved(key) {
                 Some((reason, why)) => self.unserved.insert(key.clone(), (key.clone(), reason, why)),
@@ -116,8 +117,10 @@ impl Groups {
             };
             self.ingresses.served(key).is_some()
         });
+
         let hosts = changed.iter().filter_map(|key| self.ingresses.served(key)).flat_map(host_keys);
         stale.extend(hosts.flat_map(|host| self.readers_of(&host)));
+
         let differs = !stale.is_empty() || !changed.is_empty();
         self.rebuild(stale, changed, view, opener);
         differs
@@ -133,6 +136,7 @@ impl Groups {
         let Some(Ok(changes)) = seen.map(|seen| view.changes(seen)) else {
             return self.groups.keys().copied().collect();
         };
+
         let prefix = keys::prefix(Secret::KIND, None);
         let secrets = changes.map(|change| change.key()).filter(|key| key.starts_with(prefix.as_bytes()));
         secrets.flat_map(|key| self.readers_of(&key.to_vec())).collect()
@@ -147,11 +151,13 @@ impl Groups {
                 .into_iter()
                 .chain(group.services)
                 .for_each(|key| _ = self.readers.remove(&(key, id)));
+
             self.locked.remove(&id);
             self.unpublished.remove(&id);
             self.removed.push(group.routes);
             loose.extend(group.members);
         }
+
         let served = loose.into_iter().filter_map(|key| Some((self.ingresses.served(&key)?, key)));
         for members in connected(served.collect()) {
             let (group, is_locked) = Group::of(members, view, opener);
@@ -183,6 +189,7 @@ impl Groups {
                 None => self.republish(),
             }
         }
+
         let mut update = Update { removed: std::mem::take(&mut self.removed), added: Vec::new() };
         for id in std::mem::take(&mut self.unpublished) {
             let Some(group) = self.groups.get_mut(&id) else { continue };
@@ -190,15 +197,18 @@ impl Groups {
                 .into_iter()
                 .for_each(|key| _ = self.readers.remove(&(key, id)));
             group.missing_backends.clear();
+
             let found = group.routes.backends.iter().zip(&group.owners).map(|(backend, owner)| {
                 let found = self.backends.endpoints(backend, &mut group.services);
                 found
                     .map_err(|why| group.missing_backends.push((owner.clone(), "NoBackend", why)))
                     .unwrap_or_default()
             });
+
             update.added.push((group.routes.clone(), found.collect()));
             self.readers.extend(group.services.iter().map(|key| (key.clone(), id)));
         }
+
         update
     }
 }
@@ -211,6 +221,7 @@ fn connected(all: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
             users.entry(host).or_default().push(index);
         }
     }
+
     let mut left = all.into_iter().map(Some).collect::<Vec<_>>();
     let mut parts = Vec::new();
     for first in 0..left.len() {
@@ -221,9 +232,11 @@ fn connected(all: Vec<(&Object, Key)>) -> Vec<Vec<(&Object, Key)>> {
             waiting.extend(host_keys(member.0).filter_map(|host| users.remove(&host)).flatten());
             part.push(member);
         }
+
         part.sort_by_cached_key(|(one, key)| (one.meta().creation_timestamp().as_str(), key.clone()));
         parts.extend((!part.is_empty()).then_some(part));
     }
+
     parts
 }
 
@@ -239,15 +252,19 @@ impl Group {
                 let entry = view.get(&key);
                 group.inputs.insert(key);
                 is_locked |= entry.is_some() && (opener.is_empty() || opener.is_outdated(view));
+
                 opener
                     .read(entry.ok_or_else(|| format!("Secret {name} not found in namespace {namespace}"))?)
                     .map_err(|error| error.to_string())
             });
+
             group.faults.extend(faults.into_iter().map(|fault| (key.clone(), "Invalid", fault)));
             group.owners.resize(routes.backends.len(), key.clone());
             group.inputs.extend(host_keys(ingress).chain([key.clone()]));
         }
+
         group.faults.extend(shared_hosts(&members));
+
         (
             Group {
                 routes: routes.into(),
@@ -267,6 +284,7 @@ fn shared_hosts(ingresses: &[(&Object, Key)]) -> Vec<Fault> {
             users.entry(host).or_default().push(one);
         }
     }
+
     users.retain(|_, users| users.iter().any(|(one, _)| one.namespace() != users[0].0.namespace()));
     let faults = users.iter().flat_map(|(host, users)| {
         users.iter().filter_map(move |(one, key)| {
@@ -274,5 +292,6 @@ fn shared_hosts(ingresses: &[(&Object, Key)]) -> Vec<Fault> {
             Some((key.clone(), "SharedHost", ingress::shared_host(host, other)))
         })
     });
+
     faults.collect()
 }

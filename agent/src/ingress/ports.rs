@@ -48,12 +48,14 @@ impl Ports {
     pub fn want(&mut self, cluster: &Cluster, lifecycle: &Lifecycle, has_ingresses: bool) -> bool {
         let was_wanted = self.is_wanted;
         self.is_wanted = has_ingresses && cluster.config.is_ingress && !lifecycle.is_removed();
+
         if self.is_wanted && self.running.is_none() {
             self.restricted_to = restriction(cluster);
             self.running = start(cluster)
                 .inspect_err(|error| tracing::error!(%error, "the Ingress proxy cannot start"))
                 .ok();
         }
+
         was_wanted != self.is_wanted
     }
 
@@ -69,8 +71,10 @@ impl Ports {
             }
             return Listening::Unwanted;
         };
+
         proxy.sweep();
         let _there = threads.enter();
+
         let mut state = Listening::Open;
         for (served, port) in self
             .served
@@ -84,6 +88,7 @@ impl Ports {
                     format!("{}; run 'ss -ltnp' to see which program uses it", error.kind())
                 }),
             };
+
             match bound {
                 Ok(listener) => *served = Some(spawn(ingress::serve(proxy.clone(), listener, port == 443))),
                 Err(why) => {
@@ -93,6 +98,7 @@ impl Ports {
                 }
             }
         }
+
         state
     }
 }
@@ -105,10 +111,12 @@ fn restriction(cluster: &Cluster) -> Option<Vec<Ipv4Net>> {
         PublishAddresses::Primary => Vec::new(),
         PublishAddresses::Ranges(ranges) => ranges,
     };
+
     ranges.push(Ipv4Net::host(Ipv4Addr::LOCALHOST));
     if let IpAddr::V4(primary) = cluster.identity.local_ip() {
         ranges.push(Ipv4Net::host(primary));
     }
+
     Some(ranges)
 }
 
@@ -127,12 +135,14 @@ fn publisher(view: &View, me: &str, port: u16) -> Option<String> {
     let named = view
         .prefix(prefix.as_bytes(), None)
         .filter(|entry| std::str::from_utf8(entry.value()).is_ok_and(|pod| pod.contains(&text)));
+
     let found = named.filter_map(|entry| Object::from_slice(entry.value()).ok()).find(|pod| {
         let pod = Pod::of(pod);
         let mut ports = pod.spec().ports();
         (pod.spec().node_name(), pod.status().phase()) == (me, PodPhase::Running)
             && ports.any(|one| one.host_port() == i64::from(port) && one.protocol() != typed::Protocol::UDP)
     });
+
     found.map(|pod| pod.name().into())
 }
 

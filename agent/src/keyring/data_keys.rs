@@ -73,6 +73,7 @@ impl KeyAccess {
         if view.version() < features::SECRETS {
             return Err(DataKeyError::Older);
         }
+
         let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
         match self.own(&ring) {
             Err(OpenError::NotHeld) => self.fetch(&ring).await,
@@ -89,6 +90,7 @@ impl KeyAccess {
         let leader = self.cluster.store.leadership().borrow().leader;
         let mut holders: Vec<NodeId> = ring.held().into_keys().collect();
         holders.sort_by_key(|holder| Some(*holder) != leader);
+
         for holder in holders {
             if let Ok(Response::DataKeys(bytes)) = self.cluster.mesh.request(holder, Request::DataKeys).await
                 && let Ok(secrets) = serde_json::from_slice::<Secrets>(&bytes)
@@ -96,6 +98,7 @@ impl KeyAccess {
                 return Ok(DataKeys::new(&secrets));
             }
         }
+
         Err(DataKeyError::Unreachable)
     }
 
@@ -130,5 +133,6 @@ pub fn generations_in_use(view: &View) -> BTreeSet<u64> {
     let objects = entries.filter_map(|entry| Some(decode_object(entry).ok()?.0));
     let generation =
         |value: serde_json::Value| generation_of(&STANDARD.decode(value[SEALED].as_str()?).ok()?);
+
     objects.chain(settings).filter_map(generation).collect()
 }

@@ -48,17 +48,21 @@ impl Holders {
         let needs_wrap = |id: &NodeId| inputs.voters.contains(id) || inputs.promoting.contains(id);
         // A briefly postponed promotion is not a demotion, so no wrap is removed immediately.
         self.surplus_since.retain(|id, _| inputs.held.contains_key(id) && !needs_wrap(id));
+
         for id in inputs.held.keys().filter(|id| !needs_wrap(id)) {
             self.surplus_since.entry(*id).or_insert(now);
         }
+
         let grace = timing::KEYRING_GRACE.as_millis() as u64;
         let expired =
             |id: &NodeId| self.surplus_since.get(id).is_some_and(|since| now.since(*since) >= grace);
         let mut to: Keys =
             inputs.held.iter().filter(|(id, _)| !expired(id)).map(|(id, key)| (*id, *key)).collect();
+
         // A voter that was removed from the member list has no key there. It keeps its wrap until it stops
         // being a voter.
         to.extend(inputs.keys.iter().filter(|(id, _)| needs_wrap(id)).map(|(id, key)| (*id, *key)));
+
         let new_data_key = inputs.held.keys().any(expired);
         if to == *inputs.held { Step::Nothing } else { Step::Seal { to, new_data_key } }
     }

@@ -89,6 +89,7 @@ impl Keeper {
                     warn!(%error, "keyring");
                     self.last_error = text;
                 }
+
                 // A keyring that cannot be opened must not prevent adding voters.
                 matches!(error, KeepError::Open(_) | KeepError::Nothing)
             }
@@ -105,6 +106,7 @@ impl Keeper {
     ) -> Result<bool, KeepError> {
         let members = view.members();
         let voters = members.voters.iter().chain(&members.voters_outgoing).copied().collect();
+
         let keys = self.cache.keys.clone();
         let held = ring.held();
         let inputs = Inputs { voters: &voters, promoting, keys: &keys, held: &held };
@@ -115,14 +117,18 @@ impl Keeper {
                 write(&keyring.cluster, epoch, Some(view), &secrets, &held, ring.recovery()).await?;
                 info!("added the key for service account tokens to the keyring");
             }
+
             return Ok(may_vote(promoting, &keys, &held));
         };
+
         let mut secrets = keyring.open(ring)?;
         if new_data_key {
             secrets.rotate(fresh(), &generations_in_use(view));
         }
+
         write(&keyring.cluster, epoch, Some(view), &secrets, &to, ring.recovery()).await?;
         info!(holders = to.len(), new_data_key, generation = secrets.generation(), "keyring resealed");
+
         // The result is checked in the next view.
         Ok(promoting.is_empty())
     }
@@ -164,6 +170,7 @@ async fn put(store: &Store, epoch: Epoch, read: Option<&View>, ring: &Ring) -> R
     let plan = plan.put(KEY, serde_json::to_vec(ring).unwrap_or_default());
     let revision = store.transact(plan.build(), Some(epoch)).await?;
     let _ = store.at_least(revision).await;
+
     Ok(())
 }
 
@@ -171,18 +178,22 @@ async fn put(store: &Store, epoch: Epoch, read: Option<&View>, ring: &Ring) -> R
 async fn adopt(keyring: &KeyAccess, epoch: Epoch) -> Result<(), KeepError> {
     let cluster = &keyring.cluster;
     let directory = cluster.config.data.join("member");
+
     let first = std::fs::read(directory.join(FIRST_KEYRING)).ok();
     if let Some(ring) = first.and_then(|text| serde_json::from_slice::<Ring>(&text).ok()) {
         put(&cluster.store, epoch, None, &ring).await?;
         info!("keyring written to the store");
         return Ok(());
     }
+
     let Ok(ca_key) = std::fs::read_to_string(directory.join(OLD_CA_KEY)) else {
         return Err(KeepError::Nothing);
     };
+
     let to = Keys::from([(cluster.me(), keyring.seal_key.public())]);
     write(cluster, epoch, None, &Secrets::new(ca_key, fresh()), &to, None).await?;
     info!("moved the CA key from its file into the keyring");
+
     Ok(())
 }
 
@@ -201,6 +212,7 @@ pub async fn publish(keyring: KeyAccess) {
     let cluster = &keyring.cluster;
     let directory = cluster.config.data.join("member");
     let own = roster::key(cluster.name());
+
     let mut changes = cluster.store.subscribe().prefix(KEY).prefix(own.as_str());
     let mut prefix_changes = PrefixChanges::below([KEY, own.as_str()]);
     let mut cleaned = false;
@@ -211,6 +223,7 @@ pub async fn publish(keyring: KeyAccess) {
             clean_up(&directory);
             cleaned = true;
         }
+
         if prefix_changes.has_changed(&view) || !published {
             let outcome = publish_key(&keyring, &view).await;
             published = outcome.is_ok();
@@ -218,6 +231,7 @@ pub async fn publish(keyring: KeyAccess) {
                 tracing::debug!(%error, "this node's sealing key is not on the member list yet");
             }
         }
+
         // Retries after the timeout even if nothing changes.
         if let Ok(Err(_)) = tokio::time::timeout(timing::LEADER_REQUEST, changes.changed()).await {
             return;
@@ -232,12 +246,15 @@ async fn publish_key(keyring: &KeyAccess, view: &View) -> Result<(), TransactErr
     let Some(entry) = view.get(key.as_bytes()) else { return Ok(()) };
     let own = pki::hex(&keyring.seal_key.public());
     let Ok(mut member) = serde_json::from_slice::<Member>(entry.value()) else { return Ok(()) };
+
     let versions = roster::own_versions();
     if member.node_id() != cluster.me() || (&member.seal_key, member.versions) == (&own, versions) {
         return Ok(());
     }
+
     member.seal_key = own;
     member.versions = versions;
+
     let record = serde_json::to_vec(&member).unwrap_or_default();
     let plan = TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, record);
     match cluster.store.transact(plan.build(), None).await {
@@ -261,11 +278,14 @@ pub async fn unlock(keyring: &KeyAccess, epoch: Epoch, key: &SealKey) -> Result<
     let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
     let ring = Ring::in_view(&view).ok_or(OpenError::Absent)?;
     let mut secrets = ring.open_by_recovery(&cluster.identity.cluster, key)?;
+
     // The previous holders are no longer voters.
     secrets.rotate(fresh(), &generations_in_use(&view));
+
     let to = Keys::from([(cluster.me(), keyring.seal_key.public())]);
     write(cluster, epoch, Some(&view), &secrets, &to, ring.recovery()).await?;
     info!("keyring opened with the recovery key");
+
     Ok(())
 }
 
@@ -275,6 +295,7 @@ pub fn note(view: &View, leader: Option<NodeId>, name: impl Fn(NodeId) -> String
     let Some(ring) = Ring::in_view(view) else {
         return Some("there is no keyring: nodes cannot join and certificates cannot be renewed".into());
     };
+
     let members = view.members();
     let voters: BTreeSet<NodeId> = members.voters.iter().chain(&members.voters_outgoing).copied().collect();
     let held: BTreeSet<NodeId> = ring.held().into_keys().collect();

@@ -58,17 +58,21 @@ pub fn is_valid(to: &SealPublic) -> bool {
 pub fn seal(to: &SealPublic, ephemeral: [u8; KEY_LEN], context: &[u8], plain: &[u8]) -> Option<Vec<u8>> {
     let ephemeral = StaticSecret::from(ephemeral);
     let sender = PublicKey::from(&ephemeral).to_bytes();
+
     let shared = ephemeral.diffie_hellman(&PublicKey::from(*to));
     if !shared.was_contributory() {
         return None;
     }
+
     let key = derive(shared.as_bytes(), &sender, to, context)?;
     let mut sealed = Vec::with_capacity(HEADER_LEN + plain.len() + CHACHA20_POLY1305.tag_len());
     sealed.push(VERSION);
     sealed.extend_from_slice(&sender);
+
     let mut body = plain.to_vec();
     key.seal_in_place_append_tag(fixed_nonce(), Aad::from(&sealed[..HEADER_LEN]), &mut body).ok()?;
     sealed.extend_from_slice(&body);
+
     Some(sealed)
 }
 
@@ -79,15 +83,18 @@ pub fn open(own: &SealKey, context: &[u8], sealed: &[u8]) -> Option<Zeroizing<Ve
     if *version != VERSION {
         return None;
     }
+
     let sender: SealPublic = sender.try_into().ok()?;
     let shared = own.0.diffie_hellman(&PublicKey::from(sender));
     if !shared.was_contributory() {
         return None;
     }
+
     let key = derive(shared.as_bytes(), &sender, &own.public(), context)?;
     let mut body = Zeroizing::new(body.to_vec());
     let length = key.open_in_place(fixed_nonce(), Aad::from(head), &mut body).ok()?.len();
     body.truncate(length);
+
     Some(body)
 }
 
@@ -125,6 +132,7 @@ mod tests {
         for cut in 0..sealed.len() {
             assert!(open(&own, b"", &sealed[..cut]).is_none());
         }
+
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;

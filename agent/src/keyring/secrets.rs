@@ -87,6 +87,7 @@ impl Secrets {
     pub fn rotate(&mut self, data_key: [u8; 32], in_use: &BTreeSet<u64>) {
         self.generation += 1;
         self.data_keys.insert(self.generation, data_key);
+
         let kept_from = self.generation.saturating_sub(RETAINED_KEYS - 1);
         let is_retained = |generation: &u64| *generation >= kept_from || in_use.contains(generation);
         for (_, mut key) in self.data_keys.extract_if(.., |generation, _| !is_retained(generation)) {
@@ -111,10 +112,12 @@ impl Secrets {
         sealed.extend_from_slice(MAGIC);
         sealed.extend_from_slice(&self.generation.to_be_bytes());
         sealed.extend_from_slice(&nonce);
+
         let mut body = plain.to_vec();
         let aad = Aad::from([&sealed[..HEADER_LEN - NONCE_LEN], context].concat());
         key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut body).ok()?;
         sealed.extend_from_slice(&body);
+
         Some(sealed)
     }
 
@@ -126,10 +129,12 @@ impl Secrets {
         let generation = u64::from_be_bytes(number.try_into().map_err(|_| SecretError::Form)?);
         let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| SecretError::Form)?;
         let key = self.key(generation).ok_or(SecretError::Generation(generation))?;
+
         let mut body = Zeroizing::new(body.to_vec());
         let aad = Aad::from([front, context].concat());
         let length = key.open_in_place(nonce, aad, &mut body).map_err(|_| SecretError::Damaged)?.len();
         body.truncate(length);
+
         Ok(body)
     }
 
@@ -167,6 +172,7 @@ mod tests {
         assert_eq!(secrets.open_secret(b"a/b", &new).unwrap().as_slice(), b"password");
         assert_eq!(secrets.open_secret(b"a/c", &new), Err(SecretError::Damaged));
         assert_eq!((old[11], new[11]), (1, 2), "the generation is in the header");
+
         let first = Secrets::new("key".into(), [1; 32]);
         assert_eq!(first.open_secret(b"a/b", &new), Err(SecretError::Generation(2)));
         assert!(!old.windows(8).any(|window| window == b"password"));
@@ -178,13 +184,16 @@ mod tests {
         let first = secrets.seal_secret([9; 12], b"a/b", b"password").unwrap();
         assert_eq!(generation_of(&first), Some(1));
         assert_eq!(generation_of(&first[..20]), None);
+
         let in_use = BTreeSet::from([1]);
         for byte in 2..=5 {
             secrets.rotate([byte; 32], &in_use);
         }
+
         let kept = |secrets: &Secrets| secrets.data_keys.keys().copied().collect::<Vec<u64>>();
         assert_eq!(kept(&secrets), [1, 4, 5]);
         assert!(secrets.open_secret(b"a/b", &first).is_ok());
+
         secrets.rotate([6; 32], &BTreeSet::new());
         assert_eq!(kept(&secrets), [5, 6]);
         assert_eq!(secrets.open_secret(b"a/b", &first), Err(SecretError::Generation(1)));
@@ -197,6 +206,7 @@ mod tests {
         for cut in 0..sealed.len() {
             assert!(secrets.open_secret(b"a/b", &sealed[..cut]).is_err());
         }
+
         for at in 0..sealed.len() {
             let mut changed = sealed.clone();
             changed[at] ^= 1;

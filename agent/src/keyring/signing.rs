@@ -69,6 +69,7 @@ pub fn client(keyring: &KeyAccess, user: &str, groups: &[String]) -> Result<Resp
     if user != ADMIN || groups != [ADMINS] {
         return Err(SignError::NotTheAdmin);
     }
+
     let credential = authority(keyring)?.sign_client(user, &[ADMINS], clock::agreed())?;
     Ok(Response::Signed { certificate: credential.certificate, key: credential.key })
 }
@@ -85,6 +86,7 @@ pub fn renew(
     if member.name != name || member.address.ip().to_string() != address {
         return Err(SignError::MemberMismatch);
     }
+
     let request = JoinRequest {
         secret: String::new(),
         name: member.name,
@@ -92,11 +94,13 @@ pub fn renew(
         api_port: member.api_port,
         signing_request,
     };
+
     let certificate = sign_for_cluster(&authority(keyring)?, &request, &keyring.cluster)?;
     let hash = pki::key_hash(&pki::certificate_der(&certificate)?)?;
     if pki::hex(&hash) != member.key {
         return Err(SignError::MemberMismatch);
     }
+
     Ok(Response::Certificate(certificate))
 }
 
@@ -107,6 +111,7 @@ pub fn renew_in(validity: (i64, i64), now: i64) -> Duration {
     if now < from {
         return Duration::ZERO;
     }
+
     let left = (until - from - pki::BACKDATED_S).max(0) / 3;
     Duration::from_secs(u64::try_from(until - left - now).unwrap_or(0))
 }
@@ -168,6 +173,7 @@ mod tests {
             Duration::from_secs(20),
             "a short lifetime"
         );
+
         assert_eq!(renew_in(week, 1_000 - pki::BACKDATED_S - 1), Duration::ZERO, "not valid yet");
     }
 }

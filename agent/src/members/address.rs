@@ -84,28 +84,34 @@ pub async fn run(cluster: Arc<Cluster>, credential: Credential) {
         AddressChanges::open().inspect_err(|error| warn!(%error, "cannot watch this node's addresses"));
     let mut checks = tokio::time::interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let mut previous = None;
     loop {
         let is_check = tokio::select! {
             _ = checks.tick() => true,
             Some(()) = async { changes.as_ref().ok()?.next().await; Some(()) } => false,
         };
+
         let next = new_address(&cluster);
         if std::mem::replace(&mut previous, next) != next {
             // A connection follows only the end that dialled it. Without new ones, this node would be declared dead.
             if next.is_some() {
                 cluster.mesh.reconnect();
             }
+
             // Wait for the same result again, because an interface can pass through several addresses while it is
             // being configured.
             checks.reset();
             continue;
         }
+
         if !is_check {
             continue;
         }
+
         cluster.mesh.share_hints();
         let Some(new) = next else { continue };
+
         match switch_address(&cluster, &credential, new).await {
             Ok(()) => {
                 info!(old = %listed, %new, "this node's address changed and the member list is updated: restarting the agent");
@@ -127,6 +133,7 @@ pub fn new_address(cluster: &Cluster) -> Option<Addresses> {
     let old = Addresses::of(&cluster.identity);
     let own = own();
     let local = choose_address(old.local, cluster.config.address, &own, others.chain([DEFAULT_ROUTE_PROBE]));
+
     Some(old.moved(local.unwrap_or(old.local), cluster.config.advertise_address, &own))
         .filter(|new| *new != old)
 }
@@ -174,6 +181,7 @@ async fn switch_address(cluster: &Cluster, credential: &Credential, new: Address
     if new.listed != old.listed && cluster.config.advertise_address.is_some() {
         advertised::check_member(cluster, new.listed).await?;
     }
+
     // The member list cannot tell: after two nodes swap addresses, each is listed with the other's.
     if let IpAddr::V4(address) = new.local
         && let Ok(Ok(claimed)) = clock::blocking(move || netfabric::arp::claimed(&[address].into())).await
@@ -181,8 +189,10 @@ async fn switch_address(cluster: &Cluster, credential: &Credential, new: Address
     {
         return Err(MoveError::Taken(new.local));
     }
+
     let view = cluster.store.view();
     let listed = roster::in_view(&view);
+
     let key = roster::key(cluster.name());
     let own = listed.iter().find(|member| member.node_id() == cluster.me()).ok_or(MoveError::Unlisted)?;
     let revision = view.get(key.as_bytes()).ok_or(MoveError::Unlisted)?.mod_revision();
@@ -192,6 +202,7 @@ async fn switch_address(cluster: &Cluster, credential: &Credential, new: Address
         let plan = TransactionBuilder::new().expect_revision(&key, revision.0).put(&key, record);
         cluster.store.transact(plan.build(), None).await?;
     }
+
     let identity = Identity {
         member: moved,
         local_address: Some(new.local).filter(|local| *local != new.listed),
@@ -199,6 +210,7 @@ async fn switch_address(cluster: &Cluster, credential: &Credential, new: Address
         known: cluster.roster.all(),
         ..cluster.identity.clone()
     };
+
     Ok(identity.save(&cluster.config.data)?)
 }
 
@@ -229,6 +241,7 @@ mod tests {
             None,
             "the old address still exists"
         );
+
         assert_eq!(choose_address(old, None, &[new].into(), others()), Some(new));
         assert_eq!(choose_address(old, None, &[].into(), others()), None, "no network interface is up");
         assert_eq!(choose_address(old, None, &[new].into(), [].into_iter()), None);
@@ -237,6 +250,7 @@ mod tests {
             None,
             "the configured address wins"
         );
+
         assert_eq!(choose_address(old, Some(new), &[old].into(), others()), Some(new));
     }
 }

@@ -43,6 +43,7 @@ pub fn configure(config: &Config, flag: Option<IpAddr>) -> Result<Config, Addres
     if let Some(own) = config.advertise_address.filter(|own| flag.is_some_and(|flag| flag != *own)) {
         return Err(AddressError::Conflict(own));
     }
+
     let advertise_address = flag.or(config.advertise_address).map(check_advertised).transpose()?;
     match config.address.filter(|address| !is_local(*address)) {
         Some(address) => Err(AddressError::NotLocal(address)),
@@ -98,10 +99,12 @@ pub async fn check_member(cluster: &Cluster, advertised: IpAddr) -> Result<(), A
     let suspects = cluster.suspects();
     let mut others = cluster.roster.all();
     others.retain(|member| member.node_id() != cluster.me() && !suspects.contains(&member.node_id()));
+
     let verdicts = join_all(others.iter().take(WITNESSES).map(async |member| {
         let seen = join::connect(member.address, &token, Supported::OURS).await.ok()?.greeting.seen_as?;
         Some(compare(seen, advertised, is_local))
     }));
+
     verdicts.await.into_iter().flatten().reduce(Result::or).unwrap_or(Ok(()))
 }
 

@@ -39,6 +39,7 @@ pub fn handle(
 pub fn report_duplicate(cluster: &Cluster, from: NodeId, [one, other]: &[String; 2]) -> Response {
     let name = cluster.roster.get(from).map_or_else(|| from.to_string(), |member| member.name);
     error!(%name, %one, %other, "two machines have the same node identity because a disk was cloned; rejecting both");
+
     let places = format!("{one} and {other}");
     // The other machine may be talking to a different member, so the store notifies it and everyone else.
     let store = cluster.store.clone();
@@ -48,6 +49,7 @@ pub fn report_duplicate(cluster: &Cluster, from: NodeId, [one, other]: &[String;
             error!(%error, "cannot record the duplicate identity in the store: only machines that contact this node are notified");
         }
     });
+
     Response::Doubled(places)
 }
 
@@ -71,6 +73,7 @@ pub async fn run(cluster: Arc<Cluster>) {
         if let Some(places) = recorded_duplicate(&cluster) {
             stop(&cluster, &places);
         }
+
         for to in recipients(&cluster) {
             let request = Request::Life { number, place: place([&to]) };
             // The detection counts on regular announcements, so this timeout is not stretched.
@@ -79,6 +82,7 @@ pub async fn run(cluster: Arc<Cluster>) {
                 stop(&cluster, &places);
             }
         }
+
         tokio::time::sleep(timing::INCARNATION_INTERVAL).await;
     }
 }
@@ -95,6 +99,7 @@ fn recipients(cluster: &Cluster) -> Vec<Member> {
     let me = cluster.me();
     let mut others = cluster.roster.all();
     others.retain(|member| member.node_id() != me);
+
     let leader = cluster.store.leader();
     let view = cluster.store.view();
     let voters = &view.members().voters;
@@ -103,10 +108,12 @@ fn recipients(cluster: &Cluster) -> Vec<Member> {
         None => voters.contains(&member.node_id()),
     };
     let targets: Vec<Member> = others.iter().filter(may_lead).cloned().collect();
+
     if targets.is_empty() && !others.is_empty() {
         let at = clock::random_u64() as usize % others.len();
         return vec![others.swap_remove(at)];
     }
+
     targets
 }
 
@@ -119,6 +126,7 @@ fn stop(cluster: &Cluster, places: &str) -> ! {
 pub fn stop_as_duplicate(data: &Path, name: &str, places: &str) -> ! {
     let why = duplicate_message(name, places);
     error!("{why}");
+
     if let Err(error) = identity::write_durably(&marker_path(data), why.as_bytes()) {
         error!(%error, "cannot record the duplicate identity on disk: the agent will restart and be rejected again");
     }

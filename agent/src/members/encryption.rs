@@ -75,6 +75,7 @@ pub fn status(view: &View, network: &ClusterNetwork) -> EncryptionStatus {
         .into_iter()
         .map(|member| (member.name.clone(), report(view, &member.name).unwrap_or_default()));
     let waits_for = waits(&setting, &reports.collect(), port_of(setting.target(), network));
+
     let state = match setting.accepts().as_slice() {
         [None] => "off",
         [_] => "on",
@@ -82,11 +83,13 @@ pub fn status(view: &View, network: &ClusterNetwork) -> EncryptionStatus {
         [_, None] => "turning off",
         _ => "rotating keys",
     };
+
     let phase = match setting.phase {
         Phase::Prepare { .. } => Some(1),
         Phase::Switch { .. } => Some(2),
         Phase::Only { .. } => (!waits_for.is_empty()).then_some(3),
     };
+
     let generation = setting.target().map(|generation| generation.id);
     EncryptionStatus { state: state.into(), phase, generation, ports: setting.ports(), waits_for }
 }
@@ -113,8 +116,10 @@ fn waits(setting: &Setting, reports: &BTreeMap<String, Report>, port: u16) -> Ve
                 )
             }
         };
+
         Some(EncryptionWait { node: node.clone(), reason, has_failed })
     };
+
     reports.iter().filter_map(wait).collect()
 }
 
@@ -130,6 +135,7 @@ pub async fn lead(store: &Store, network: &ClusterNetwork, epoch: Epoch) {
             }
             info!(phase = ?next.phase, "encryption: every node has confirmed, so the next phase begins");
         }
+
         if changes.changed().await.is_err() {
             return;
         }
@@ -159,12 +165,14 @@ mod tests {
             unheard: unheard.iter().map(|node| node.to_string()).collect(),
             ..Report::default()
         };
+
         let reports = [
             ("a", report(1, None, &["broken", "removed", "silent"])),
             ("b", report(1, None, &["a", "broken"])),
             ("broken", report(1, Some("no module"), &["a"])),
             ("silent", report(0, Some("outdated"), &[])),
         ];
+
         let found =
             waits(&Setting::encrypted(), &reports.map(|(node, report)| (node.into(), report)).into(), 7444);
         assert_eq!(

@@ -98,6 +98,7 @@ fn members_input(store: &Store) -> liveness::Input {
     let view = store.view();
     let members = in_view(&view);
     let millis = clock::millis();
+
     let now = clock::agreed();
     let wall = now.as_millisecond();
     let at = |written: i64| millis.saturating_sub(u64::try_from(wall - written).unwrap_or(0));
@@ -105,11 +106,13 @@ fn members_input(store: &Store) -> liveness::Input {
         let key = keys::object(Node::KIND, "", &member.name);
         view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok())
     };
+
     let written: Vec<(NodeId, Object)> =
         members.iter().filter_map(|member| Some((member.node_id(), node(member)?))).collect();
     let with_health = |health| written.iter().filter(move |(_, node)| Health::of(node) == health);
     let died = |node: &Object| at(health::unreachable_since(node).map_or(wall, |time| time.as_millisecond()));
     let pause = eviction_pause::in_view(&view);
+
     liveness::Input::Members {
         dead: with_health(Health::Dead).map(|(id, node)| (*id, died(node))).collect(),
         away: with_health(Health::AgentDown).map(|(id, _)| *id).collect(),
@@ -158,10 +161,12 @@ fn spawn_probe(
 async fn probe(cluster: &Cluster, pings: &Pings, voter: NodeId, node: NodeId) -> Option<Found> {
     let alive_or_dead = |alive| if alive { Found::Agent } else { Found::Nothing };
     let probes_kernels = cluster.store.view().version() >= features::KERNEL_PROBES;
+
     if voter == cluster.me() {
         let found = pings.find(&cluster.mesh, &cluster.roster.get(node)?).await;
         return Some(if probes_kernels { found } else { alive_or_dead(found != Found::Nothing) });
     }
+
     let request =
         if probes_kernels { Request::Find { node: node.0 } } else { Request::Probe { node: node.0 } };
     match cluster.mesh.request(voter, request).await {
@@ -176,22 +181,28 @@ async fn probe(cluster: &Cluster, pings: &Pings, voter: NodeId, node: NodeId) ->
 async fn declare(cluster: &Cluster, epoch: Epoch, id: NodeId, health: Health) -> bool {
     let Some(member) = cluster.roster.get(id) else { return true };
     let key = keys::object(Node::KIND, "", &member.name);
+
     let (reason, message) = match health {
         Health::AgentDown => {
             ("AgentAway", "the node is up but its agent is unreachable: its pods keep running unmanaged")
         }
         _ => ("NodeDead", "the node is unreachable: replacing its pods"),
     };
+
     info!(node = %member.name, ?health, "a majority of the voters had no response from the node's agent for {} ms", timing::DEATH_SILENCE.get().as_millis());
+
     for _ in 0..8 {
         let view = cluster.store.view();
         let Some(entry) = view.get(key.as_bytes()) else { return true };
         let Ok(node) = decode_object(entry) else { return true };
+
         if Health::of(&node) >= health {
             return true;
         }
+
         let mut new = health::with_health(&node.clone().without_resource_version(), health, clock::agreed());
         api::managed::system::record(Node::KIND, &node, &mut new, clock::agreed());
+
         let plan =
             TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, new.to_vec());
         match cluster.store.transact(plan.build(), Some(epoch)).await {
@@ -207,5 +218,6 @@ async fn declare(cluster: &Cluster, epoch: Epoch, id: NodeId, health: Health) ->
             }
         }
     }
+
     false
 }

@@ -22,6 +22,7 @@ pub async fn run(store: Store, roster: Roster, me: NodeId, mut suspects: watch::
         if !listed.is_empty() {
             members = listed.iter().map(Member::node_id).collect();
         }
+
         let now = suspects.borrow_and_update().clone();
         let others = members.iter().copied().filter(|id| *id != me);
         let (suspected, answering): (Vec<_>, Vec<_>) = others.partition(|id| now.contains(id));
@@ -29,6 +30,7 @@ pub async fn run(store: Store, roster: Roster, me: NodeId, mut suspects: watch::
             store.input(Input::Peers { answering: answering.clone(), suspected: suspected.clone() });
             last_sent = Some((answering, suspected));
         }
+
         tokio::select! {
             changed = suspects.changed() => if changed.is_err() { return },
             changed = changes.changed() => if changed.is_err() { return },

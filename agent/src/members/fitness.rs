@@ -114,6 +114,7 @@ fn observe(cluster: &Cluster, nodes: &ObjectCache<Reported>) -> BTreeMap<NodeId,
             is_blocked: reported.is_blocked,
             unreachable_peers: reported.unreachable_peers.iter().filter_map(id_of).collect(),
         };
+
         Some((member.node_id(), observation))
     };
     members.iter().filter_map(observation).collect()

@@ -34,6 +34,7 @@ pub fn start(
     mesh.set_gossip_sink(Box::new(move |_, bytes| {
         let _ = received.send(GossipRequest::Input(Input::Datagram(bytes)));
     }));
+
     let thread = mesh.clone();
     // On the thread that handles its packets, probes are not delayed and an idle agent wakes no other thread.
     thread.spawn(async move {
@@ -59,7 +60,9 @@ pub fn start(
                     continue;
                 }
             };
+
             core.set_timeout_factor(timing::factor());
+
             for effect in core.handle(input) {
                 match effect {
                     Effect::Send { to, bytes } if suspects.borrow().contains(&to) => {
@@ -75,6 +78,7 @@ pub fn start(
             }
         }
     });
+
     (requests, suspected)
 }
 
@@ -101,6 +105,7 @@ fn exchange_state(
     if others.is_empty() {
         return;
     }
+
     let to = others[(crate::clock::random_u64() % others.len() as u64) as usize];
     let mesh = mesh.clone();
     let feedback = feedback.clone();

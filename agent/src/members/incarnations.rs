@@ -50,10 +50,12 @@ impl Incarnations {
         if let Some(places) = self.observe(now, node, number, place) {
             return MayReplace::Duplicate(places);
         }
+
         let request = self.1.entry(node).or_insert((number, now));
         if request.0 != number {
             *request = (number, now);
         }
+
         let since = request.1;
         let long_enough = now.saturating_sub(since) >= timing::DUPLICATE_DETECTION.as_millis() as u64;
         if long_enough { MayReplace::Yes } else { MayReplace::NotYet }
@@ -79,6 +81,7 @@ impl Incarnations {
                 Some(_) => history.duplicates = vec![history.current.clone(), announced],
             }
         }
+
         let [first, second] = history.duplicates.as_slice() else { return None };
         Some([first.place.clone(), second.place.clone()])
     }
@@ -104,13 +107,16 @@ mod tests {
         let mut incarnations = Incarnations::default();
         incarnations.observe(0, NODE, 1, "host2");
         assert_eq!(incarnations.may_replace(1_000, NODE, 2, "host2"), MayReplace::NotYet);
+
         incarnations.observe(2_000, NODE, 1, "host2");
         assert_eq!(
             incarnations.may_replace(6_000, NODE, 2, "host2"),
             MayReplace::NotYet,
             "announcements may be delayed"
         );
+
         assert_eq!(incarnations.may_replace(8_000, NODE, 2, "host2"), MayReplace::Yes);
+
         // The wait restarts for another incarnation, and also applies to a member that was never heard.
         assert_eq!(incarnations.may_replace(9_000, NODE, 3, "host2"), MayReplace::NotYet);
         assert_eq!(Incarnations::default().may_replace(9_000, NODE, 3, "host2"), MayReplace::NotYet);
@@ -121,9 +127,11 @@ mod tests {
         let mut incarnations = Incarnations::default();
         incarnations.observe(0, NODE, 1, "host2");
         assert_eq!(incarnations.may_replace(1_000, NODE, 2, "host4"), MayReplace::NotYet);
+
         incarnations.observe(2_000, NODE, 1, "host2");
         let expected = Some(["host4".to_string(), "host2".to_string()]);
         assert_eq!(incarnations.observe(4_000, NODE, 1, "host2"), expected, "the original is notified");
+
         let both = MayReplace::Duplicate(["host4".into(), "host2".into()]);
         assert_eq!(incarnations.may_replace(5_000, NODE, 2, "host4"), both);
         assert_eq!(incarnations.may_replace(60_000, NODE, 2, "host4"), both);
@@ -147,6 +155,7 @@ mod tests {
         assert_eq!(incarnations.observe(0, NODE, 1, "host2"), None);
         assert_eq!(incarnations.observe(1_000, NODE, 2, "host4"), None);
         assert_eq!(incarnations.observe(2_000, NODE, 1, "host2"), None, "it may have been in flight");
+
         let both = Some(["host4".to_string(), "host2".to_string()]);
         assert_eq!(incarnations.observe(4_000, NODE, 1, "host2"), both);
         assert_eq!(incarnations.observe(4_100, NODE, 2, "host4"), both);

@@ -71,8 +71,10 @@ impl JoinError {
 pub async fn create_token(cluster: &Cluster, no_voter: bool) -> Result<Token, JoinError> {
     let mut bytes = [0u8; 16];
     clock::fill_random(&mut bytes);
+
     let authority = pki::certificate_der(&cluster.identity.ca_certificate)?;
     let token = Token { ca_hash: sha(&authority), secret: pki::hex(&bytes) };
+
     let record = TokenRecord {
         expires: clock::agreed().as_second() + timing::TOKEN_LIFETIME.as_secs() as i64,
         no_voter,
@@ -81,6 +83,7 @@ pub async fn create_token(cluster: &Cluster, no_voter: bool) -> Result<Token, Jo
     let value = serde_json::to_vec(&record).unwrap_or_default();
     let plan = TransactionBuilder::new().put_for(&key, value, timing::TOKEN_LIFETIME);
     cluster.store.transact(plan.build(), None).await?;
+
     Ok(token)
 }
 
@@ -96,19 +99,24 @@ pub async fn join(keyring: &KeyAccess, request: &JoinRequest) -> Result<JoinAnsw
     let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
     let token_key = format!("{TOKENS}{}", token.secret_hash());
     let record = token_record(&view, &token_key).ok_or(JoinError::Token)?;
+
     if api::names::problem(api::names::NameForm::Subdomain, &request.name).is_some() {
         return Err(JoinError::BadName(request.name.clone()));
     }
+
     let authority = signing::authority(keyring)?;
     let certificate = signing::sign_for_cluster(&authority, request, cluster)?;
     let hash = pki::key_hash(&pki::certificate_der(&certificate)?)?;
     let member = add(&cluster.store, cluster.network(), request, hash, (&token_key, record.no_voter)).await?;
+
     let view = cluster.store.view();
     let mut members = in_view(&view);
     if members.iter().all(|other| other.id != member.id) {
         members.push(member.clone());
     }
+
     tracing::info!(name = %member.name, address = %member.address, "a node joined");
+
     Ok(JoinAnswer::Welcome {
         cluster: cluster.identity.cluster.clone(),
         epoch: cluster.identity.epoch,
@@ -138,17 +146,20 @@ async fn add(
     for _ in 0..8 {
         let view = store.linearizable().await.ok_or(TransactError::NoLeader)?;
         let listed = in_view(&view);
+
         // A retry by the same node, after a lost response, returns the existing record.
         if let Some(known) = listed.iter().find(|member| member.key == pki::hex(&hash)) {
             let same = known.name == request.name && known.address == request.address;
             return if same { Ok(known.clone()) } else { Err(JoinError::KnownAs(known.name.clone())) };
         }
+
         if listed.iter().any(|member| member.name == request.name) {
             return Err(JoinError::Name(request.name.clone()));
         }
         if let Some(other) = listed.iter().find(|member| member.address == request.address) {
             return Err(JoinError::Address(request.address, other.name.clone()));
         }
+
         let block = free_block(network, &listed)?;
         let member = Member {
             name: request.name.clone(),
@@ -162,12 +173,14 @@ async fn add(
             seal_key: String::new(),
             versions: None,
         };
+
         // The token may have been revoked in the meantime.
         let given = view.get(token.as_bytes()).ok_or(JoinError::Token)?.mod_revision();
         let mut transaction = joining(&member, network, &view);
         transaction
             .compares
             .extend(TransactionBuilder::new().expect_revision(token, given.0).build().compares);
+
         match store.transact(transaction, None).await {
             Ok(revision) => {
                 let _ = store.at_least(revision).await;
@@ -177,6 +190,7 @@ async fn add(
             Err(error) => return Err(error.into()),
         }
     }
+
     Err(TransactError::NoLeader.into())
 }
 
@@ -216,12 +230,14 @@ pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), Re
         let listed = in_view(&view);
         let member = listed.iter().find(|member| member.name == name);
         let member = member.ok_or_else(|| RemoveError::Unknown(name.into()))?;
+
         let is_down = |id: NodeId| {
             let known = listed.iter().find(|other| other.node_id() == id);
             known.is_none_or(|other| is_silent(cluster, &view, other))
         };
         let voters = view.members().voters.as_slice();
         check_removable(member, voters, is_down, force)?;
+
         match cluster.store.transact(removal(&view, member, voters), None).await {
             Ok(revision) => {
                 let _ = cluster.store.at_least(revision).await;
@@ -232,6 +248,7 @@ pub async fn remove(cluster: &Cluster, name: &str, force: bool) -> Result<(), Re
             Err(error) => return Err(error.into()),
         }
     }
+
     Err(TransactError::NoLeader.into())
 }
 
@@ -246,12 +263,14 @@ fn removal(view: &View, member: &Member, voters: &[NodeId]) -> Transaction {
         let revision = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
         plan.expect_revision(&key, revision)
     });
+
     let tokens =
         view.prefix(TOKENS.as_bytes(), None).filter_map(|entry| String::from_utf8(entry.key().to_vec()).ok());
     let keys = keys_of(&member.name, member.block)
         .into_iter()
         .chain([super::duplicate_members::key(&member.name), super::encryption::report_key(&member.name)])
         .chain(tokens);
+
     keys.fold(plan, |plan, key| plan.delete(&key)).build()
 }
 
@@ -276,14 +295,17 @@ fn check_removable(
     if !voters.contains(&member.node_id()) {
         return Ok(());
     }
+
     let left: Vec<NodeId> = voters.iter().copied().filter(|id| *id != member.node_id()).collect();
     if left.is_empty() {
         return Err(RemoveError::OnlyVoter(member.name.clone()));
     }
+
     let alive = left.iter().filter(|id| !is_down(**id)).count();
     if alive * 2 <= left.len() {
         return Err(RemoveError::Quorum(member.name.clone(), alive, left.len()));
     }
+
     Ok(())
 }
 
@@ -299,19 +321,23 @@ pub fn joining(member: &Member, network: &ClusterNetwork, view: &View) -> Transa
         .get(node_key.as_bytes())
         .and_then(|entry| decode_object(entry).ok())
         .map(Object::without_resource_version);
+
     let new = || {
         let mut node = new_node(member, network);
         if let Some(settings) = NodeSettings::saved(view, &member.name) {
             settings.apply(&mut node);
         }
+
         // Older agents run only on amd64 and do not label their nodes.
         if view.version() < control::features::PLATFORMS {
             for label in ARCHITECTURE_LABELS.iter() {
                 node.set_label(label, "amd64");
             }
         }
+
         node
     };
+
     joining_of(member, &known.unwrap_or_else(new))
 }
 
@@ -408,12 +434,14 @@ mod tests {
     async fn two_voters_cannot_be_removed_based_on_the_same_view() {
         let alone = crate::store::testing::alone("enrol-leaving").await;
         let store = &alone.store;
+
         for n in 1..=4 {
             store
                 .transact(joining(&member(n), &ClusterNetwork::default(), &store.view()), None)
                 .await
                 .unwrap();
         }
+
         let view = store.linearizable().await.unwrap();
         let leave = |n: u8| store.transact(removal(&view, &member(n), &VOTERS), None);
         leave(4).await.expect("it is not a voter");
@@ -422,6 +450,7 @@ mod tests {
             matches!(leave(2).await, Err(TransactError::CompareFailed { .. })),
             "the removal must be checked again"
         );
+
         let names: Vec<String> = in_view(&store.view()).into_iter().map(|member| member.name).collect();
         assert_eq!(names, ["host1", "host2"]);
     }

@@ -20,6 +20,7 @@ pub async fn send(keyring: &KeyAccess, request: Request) -> Response {
         }
         _ => "timed out waiting for a leader: see 'skein cluster status'",
     };
+
     tokio::time::timeout(timing::LEADER_REQUEST, retry_until_answered(keyring, &request))
         .await
         .unwrap_or_else(|_| Response::Refused(timeout_message.into()))
@@ -38,6 +39,7 @@ async fn retry_until_answered(keyring: &KeyAccess, request: &Request) -> Respons
             },
             None => Response::NotLeader,
         };
+
         match answer {
             Response::NotLeader => tokio::time::sleep(timing::RETRY_PAUSE).await,
             answer => return answer,
@@ -49,10 +51,12 @@ async fn retry_until_answered(keyring: &KeyAccess, request: &Request) -> Respons
 pub async fn handle(keyring: &KeyAccess, from: NodeId, request: Request) -> Response {
     let cluster = &keyring.cluster;
     let Some(epoch) = cluster.store.leadership().borrow().epoch else { return Response::NotLeader };
+
     // A new cluster's keyring may not be in the store yet.
     if cluster.store.view().get(KEY.as_bytes()).is_none() {
         signing::wait_for_keyring(&cluster.store).await;
     }
+
     let answered = match request {
         Request::Enrol(request) => return handle_join(keyring, &request).await,
         Request::SignClient { user, groups } => signing::client(keyring, &user, &groups),
@@ -63,6 +67,7 @@ pub async fn handle(keyring: &KeyAccess, from: NodeId, request: Request) -> Resp
         Request::SetRecovery { public } => return set_recovery(keyring, epoch, &public).await,
         _ => return Response::Refused("the leader does not handle this type of request".into()),
     };
+
     answered.unwrap_or_else(|error| Response::Refused(error.to_string()))
 }
 
@@ -103,6 +108,7 @@ pub async fn admit(keyring: &KeyAccess, request: &JoinRequest, supported: Suppor
     if let Some(why) = versions::incompatibility(keyring.cluster.store.view().version(), supported) {
         return JoinAnswer::Refused(why);
     }
+
     match send(keyring, Request::Enrol(request.clone())).await {
         Response::Admitted(answer) => answer,
         Response::Refused(why) => JoinAnswer::Refused(why),

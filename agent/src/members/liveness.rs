@@ -123,6 +123,7 @@ impl Liveness {
             }
             Input::Tick => self.check_release(now, &mut effects),
         }
+
         self.silent_since.retain(|node, _| self.suspects.contains(node));
         self.inquire(now, &mut effects);
         effects
@@ -136,6 +137,7 @@ impl Liveness {
         let returned = self.dead.keys().any(|node| !dead.contains_key(node));
         self.dead = dead;
         self.open.retain(|node, _| self.members.contains(node) && !self.dead.contains_key(node));
+
         if self.is_paused() && self.dead.len() < self.limit() {
             self.release(now, effects);
         } else if self.is_paused() && returned {
@@ -154,6 +156,7 @@ impl Liveness {
         let Some((node, inquiry)) = self.open.iter_mut().find(|(_, inquiry)| inquiry.number == number) else {
             return;
         };
+
         let node = *node;
         if !inquiry.waiting.remove(&voter) {
             return;
@@ -161,6 +164,7 @@ impl Liveness {
         if matches!(found, Some(Found::Agent | Found::Kernel)) {
             self.silent_since.remove(&node);
         }
+
         match found {
             Some(Found::Agent) => {
                 self.open.remove(&node);
@@ -173,12 +177,15 @@ impl Liveness {
             }
             None => {}
         }
+
         if !inquiry.waiting.iter().all(|waiting| *waiting == node) {
             return;
         }
+
         let unreached = inquiry.unreached.len();
         let kernel = inquiry.kernel;
         self.open.remove(&node);
+
         match unreached * 2 > self.voters.len() {
             true if !kernel => self.handle_silence(now, node, effects),
             true => {
@@ -201,6 +208,7 @@ impl Liveness {
                 return;
             }
         }
+
         self.declare_dead(now, node, effects);
     }
 
@@ -208,15 +216,18 @@ impl Liveness {
         self.silent_since.remove(&node);
         self.away.remove(&node);
         self.dead.insert(node, now);
+
         let window = timing::EVICTION_PAUSE_WINDOW.as_millis() as u64;
         let counts = |at: &u64| {
             now.saturating_sub(*at) <= window && self.released.is_none_or(|released| *at > released)
         };
         let deaths = self.dead.values().filter(|at| counts(at)).count();
+
         // Pause first, so that the pods of the failure that triggered the pause are not replaced.
         if deaths > self.limit() {
             self.pause(now, effects);
         }
+
         effects.push(Effect::Dead(node));
     }
 
@@ -248,6 +259,7 @@ impl Liveness {
     fn inquire(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let cooldown = timing::DEATH_SILENCE.base().as_millis() as u64;
         self.cleared.retain(|_, at| now.saturating_sub(*at) < cooldown);
+
         let open: Vec<NodeId> = self
             .suspects
             .iter()
@@ -259,9 +271,11 @@ impl Liveness {
             })
             .copied()
             .collect();
+
         for node in open {
             let number = self.next;
             self.next += 1;
+
             let waiting: BTreeSet<NodeId> =
                 self.voters.iter().filter(|voter| **voter != node).copied().collect();
             effects.extend(waiting.iter().map(|voter| Effect::Probe {
@@ -269,6 +283,7 @@ impl Liveness {
                 voter: *voter,
                 node,
             }));
+
             self.open.insert(node, Inquiry { number, waiting, unreached: BTreeSet::new(), kernel: false });
         }
     }
@@ -357,10 +372,12 @@ mod tests {
         for sign in [Some(Found::Agent), Some(Found::Kernel), None] {
             let mut core = suspected_during_upgrade(0, 300_000);
             probe(&mut core, 1_000, Found::Nothing);
+
             match sign {
                 Some(found) => drop(probe(&mut core, 20_000, found)),
                 None => drop(core.handle(20_000, Input::Suspects(BTreeSet::new()))),
             }
+
             core.handle(25_000, Input::Suspects([NodeId(5)].into()));
             assert_eq!(probe(&mut core, 40_000, Found::Nothing), DEFERRED, "{sign:?}");
             assert_eq!(probe(&mut core, 70_000, Found::Nothing), DEAD, "{sign:?}");
@@ -372,8 +389,10 @@ mod tests {
         let mut core = suspected_during_upgrade(0, 5_000);
         assert_eq!(probe(&mut core, 4_999, Found::Nothing), DEFERRED);
         assert_eq!(probe(&mut core, 5_000, Found::Nothing), DEAD);
+
         let mut core = suspected_during_upgrade(0, 300_000);
         assert_eq!(probe(&mut core, 1_000, Found::Nothing), DEFERRED);
+
         core.handle(1_500, stored(5, 3, &[], None, None));
         assert_eq!(probe(&mut core, 2_000, Found::Nothing), DEAD);
     }
@@ -407,14 +426,17 @@ mod tests {
     fn one_voter_that_reaches_the_node_vetoes() {
         let mut core = cluster(5, 5);
         let inquiry = suspect(&mut core, 10, 5);
+
         for voter in 1..=3 {
             report(&mut core, 900, inquiry, voter, Some(Found::Nothing));
         }
+
         assert_eq!(
             report(&mut core, 900, inquiry, 4, Some(Found::Agent)),
             [],
             "not dead, and not probed again immediately"
         );
+
         let later = core.handle(1_700, Input::Tick);
         assert!(
             later.iter().any(|effect| matches!(effect, Effect::Probe { .. })),
@@ -426,9 +448,11 @@ mod tests {
     fn unresponsive_voters_do_not_count_towards_a_majority() {
         let mut core = cluster(5, 5);
         let inquiry = suspect(&mut core, 10, 5);
+
         for (voter, reached) in [(1, Some(Found::Nothing)), (2, Some(Found::Nothing)), (3, None)] {
             report(&mut core, 900, inquiry, voter, reached);
         }
+
         let effects = report(&mut core, 900, inquiry, 4, None);
         assert!(!effects.iter().any(|effect| matches!(effect, Effect::Dead(_))), "{effects:?}");
         assert!(
@@ -443,6 +467,7 @@ mod tests {
         let inquiry = suspect(&mut core, 10, 3);
         assert_eq!(report(&mut core, 900, inquiry, 1, Some(Found::Nothing)), []);
         assert_eq!(report(&mut core, 901, inquiry, 2, Some(Found::Kernel)), [Effect::Away(NodeId(3))]);
+
         let again = |core: &mut Liveness, now| {
             let effects = core.handle(now, Input::Tick);
             let number = effects.iter().find_map(|effect| match effect {
@@ -451,9 +476,11 @@ mod tests {
             });
             number.expect("it is probed again")
         };
+
         let inquiry = again(&mut core, 2_000);
         report(&mut core, 2_900, inquiry, 1, Some(Found::Kernel));
         assert_eq!(report(&mut core, 2_901, inquiry, 2, Some(Found::Kernel)), [], "it is already marked");
+
         let inquiry = again(&mut core, 4_000);
         report(&mut core, 4_900, inquiry, 1, Some(Found::Nothing));
         let silent = report(&mut core, 4_901, inquiry, 2, Some(Found::Nothing));
@@ -473,18 +500,21 @@ mod tests {
         let mut core = cluster(9, 3);
         let effects: Vec<Effect> = (5..=8).flat_map(|node| kill(&mut core, 2_000, node)).collect();
         assert_eq!(effects.iter().filter(|effect| matches!(effect, Effect::Dead(_))).count(), 4);
+
         let at = |wanted: &Effect| effects.iter().position(|effect| effect == wanted);
         assert!(
             at(&Effect::EvictionPause(true)) < at(&Effect::Dead(NodeId(8))),
             "the pause is written before the last failure"
         );
         assert!(core.is_paused() && effects.contains(&Effect::EvictionPause(true)));
+
         let three = stored(9, 3, &[(6, 2_000), (7, 2_000), (8, 2_000)], Some(2_000), None);
         assert_eq!(
             core.handle(2_500, three),
             [Effect::EvictionPause(true)],
             "a return restarts the quiet period"
         );
+
         let two = stored(9, 3, &[(7, 2_000), (8, 2_000)], Some(2_500), None);
         assert_eq!(core.handle(3_000, two), [Effect::EvictionPause(false)]);
     }
@@ -495,6 +525,7 @@ mod tests {
         for node in 5..=8 {
             drop(kill(&mut core, 2_000, node));
         }
+
         assert!(!core.handle(301_999, Input::Tick).contains(&Effect::EvictionPause(false)));
         assert!(core.handle(302_000, Input::Tick).contains(&Effect::EvictionPause(false)));
     }
@@ -514,6 +545,7 @@ mod tests {
         let mut core = Liveness::new();
         core.handle(10_000, stored(7, 3, &[(5, 9_000), (6, 9_000)], None, None));
         assert_eq!(kill(&mut core, 11_000, 7), [Effect::EvictionPause(true), Effect::Dead(NodeId(7))]);
+
         let mut later = Liveness::new();
         later.handle(80_000, stored(7, 3, &[(5, 9_000), (6, 9_000)], None, None));
         assert_eq!(

@@ -119,6 +119,7 @@ impl Membership {
     pub fn handle(&mut self, input: Input) -> Vec<Effect> {
         let mut runtime = AccumulatingRuntime::new();
         let is_probe = matches!(input, Input::Timer(Timer(Due::Foca(foca::Timer::ProbeRandomMember(_)))));
+
         match input {
             Input::Datagram(bytes) => {
                 let _ = self.foca.handle_data(&bytes, &mut runtime);
@@ -133,6 +134,7 @@ impl Membership {
                 let _ = self.foca.apply_many(known.into_iter(), true, &mut runtime);
             }
         }
+
         self.effects(runtime, is_probe)
     }
 
@@ -145,10 +147,12 @@ impl Membership {
     fn announce(&mut self, ids: &[u64], runtime: &mut AccumulatingRuntime<Gossiper>) {
         let known: BTreeSet<u64> = self.foca.iter_membership_state().map(|known| known.id().id).collect();
         self.unmet.retain(|id, _| ids.contains(id) && !known.contains(id));
+
         for id in ids.iter().filter(|id| **id != self.me && !known.contains(id)) {
             *self.unmet.entry(*id).or_default() += 1;
             let _ = self.foca.announce(Gossiper { id: *id, boot: 0 }, &mut *runtime);
         }
+
         // A node that considers all others down stops probing, so a network outage that affects all nodes
         // would otherwise partition them permanently.
         if self.foca.num_members() == 0 {
@@ -177,10 +181,13 @@ impl Membership {
                 timer: Timer(Due::Repeat { to, bytes: bytes.to_vec() }),
             }));
         }
+
         while let Some((after, timer)) = runtime.to_schedule() {
             effects.push(Effect::Wake { after: after * self.timeout_factor, timer: Timer(Due::Foca(timer)) });
         }
+
         while runtime.to_notify().is_some() {}
+
         let suspects: BTreeSet<NodeId> = self
             .foca
             .iter_membership_state()
@@ -189,10 +196,12 @@ impl Membership {
             .map(|known| NodeId(known.id().id))
             .chain(self.never_answered())
             .collect();
+
         if suspects != self.suspects {
             self.suspects = suspects.clone();
             effects.push(Effect::Suspects(suspects));
         }
+
         effects
     }
 }

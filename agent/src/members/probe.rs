@@ -63,10 +63,12 @@ impl Pings {
         if mesh.is_address_reused(id) {
             return true;
         }
+
         let is_lost = self.lost_overlays.lock().contains(&id);
         // The set is a few seconds old, and the node may just have returned.
         let block = self.network.default_network().block(member.block).filter(|_| is_lost);
         let Some(overlay) = block.map(api::network::overlay) else { return false };
+
         !kernel_responds((overlay, member.api_port).into()).await
     }
 
@@ -75,6 +77,7 @@ impl Pings {
         let number = clock::random_u64();
         let (reply, mut answer) = oneshot::channel();
         self.waiting.lock().insert(number, (node, reply));
+
         let attempts = timing::DEATH_SILENCE.get().as_millis() / timing::DEATH_PROBE_INTERVAL.as_millis();
         let mut reached = false;
         for _ in 0..attempts {
@@ -87,6 +90,7 @@ impl Pings {
                 break;
             }
         }
+
         self.waiting.lock().remove(&number);
         reached
     }
@@ -103,6 +107,7 @@ pub async fn kernel_responds(port: SocketAddr) -> bool {
             Err(_) => {}
         }
     }
+
     false
 }
 

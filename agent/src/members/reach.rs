@@ -23,6 +23,7 @@ pub async fn run(cluster: &Cluster, pings: &Pings) {
     let mut rounds = 0;
     loop {
         tokio::time::sleep(timing::PATH_ROUND.get()).await;
+
         // A node's announcements of its incarnation keep its connection to the leader open.
         let others = cluster.roster.all().into_iter().filter(|member| member.node_id() != cluster.me());
         let mut silent: Vec<_> =
@@ -31,15 +32,18 @@ pub async fn run(cluster: &Cluster, pings: &Pings) {
             let unhealthy = nodes_with_health(&cluster.store.view(), |health| health != Health::Healthy);
             silent.retain(|member| !unhealthy.contains(&member.name));
         }
+
         let silent = join_all(silent.iter().map(async |member| {
             (!pings.reach(&cluster.mesh, member.node_id()).await).then_some(member.node_id())
         }));
         let silent: BTreeSet<NodeId> = silent.await.into_iter().flatten().collect();
         rounds = if silent.is_disjoint(&missed) { 1 } else { rounds + 1 };
         missed = silent;
+
         if rounds < MISSED_ROUNDS {
             continue;
         }
+
         rounds = 0;
         if let Some(to) = better_leader(cluster, &missed).await {
             let unreachable: Vec<String> = missed.iter().map(|id| cluster.mesh.name_of(*id)).collect();
@@ -53,6 +57,7 @@ pub async fn run(cluster: &Cluster, pings: &Pings) {
 async fn better_leader(cluster: &Cluster, missed: &BTreeSet<NodeId>) -> Option<NodeId> {
     let view = cluster.store.view();
     let unhealthy = nodes_with_health(&view, |health| health != Health::Healthy);
+
     let healthy = cluster.roster.all().into_iter().filter(|member| !unhealthy.contains(&member.name));
     let healthy: Vec<NodeId> = healthy.map(|member| member.node_id()).collect();
     let unable = super::fitness::unable_to_write(&cluster.store, &view);
@@ -66,5 +71,6 @@ async fn better_leader(cluster: &Cluster, missed: &BTreeSet<NodeId>) -> Option<N
             return Some(voter);
         }
     }
+
     None
 }

@@ -22,17 +22,20 @@ pub async fn run(cluster: Arc<Cluster>, lifecycle: Lifecycle) {
     if cluster.config.serves_after_removal {
         return;
     }
+
     loop {
         tokio::time::sleep(timing::REMOVAL_CHECK).await;
         let is_removed = is_removed(&cluster);
         if is_removed == lifecycle.is_removed() {
             continue;
         }
+
         if is_removed {
             error!("{ADVICE}. Its pods and services are stopping");
         } else {
             info!("this node is a cluster member after all: serving again");
         }
+
         lifecycle.removed.send_replace(is_removed);
         lifecycle.shutdown.send_replace(if is_removed { Stage::Ending } else { Stage::Up });
     }

@@ -34,12 +34,14 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
     if validity(&credential).is_some_and(|(from, _)| clock::agreed().as_second() < from) {
         tokio::time::sleep(MAX_SLEEP).await;
     }
+
     let mut pause = RETRY;
     let mut changes = keyring.cluster.store.subscribe().key(api::api_address::KEY);
     let mut signed_for = setting(&keyring.cluster.store.startup_view().await);
     loop {
         let wanted = setting(&changes.view());
         let is_current = wanted == signed_for && covers(&credential, &wanted);
+
         let wait = if is_current { due_in(&keyring.cluster, &credential) } else { Duration::ZERO };
         if !wait.is_zero() {
             pause = RETRY;
@@ -48,6 +50,7 @@ pub async fn run(keyring: KeyAccess, credential: Credential) {
             }
             continue;
         }
+
         match renew(&keyring, &credential, is_current).await {
             // This node or the leader has not applied the newest setting yet.
             Ok(()) if !covers(&credential, &wanted) => {
@@ -96,6 +99,7 @@ fn covers_this_node(cluster: &Cluster, credential: &Credential) -> bool {
     let der = pki::certificate_der(&credential.certificate());
     // An older leader would leave the registry out again.
     let all_are_registries = cluster.store.view().version() >= features::REGISTRY;
+
     der.is_ok_and(|der| {
         pki::names_address(&der, cluster.identity.member.address.ip())
             && (!all_are_registries || pki::names_registry(&der))
@@ -118,11 +122,13 @@ async fn renew(keyring: &KeyAccess, credential: &Credential, is_current: bool) -
         name: member.name.clone(),
         address: member.address.ip().to_string(),
     };
+
     let certificate = match leader_requests::send(keyring, request).await {
         Response::Certificate(certificate) => certificate,
         Response::Refused(why) => return Err(why),
         _ => return Err("invalid response from the leader".into()),
     };
+
     let new = pki::certificate_der(&certificate)
         .and_then(|der| pki::validity(&der))
         .map_err(|error| text(&error))?;
@@ -132,8 +138,10 @@ async fn renew(keyring: &KeyAccess, credential: &Credential, is_current: bool) -
     {
         return Ok(());
     }
+
     // Takes effect immediately, also for running servers and clients.
     credential.replace(&certificate).map_err(|error| text(&error))?;
+
     let path = cluster.config.data.join("member").join("node.crt");
     identity::write_durably(&path, certificate.as_bytes()).map_err(|error| text(&error))
 }

@@ -55,6 +55,7 @@ pub fn apply(data: &Path, factor: u32) {
         info!(factor, "the timeout factor changed");
         timing::set_factor(factor);
     }
+
     if factor != saved(data)
         && let Err(error) = identity::write_durably(&file(data), factor.to_string().as_bytes())
     {
@@ -67,12 +68,14 @@ pub async fn follow(store: Store, data: PathBuf) {
     let mut changes = store.subscribe().key(KEY).prefix(roster::PREFIX);
     // Until the log on disk has been applied, the saved factor is newer.
     let _ = store.startup_view().await;
+
     loop {
         let view = changes.view();
         // The store of a node that is joining is empty.
         if view.prefix(roster::PREFIX.as_bytes(), None).next().is_some() {
             apply(&data, in_view(&view));
         }
+
         drop(view);
         if changes.changed().await.is_err() {
             return;

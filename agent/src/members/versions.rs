@@ -20,9 +20,11 @@ pub async fn run(store: &Store, epoch: Epoch) {
     loop {
         let view = views.borrow_and_update().clone();
         due |= prefix_changes.has_changed(&view);
+
         if due {
             due = !try_raise(store, epoch, &view).await;
         }
+
         // A failed attempt is retried even if nothing changes.
         let changed = views.changed();
         let ended = if due {
@@ -30,6 +32,7 @@ pub async fn run(store: &Store, epoch: Epoch) {
         } else {
             changed.await.is_err()
         };
+
         if ended {
             return;
         }
@@ -41,6 +44,7 @@ async fn try_raise(store: &Store, epoch: Epoch, view: &View) -> bool {
     let Some(version) = raise(view.version(), in_view(view).iter().map(Member::supported)) else {
         return true;
     };
+
     match store.propose_here(Command::SetVersion { version, epoch }).await {
         Some(Outcome::Applied { .. }) => {
             info!(%version, "raised the cluster version: every node supports it");
@@ -63,6 +67,7 @@ pub fn incompatibility(cluster: Version, binary: Supported) -> Option<String> {
     } else {
         "too new: upgrade skein on all nodes first, or join with the version that they run"
     };
+
     Some(format!(
         "the cluster is at version {cluster}, and the binary on this machine supports {oldest} to {newest}: it is {how}"
     ))
@@ -72,8 +77,10 @@ pub fn incompatibility(cluster: Version, binary: Supported) -> Option<String> {
 pub fn status(view: &View) -> VersionStatus {
     let mut members = in_view(view);
     members.retain(|member| member.supported().newest <= view.version());
+
     let behind: Vec<String> = members.into_iter().map(|member| member.name).collect();
     let ours = Supported::OURS;
+
     // If this binary supports a newer version, the members that do not are holding the cluster back.
     let waits = ours.newest > view.version();
     VersionStatus {

@@ -42,6 +42,7 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
     let cluster = &keyring.cluster;
     let mut planner = Planner::default();
     let mut keeper = Keeper::default();
+
     let mut changes = cluster
         .store
         .subscribe()
@@ -50,6 +51,7 @@ pub async fn run(keyring: &KeyAccess, epoch: Epoch) {
         .kinds(&[Node::KIND])
         .key(PINNED)
         .membership();
+
     let mut previous = Next::Nothing;
     let nodes = keys::prefix(Node::KIND, None);
     let mut prefix_changes = PrefixChanges::below([PREFIX, keyring::KEY, nodes.as_str()]);
@@ -130,6 +132,7 @@ fn candidate(view: &View, member: &Member, dead: &BTreeSet<String>) -> Candidate
     let node = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
     let zone = node.as_ref().and_then(|node| node.label(ZONE));
     let drain = node.as_ref().and_then(|node| node.annotation(DRAIN));
+
     // A new voter must be able to open the keyring. An existing one is not demoted for lacking a key.
     let can_hold = key_of(member).is_some() || view.members().is_voter(member.node_id());
     Candidate {
@@ -187,14 +190,18 @@ mod tests {
                 node("host2", json!({"labels": {ZONE: "attic"}}), "Unknown"),
             ]))
         };
+
         let plain = candidates_with(json!({"labels": {ZONE: "cellar", "zone": "garden"}}));
         let zones: Vec<(u64, &str)> = plain.iter().map(|one| (one.id.0, one.zone.as_str())).collect();
         assert_eq!(zones, [(1, "cellar"), (2, "attic"), (3, "")]);
+
         let dead: Vec<bool> = plain.iter().map(|one| one.dead).collect();
         assert_eq!(dead, [false, true, true], "including one whose Node was deleted and not recreated");
         assert_eq!(plain.iter().map(|one| one.may_vote).collect::<Vec<_>>(), [true, true, false]);
+
         // Only the first is a voter. The others have not published their keys yet.
         assert_eq!(plain.iter().map(|one| one.avoid_as_voter).collect::<Vec<_>>(), [false, true, true]);
+
         let drained = candidates_with(json!({"annotations": {DRAIN: "now"}}));
         assert!(drained[0].avoid_as_voter && drained[0].zone.is_empty());
     }

@@ -38,6 +38,7 @@ mod tests {
         let mut held: Vec<Share> = (0..1000).filter_map(|_| addresses.admit(heavy)).collect();
         assert_eq!(held.len(), PER_ADDRESS);
         assert!(addresses.admit(other).is_some());
+
         held.pop();
         assert!(addresses.admit(heavy).is_some());
         assert_eq!(addresses.0.len(), 1, "an address without connections is forgotten");

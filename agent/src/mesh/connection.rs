@@ -46,9 +46,11 @@ pub async fn accept_all(mesh: Mesh, half: Half, endpoint: Endpoint) {
             let _ = handshake.retry();
             continue;
         }
+
         let from = canonical(handshake.remote_address());
         let is_member_address = mesh.0.roster.all().iter().any(|member| canonical(member.address) == from);
         let slots = if is_member_address { &member_slots } else { &slots };
+
         let is_counted =
             !is_member_address && handshake.remote_address_validated() && ingress::clients::are_limited();
         let share = if is_counted { addresses.admit(from.ip()) } else { None };
@@ -56,6 +58,7 @@ pub async fn accept_all(mesh: Mesh, half: Half, endpoint: Endpoint) {
             handshake.refuse();
             continue;
         }
+
         match slots.clone().try_acquire_owned() {
             Ok(permit) => {
                 mesh.spawn_on(half, accept(mesh.clone(), handshake, permit, share));
@@ -76,6 +79,7 @@ async fn accept(mesh: Mesh, handshake: Handshake, permit: OwnedSemaphorePermit, 
         Ok(Err(error)) => return debug!(%error, "mesh handshake failed"),
         Err(_) => return debug!("mesh handshake timed out"),
     };
+
     let class = match protocol(&connection).as_deref() {
         Some(tls::JOIN | tls::OLD_JOIN) => return super::join::serve(mesh, connection, permit).await,
         Some(tls::CONTROL) => Class::Control,
@@ -83,7 +87,9 @@ async fn accept(mesh: Mesh, handshake: Handshake, permit: OwnedSemaphorePermit, 
         Some(protocol) if *protocol == mesh.0.raft_protocol => Class::Raft,
         _ => return connection.close(VarInt::from_u32(2), b"unknown protocol"),
     };
+
     drop((permit, share));
+
     match peer(&mesh, &connection) {
         Some(id) => {
             tls::trust(&connection);
@@ -106,6 +112,7 @@ pub async fn dial(mesh: &Mesh, to: NodeId, class: Class) -> Result<Connection, S
             Err(why) => error = why,
         }
     }
+
     Err(error)
 }
 
@@ -124,12 +131,14 @@ pub async fn dial_address(
         Ok(Err(error)) => return Err(ended(mesh, expected, &error)),
         Err(_) => return Err("timed out".into()),
     };
+
     let found = peer(mesh, &connection).inspect(|found| mesh.found_at(*found, address));
     let Some(to) = found.filter(|found| *found != mesh.me() && expected.is_none_or(|to| to == *found)) else {
         connection.close(VarInt::from_u32(1), b"another member answered");
         let who = if found == Some(mesh.me()) { "this node itself" } else { "a different node" };
         return Err(format!("{who} responded at this address"));
     };
+
     let link = mesh.0.links.add((to, class), mesh.me(), connection.clone(), clock::millis());
     mesh.spawn_on(class.half(), serve(mesh.clone(), link, (to, class)));
     Ok((to, connection))
@@ -141,12 +150,14 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
     if let Some(mut packets) = mesh.packets() {
         packets.restart(pair.0);
     }
+
     let send = |datagram| drop(connection.send_datagram(wire::encode(&datagram).into()));
     let serving = Arc::new(());
     let mut idleness = Idleness::default();
     let mut checks = tokio::time::interval(timing::MESH_IDLE_CHECK);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     checks.reset();
+
     let error = loop {
         tokio::select! {
             datagram = connection.read_datagram() => match datagram {
@@ -181,6 +192,7 @@ async fn serve(mesh: Mesh, link: Link, pair: Pair) {
             }
         }
     };
+
     debug!(from = %pair.0, why = %error, "mesh connection closed");
     mesh.0.links.ended(pair, &connection);
 }
@@ -201,6 +213,7 @@ fn ended(mesh: &Mesh, peer: Option<NodeId>, why: &ConnectionError) -> String {
              and must be reset if there are none"
         );
     }
+
     match why {
         ConnectionError::ConnectionClosed(close) if close.error_code == tls::no_such_protocol() => {
             format!("the peer is in another cluster epoch, or its binary uses another protocol ({why})")
@@ -246,6 +259,7 @@ pub async fn send_raft(mesh: Mesh, to: NodeId, class: Class, mut queue: mpsc::Re
             // The messages queued behind it are just as stale. Raft resends what is needed.
             while class != Class::Bulk && queue.try_recv().is_ok() {}
         }
+
         if class == Class::Bulk || delivered.is_err() {
             let sent = Incoming::RaftSent { to, class, delivered: delivered.is_ok() };
             let _ = mesh.0.incoming.send(sent).await;
@@ -257,11 +271,13 @@ pub async fn send_raft(mesh: Mesh, to: NodeId, class: Class, mut queue: mpsc::Re
 fn frames(first: Vec<u8>, queue: &mut mpsc::Receiver<Vec<u8>>) -> Vec<u8> {
     let mut frames = Vec::with_capacity(4 + first.len());
     wire::put_bytes(&first, &mut frames);
+
     while frames.len() < BURST
         && let Ok(next) = queue.try_recv()
     {
         wire::put_bytes(&next, &mut frames);
     }
+
     frames
 }
 
@@ -278,6 +294,7 @@ async fn send_next(
         Some((known, stream)) if known == id => stream,
         _ => connection.open_uni().await.map_err(|error| error.to_string())?,
     };
+
     tokio::select! {
         biased;
         written = stream.write_chunk(frames.into()) => written.map_err(|error| error.to_string())?,
@@ -285,6 +302,7 @@ async fn send_next(
         () = replaced(mesh, to, id) => return Err("the connection was replaced by a newer one".into()),
     }
     *open = Some((id, stream));
+
     Ok(())
 }
 
@@ -305,12 +323,14 @@ async fn send_bulk(mesh: &Mesh, to: NodeId, bytes: &[u8]) -> Result<(), String> 
         let mut stream = connection.open_uni().await.map_err(|error| error.to_string())?;
         wire::write_bytes(&mut stream, bytes).await.map_err(|error| error.to_string())?;
         stream.finish().map_err(|error| error.to_string())?;
+
         match stream.stopped().await {
             Ok(None) => Ok(()),
             Ok(Some(code)) => Err(format!("rejected by the peer ({code})")),
             Err(error) => Err(error.to_string()),
         }
     };
+
     tokio::time::timeout(timing::SNAPSHOT_TRANSFER, work).await.unwrap_or_else(|_| Err("timed out".into()))
 }
 

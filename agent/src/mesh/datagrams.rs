@@ -80,6 +80,7 @@ impl Mesh {
         let socket = self.0.mesh.socket.get()?.upgrade()?;
         let mut nonce = [0; ring::aead::NONCE_LEN];
         clock::fill_random(&mut nonce);
+
         let contents = &self.packets()?.seal(&member, nonce, &wire::encode(datagram))?;
         for destination in [member.address].into_iter().chain(self.hint(to)) {
             let _ = socket.try_send(&Transmit {
@@ -90,12 +91,14 @@ impl Mesh {
                 src_ip: None,
             });
         }
+
         Some(self.packets()?.is_heard(to))
     }
 
     /// Handles a member's datagram, and returns the reply.
     pub(super) fn handle_datagram(&self, from: NodeId, bytes: &[u8]) -> Option<Datagram> {
         self.0.refusals.record_accepted(from);
+
         match wire::decode(bytes) {
             // Answered here, so that a pong means only that this process is running.
             Ok(Datagram::Ping(number)) => return Some(Datagram::Pong(number)),
@@ -106,6 +109,7 @@ impl Mesh {
             Ok(Datagram::InUse) => {}
             Err(error) => debug!(%from, %error, "datagram rejected"),
         }
+
         None
     }
 

@@ -27,6 +27,7 @@ impl Idleness {
     pub fn check(&mut self, frames: u64, is_busy: bool, is_surplus: bool, is_on_demand: bool) -> Verdict {
         let is_quiet = std::mem::replace(&mut self.frames, frames) == frames && !is_busy;
         self.quiet_checks = if is_quiet && (is_on_demand || is_surplus) { self.quiet_checks + 1 } else { 0 };
+
         match self.quiet_checks {
             RELEASE_AFTER.. => Verdict::Release,
             RETIRE_AFTER.. if is_surplus => Verdict::Release,

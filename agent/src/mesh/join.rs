@@ -89,9 +89,11 @@ pub(super) async fn connect_with(
         Ok(Err(error)) => return Err(JoinError::Untrusted { address, why: error.to_string() }),
         Ok(Ok(connection)) => connection,
     };
+
     let (mut send, mut receive) = connection.open_bi().await.map_err(broken(address))?;
     let supports = Supports { oldest: supported.oldest.0, newest: supported.newest.0 };
     wire::write_frame(&mut send, &supports).await.map_err(broken(address))?;
+
     // An older member can only be in a cluster with the default ranges and port.
     let greeting = if is_old(&connection) {
         Greeting::default()
@@ -101,6 +103,7 @@ pub(super) async fn connect_with(
             _ => return Err(broken(address)("the network settings are missing")),
         }
     };
+
     Ok(Joining { greeting, address, endpoint, connection, send, receive })
 }
 
@@ -156,16 +159,20 @@ pub async fn serve(mesh: Mesh, connection: Connection, permit: OwnedSemaphorePer
         is_behind_nat: mesh.0.is_behind_nat,
         wireguard_ports: mesh.0.wireguard_ports.borrow().clone(),
     };
+
     let receive_request = async {
         let (mut send, mut receive) = connection.accept_bi().await.ok()?;
         let supported = wire::read_frame::<Supports>(&mut receive).await.ok()?.supported();
+
         if !is_old(&connection) {
             wire::write_frame(&mut send, &JoinAnswer::Network(serde_json::to_string(&greeting).ok()?))
                 .await
                 .ok()?;
         }
+
         Some((send, wire::read_frame::<JoinRequest>(&mut receive).await.ok()?, supported))
     };
+
     // Datagrams would be buffered unread, and a joining node sends none.
     let receive_request = async {
         tokio::select! {
@@ -173,11 +180,13 @@ pub async fn serve(mesh: Mesh, connection: Connection, permit: OwnedSemaphorePer
             _ = connection.read_datagram() => None,
         }
     };
+
     let Ok(Some((mut send, request, supported))) =
         tokio::time::timeout(timing::UNAUTHENTICATED_TIMEOUT, receive_request).await
     else {
         return connection.close(2u32.into(), b"no join request");
     };
+
     if is_old(&connection) && !network.has_default_addressing() {
         let why = "the cluster has its own pod range, Service range or VXLAN port, and the binary on this machine is too old for that: upgrade skein on this machine, then join again";
         let _ = wire::write_frame(&mut send, &JoinAnswer::Refused(why.into())).await;
@@ -185,6 +194,7 @@ pub async fn serve(mesh: Mesh, connection: Connection, permit: OwnedSemaphorePer
         // The dispatcher sends the response.
         let _ = mesh.0.incoming.send(Incoming::Join { request, supported, send }).await;
     }
+
     // Wait until the connection ends, or the peer has taken too long to read it.
     let _ = tokio::time::timeout(timing::JOIN_REQUEST, connection.read_datagram()).await;
     connection.close(0u32.into(), b"answered");

@@ -83,6 +83,7 @@ impl Links {
         let mut table = self.table();
         table.opened += 1;
         table.read.insert(connection.stable_id(), (pair.0, connection.clone()));
+
         let (sender, surplus) = watch::channel(false);
         let open = table.used.get(&pair).filter(|used| used.connection.close_reason().is_none());
         if open.is_some_and(|used| keeps_old(used.dialler, now.saturating_sub(used.since), dialler)) {
@@ -92,16 +93,19 @@ impl Links {
             if let Some(old) = table.used.insert(pair, new) {
                 old.surplus.send_replace(true);
             }
+
             // The peer may have restarted. The rarely used bulk connection would find out only by failing a request.
             let bulk = (pair.0, Class::Bulk);
             let is_old = |used: &Active| {
                 now.saturating_sub(used.since) >= timing::SIMULTANEOUS_DIALS.as_millis() as u64
             };
+
             if pair.1 == Class::Control && table.used.get(&bulk).is_some_and(is_old) {
                 // It is still read, because the peer may continue to use it.
                 table.used.remove(&bulk);
             }
         }
+
         Link { connection, surplus }
     }
 
@@ -132,6 +136,7 @@ impl Links {
         for (_, connection) in table.read.values().filter(|(id, _)| !listed(*id)) {
             connection.close(1u32.into(), refusals::REMOVED);
         }
+
         table.read.retain(|_, (id, _)| listed(*id));
         table.used.retain(|(id, _), _| listed(*id));
         table.dial_locks.retain(|(id, _), _| listed(*id));

@@ -34,9 +34,11 @@ impl Window {
             self.seen = self.seen.checked_shl(shift(number - self.highest)).unwrap_or(0);
             self.highest = number;
         }
+
         let bit = 1u64.checked_shl(shift(self.highest - number)).unwrap_or(0);
         let is_new = bit & !self.seen != 0;
         self.seen |= bit;
+
         is_new
     }
 }
@@ -78,6 +80,7 @@ impl Packets {
                 let info = [&from.0.to_be_bytes()[..], &to.0.to_be_bytes()[..]];
                 Some(LessSafeKey::new(UnboundKey::from(secret.expand(&info, &CHACHA20_POLY1305).ok()?)))
             };
+
             let peer = Peer {
                 seal_key: member.seal_key.clone(),
                 sending: key(self.me, id)?,
@@ -86,8 +89,10 @@ impl Packets {
                 sent: self.first_number,
                 is_heard: false,
             };
+
             self.peers.insert(id, peer);
         }
+
         self.peers.get_mut(&id)
     }
 
@@ -96,9 +101,11 @@ impl Packets {
         let me = self.me;
         let peer = self.peer(to)?;
         peer.sent += 1;
+
         let mut body = [&peer.sent.to_be_bytes(), message].concat();
         let unique = Nonce::assume_unique_for_key(nonce);
         peer.sending.seal_in_place_append_tag(unique, Aad::empty(), &mut body).ok()?;
+
         Some([&MARKER[..], &me.0.to_be_bytes(), &nonce, &body].concat())
     }
 
@@ -111,6 +118,7 @@ impl Packets {
         let plain = peer.receiving.open_in_place(nonce, Aad::empty(), &mut body).ok()?;
         let (number, message) = plain.split_first_chunk()?;
         peer.is_heard = true;
+
         peer.received.admit(u64::from_be_bytes(*number)).then(|| message.to_vec())
     }
 
@@ -144,6 +152,7 @@ mod tests {
             Some(x25519([id; 32], public).into())
         };
         let packets = Packets::new(NodeId(id.into()), Box::new(agreement), first_number);
+
         (serde_json::from_value(record).unwrap(), packets)
     }
 
@@ -157,12 +166,14 @@ mod tests {
         assert_eq!(at_c.open(&a, &packet), None);
         assert_eq!(at_b.open(&c, &packet), None);
         assert_eq!(at_a.open(&b, &packet), None, "reflected");
+
         for index in 0..packet.len() {
             let mut damaged = packet.clone();
             damaged[index] ^= 1;
             assert!(sender(&damaged) != Some(a.node_id()) || at_b.open(&a, &damaged).is_none());
             assert_eq!(at_b.open(&a, &packet[..index]), None);
         }
+
         assert!(!at_b.is_heard(a.node_id()));
         assert_eq!(at_b.open(&a, &packet).unwrap(), b"message");
         assert!(at_b.is_heard(a.node_id()));
@@ -177,6 +188,7 @@ mod tests {
         let (b, mut at_b) = node(2, 0);
         assert!(at_b.open(&a, &before.seal(&b, [1; NONCE_LEN], b"").unwrap()).is_some());
         assert!(at_b.open(&a, &after.seal(&b, [2; NONCE_LEN], b"").unwrap()).is_none());
+
         at_b.restart(a.node_id());
         assert!(at_b.open(&a, &after.seal(&b, [3; NONCE_LEN], b"").unwrap()).is_some());
     }

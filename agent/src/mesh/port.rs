@@ -44,12 +44,14 @@ impl Half {
     pub fn id(self) -> ConnectionId {
         let mut bytes = [0; ID_BYTES];
         clock::fill_random(&mut bytes);
+
         match self {
             Half::Raft => bytes[..2].copy_from_slice(&RAFT),
             // Zero marks the packets that are not QUIC (`packets::MARKER`).
             Half::Mesh if bytes[..2] == RAFT || bytes[0] == 0 => bytes[0] ^= 1,
             Half::Mesh => {}
         }
+
         ConnectionId::new(&bytes)
     }
 }
@@ -77,22 +79,27 @@ pub fn bind_both(address: SocketAddr) -> io::Result<(UdpSocket, UdpSocket)> {
     let mesh = open()?;
     bind(as_raw(&mesh), &SockaddrStorage::from(address))?;
     setsockopt(&mesh, sockopt::ReusePort, &true)?;
+
     let raft = open()?;
     setsockopt(&raft, sockopt::ReusePort, &true)?;
     bind(as_raw(&raft), &SockaddrStorage::from(mesh.local_addr()?))?;
+
     let mut steps = program();
     let program = sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
     setsockopt(&mesh, sockopt::AttachReusePortCbpf, &program)?;
+
     Ok((mesh, raft))
 }
 
 fn open() -> io::Result<UdpSocket> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = UdpSocket::from(socket(AddressFamily::Inet, SockType::Datagram, flags, None)?);
+
     // Exceeding the system's limit requires a privilege. Without it, the buffer is capped at that limit.
     if setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
         setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;
     }
+
     Ok(socket)
 }
 
@@ -133,6 +140,7 @@ mod tests {
     fn a_packet_is_routed_by_its_connection_id() {
         let (mesh, raft) = bind_both("127.0.0.1:0".parse().unwrap()).unwrap();
         let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
+
         let short = |half: Half| [&[0x40u8], &half.id()[..], &[1, 2, 3]].concat();
         let long = |half: Half| [&[0xc0u8, 0, 0, 0, 1, 8], &half.id()[..], &[4, 5]].concat();
         for _ in 0..50 {
@@ -143,6 +151,7 @@ mod tests {
                 }
             }
         }
+
         for runt in [&[][..], &[0x40], &[0xc0, 0, 0]] {
             sender.send_to(runt, mesh.local_addr().unwrap()).unwrap();
             assert_eq!(received(&mesh), runt);

@@ -39,8 +39,10 @@ impl Refusals {
         if !is_refusal(why) {
             return false;
         }
+
         let mut state = self.0.lock();
         state.by_peer.entry(peer).or_insert((now, now)).1 = now;
+
         let lasts = now.saturating_sub(*state.since.get_or_insert(now));
         lasts >= timing::REFUSED.get().as_millis() as u64 && !std::mem::replace(&mut state.reported, true)
     }
@@ -68,6 +70,7 @@ impl Refusals {
         };
         let refusing: Vec<&NodeId> =
             state.by_peer.iter().filter(|(_, times)| lasts(times)).map(|(peer, _)| peer).collect();
+
         refusing.iter().any(|peer| is_unlisted || state.accepted.contains(peer))
             || voters.iter().filter(|voter| refusing.contains(voter)).count() * 2 > voters.len()
     }
@@ -81,6 +84,7 @@ pub(super) fn is_refusal(why: &ConnectionError) -> bool {
         ConnectionError::ConnectionClosed(close) => &close.reason,
         _ => return false,
     };
+
     reason.windows(UNKNOWN_KEY.len()).any(|part| part == UNKNOWN_KEY.as_bytes())
 }
 
@@ -100,6 +104,7 @@ mod tests {
         assert!(refusals.ended(NodeId(2), &refusal, 9_000));
         assert!(!refusals.ended(NodeId(2), &refusal, 20_000), "once");
         assert!(refusals.is_reported());
+
         refusals.record_accepted(NodeId(2));
         assert!(!refusals.is_reported());
         assert!(!refusals.ended(NodeId(2), &refusal, 30_000));
@@ -111,16 +116,20 @@ mod tests {
         let close = ApplicationClose { error_code: VarInt::from_u32(1), reason: NOT_A_MEMBER.into() };
         let refusal = ConnectionError::ApplicationClosed(close);
         let voters = [1, 2, 3].map(NodeId);
+
         let refuse =
             |refusals: &Refusals, peer| [0, 6_000].map(|now| refusals.ended(NodeId(peer), &refusal, now));
         let refusals = Refusals::default();
         refuse(&refusals, 2);
         assert!(!refusals.prove_removal(&voters, false));
         assert!(refusals.prove_removal(&voters, true));
+
         refuse(&refusals, 3);
         assert!(refusals.prove_removal(&voters, false), "a quorum refuses");
+
         refusals.record_accepted(NodeId(3));
         assert!(!refusals.prove_removal(&voters, false));
+
         let refusals = Refusals::default();
         refusals.record_accepted(NodeId(3));
         refuse(&refusals, 3);

@@ -30,9 +30,11 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
     let roster = Roster::default();
     let mut endpoint = Endpoint::client(listen_address(0))?;
     roster.replace(identity.known.clone());
+
     let unknown = UnknownNodes::new(&identity.ca_certificate).into();
     let config = tls::client(&Credential::new(&identity)?, roster, unknown, Class::Control, identity.epoch)?;
     endpoint.set_default_client_config(config);
+
     let agent_down = watch::Sender::new(false);
     let others = identity.known.iter().filter(|member| member.id != identity.member.id);
     let answers = join_all(others.map(|member| serve(&endpoint, member.address, agent_down.subscribe())));
@@ -41,10 +43,12 @@ pub async fn run(data: &Path) -> Result<(), Box<dyn Error>> {
             agent_down.send_replace(!is_bound(identity.member.address.port()));
         }
     };
+
     tokio::select! {
         () = poll_agent => {}
         _ = answers, if identity.known.len() > 1 => {}
     }
+
     endpoint.close(0u32.into(), b"closing");
     let _ = timeout(timing::MESH_CLOSE, endpoint.wait_idle()).await;
     Ok(())

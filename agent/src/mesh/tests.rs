@@ -33,6 +33,7 @@ fn side_with(name: &str, epoch: u64, network: ClusterNetwork) -> Side {
     let key = pki::new_key().unwrap();
     let request = pki::signing_request(&key).unwrap();
     let certificate = authority.sign_member(&request, name, &[], now, Duration::from_secs(60)).unwrap();
+
     let hash = pki::key_hash(&pki::certificate_der(&certificate).unwrap()).unwrap();
     let mut member = Member {
         name: name.into(),
@@ -45,6 +46,7 @@ fn side_with(name: &str, epoch: u64, network: ClusterNetwork) -> Side {
         seal_key: String::new(),
         versions: None,
     };
+
     let identity = Identity {
         local_address: None,
         network,
@@ -56,11 +58,13 @@ fn side_with(name: &str, epoch: u64, network: ClusterNetwork) -> Side {
         ca_certificate: authority.certificate.clone(),
         known: Vec::new(),
     };
+
     let (sender, incoming) = mpsc::channel(16);
     let roster = Roster::default();
     let credential = Credential::new(&identity).unwrap();
     let mesh = Mesh::start(&identity, &credential, roster.clone(), sender).unwrap();
     member.address.set_port(mesh.0.mesh.endpoint.local_addr().unwrap().port());
+
     Side { mesh, authority: authority.certificate.clone(), roster, member, incoming }
 }
 
@@ -74,13 +78,16 @@ async fn round_trip(from: &Side, to: &mut Side, class: Class) -> Result<Response
                 let _ = send.finish();
             }
         }
+
         unreachable!("the mesh runs");
     };
+
     let requester = async {
         let (_send, mut receive) = from.mesh.open(id, class, &Request::Exchange(Vec::new())).await?;
         let answer = wire::read_frame(&mut receive).await;
         answer.map_err(|why| from.mesh.broken(id, why.to_string()))
     };
+
     tokio::select! {
         answer = tokio::time::timeout(Duration::from_secs(5), requester) => answer.unwrap(),
         () = responder => unreachable!(),
@@ -98,28 +105,35 @@ async fn a_removed_members_open_connections_are_closed_and_its_key_is_refused() 
     let both = vec![stays.member.clone(), removed.member.clone()];
     stays.roster.replace(both.clone());
     removed.roster.replace(both);
+
     let to = stays.member.node_id();
     let classes = [Class::Control, Class::Bulk, Class::Raft];
+
     let mut open = Vec::new();
     for class in classes {
         assert!(matches!(round_trip(&removed, &mut stays, class).await, Ok(Response::Exchanged(_))));
         open.push(removed.mesh.0.links.used((to, class)).unwrap());
     }
+
     // The removed node does not know yet: its own roster still lists both.
     stays.roster.replace(vec![stays.member.clone()]);
     stays.mesh.disconnect_non_members();
+
     for connection in open {
         let ConnectionError::ApplicationClosed(close) = end_of(&connection).await else { panic!() };
         assert_eq!(&close.reason[..], refusals::REMOVED);
     }
+
     for class in classes {
         assert!(round_trip(&removed, &mut stays, class).await.is_err(), "{class:?}");
+
         // A dial may appear to succeed, because this end completes its handshake before the other checks its key.
         if let Ok(connection) = removed.mesh.connection(to, class).await {
             let why = end_of(&connection).await;
             assert!(refusals::is_refusal(&why), "{class:?}: {why}");
         }
     }
+
     let back = stays.mesh.request(removed.member.node_id(), Request::Exchange(Vec::new())).await;
     assert!(matches!(back, Err(MeshError::NotAMember(_))), "it is not dialled either");
 }
@@ -127,12 +141,14 @@ async fn a_removed_members_open_connections_are_closed_and_its_key_is_refused() 
 #[tokio::test]
 async fn raft_handshakes_fail_across_cluster_epochs_but_control_connections_work() {
     const RECOVERED: u64 = 0x1234_0001;
+
     for (ours, theirs) in [(0, RECOVERED), (RECOVERED, 0), (RECOVERED, RECOVERED + 1)] {
         let mut here = side_in("here", ours);
         let mut there = side_in("there", theirs);
         let both = vec![here.member.clone(), there.member.clone()];
         here.roster.replace(both.clone());
         there.roster.replace(both);
+
         let refused = round_trip(&here, &mut there, Class::Raft).await.err();
         let why = refused.map(|why| why.to_string()).unwrap_or_default();
         assert!(why.contains("in another cluster epoch"), "{why}");
@@ -142,6 +158,7 @@ async fn raft_handshakes_fail_across_cluster_epochs_but_control_connections_work
         );
         assert!(round_trip(&there, &mut here, Class::Raft).await.is_err());
     }
+
     let here = side_in("here", RECOVERED);
     let mut there = side_in("there", RECOVERED);
     let both = vec![here.member.clone(), there.member.clone()];
@@ -157,9 +174,11 @@ async fn a_snapshots_delivery_result_is_always_reported() {
     let both = vec![here.member.clone(), there.member.clone()];
     here.roster.replace(both.clone());
     there.roster.replace(both);
+
     let to = there.member.node_id();
     let (arrived, mut received) = mpsc::unbounded_channel();
     there.mesh.set_raft_sink(Box::new(move |_, bytes| arrived.send(bytes.len()).unwrap()));
+
     let delivery_result = async |here: &mut Side| {
         let report =
             tokio::time::timeout(Duration::from_secs(10), here.incoming.recv()).await.unwrap().unwrap();
@@ -167,22 +186,27 @@ async fn a_snapshots_delivery_result_is_always_reported() {
         assert_eq!(peer, to);
         delivered
     };
+
     here.mesh.send_raft(to, vec![7; 1 << 20], true);
     assert!(delivery_result(&mut here).await, "it arrived completely");
     assert_eq!(received.recv().await, Some(1 << 20));
+
     // The connection closes during the transfer.
     let connection = there.mesh.0.links.used((here.member.node_id(), Class::Bulk)).unwrap();
     let before = connection.stats().udp_rx.bytes;
     here.mesh.send_raft(to, vec![7; 60 << 20], true);
+
     let started = async {
         while connection.stats().udp_rx.bytes < before + (1 << 20) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
+
     tokio::time::timeout(Duration::from_secs(10), started).await.unwrap();
     connection.close(quinn::VarInt::from_u32(9), b"broken");
     assert!(!delivery_result(&mut here).await);
     assert!(received.try_recv().is_err(), "a partial message is not delivered");
+
     // The peer is no longer a member.
     here.roster.replace(vec![here.member.clone()]);
     here.mesh.send_raft(to, vec![7; 100], true);
@@ -235,6 +259,7 @@ async fn a_node_that_cannot_learn_the_network_settings_joins_only_a_cluster_with
         let joining =
             join::connect_with(address, &token, raft_store::Supported::OURS, &[protocol]).await.unwrap();
         assert!(protocol == tls::OLD_JOIN || joining.greeting.network == network);
+
         let [secret, name, signing_request] = Default::default();
         let request = wire::JoinRequest { secret, name, address, api_port: 0, signing_request };
         let found = tokio::select! {
@@ -253,6 +278,7 @@ async fn datagrams_use_packets_only_once_all_members_support_them() {
         side.roster.replace(vec![here.member.clone(), there.member.clone()]);
         side.mesh.set_agreement(Box::new(|_| Some([7; 32].into())));
     }
+
     let from = here.member.node_id();
     let to = there.member.node_id();
     let has_packet = |mesh: &Mesh| mesh.packets().unwrap().is_heard(from);
@@ -260,6 +286,7 @@ async fn datagrams_use_packets_only_once_all_members_support_them() {
         let incoming = tokio::time::timeout(Duration::from_secs(5), side.incoming.recv()).await;
         assert!(matches!(incoming, Ok(Some(Incoming::DiskFull { full: true, .. }))));
     };
+
     here.mesh.connection(to, Class::Control).await.unwrap();
     here.mesh.send_datagram(to, &wire::Datagram::DiskFull(true));
     next(&mut there).await;

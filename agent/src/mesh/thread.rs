@@ -63,6 +63,7 @@ pub fn start(
         let _inside = runtime.enter();
         listen(timers.clone())?
     };
+
     let ending = handle.ending.clone();
     let open = endpoint.clone();
     std::thread::Builder::new().name(name.into()).spawn(move || {
@@ -74,10 +75,12 @@ pub fn start(
                 std::process::exit(70);
             }
         });
+
         runtime.block_on(async {
             ending.notified().await;
             let _ = tokio::time::timeout(timing::MESH_CLOSE, open.wait_idle()).await;
         });
     })?;
+
     Ok((handle, endpoint))
 }

@@ -73,6 +73,7 @@ impl Timers {
         let now = self.current_tick();
         let mut queue = self.lock();
         queue.armed = None;
+
         let later = queue.waiting.split_off(&(now + 1, 0));
         let due = std::mem::replace(&mut queue.waiting, later);
         self.set(&mut queue);
@@ -101,6 +102,7 @@ impl Timers {
             }
             None => self.0.alarm.unset(),
         };
+
         // timerfd_settime(2) fails only for an invalid descriptor or time.
         outcome.expect("an open timerfd can be set");
         queue.armed = first;
@@ -158,6 +160,7 @@ impl Timer {
             self.deregister();
             return Poll::Ready(());
         }
+
         let Timer { timers, at, registration } = self;
         let mut queue = timers.lock();
         if let Some(key) = registration.filter(|(tick, _)| tick == at)
@@ -166,15 +169,18 @@ impl Timer {
             waker.clone_from(context.waker());
             return Poll::Pending;
         }
+
         let key = (*at, queue.next);
         queue.next += 1;
         queue.waiting.insert(key, context.waker().clone());
+
         if let Some(earlier) = registration.replace(key) {
             queue.waiting.remove(&earlier);
         }
         if queue.armed.is_none_or(|armed| *at < armed) {
             timers.set(&mut queue);
         }
+
         Poll::Pending
     }
 
@@ -256,6 +262,7 @@ mod tests {
         with_timers(&timers, async {
             let started = clock::monotonic();
             let (sender, mut order) = tokio::sync::mpsc::unbounded_channel();
+
             // The deadlines are far enough away that all are registered before the first fires.
             for wait in [800u64, 500, 700, 600, 500] {
                 let timer = timers.at(started + Duration::from_millis(wait));
@@ -265,6 +272,7 @@ mod tests {
                     sender.send((wait, clock::monotonic())).unwrap();
                 });
             }
+
             let mut seen = Vec::new();
             while seen.len() < 5 {
                 let (wait, at) = order.recv().await.unwrap();
@@ -273,11 +281,14 @@ mod tests {
                     "{wait} ms came after {:?}",
                     at - started
                 );
+
                 seen.push(wait);
             }
+
             assert_eq!(seen, [500, 500, 600, 700, 800]);
         })
         .await;
+
         assert!(timers.lock().waiting.is_empty());
     }
 
@@ -288,14 +299,18 @@ mod tests {
             let started = clock::monotonic();
             let mut timer = timers.after(HOUR);
             assert!(poll_once(&mut timer).await.is_pending());
+
             timer.set(started + SHORT);
             (&mut timer).await;
             assert!(clock::monotonic() - started >= SHORT);
+
             timer.set(started + SHORT);
             (&mut timer).await;
+
             let again = clock::monotonic();
             timer.set(again + LONG);
             assert!(poll_once(&mut timer).await.is_pending());
+
             timer.set(again + LONG + SHORT);
             (&mut timer).await;
             assert!(clock::monotonic() - again >= LONG + SHORT);
@@ -311,11 +326,14 @@ mod tests {
             let mut second = timers.after(HOUR * 2);
             assert!(poll_once(&mut first).await.is_pending());
             assert!(poll_once(&mut second).await.is_pending());
+
             drop(first);
             assert_eq!(timers.lock().waiting.len(), 1);
+
             timers.before_sleep();
             let armed = timers.lock().armed;
             assert_eq!(armed, Some(second.at));
+
             second.set_after(SHORT);
             (&mut second).await;
             timers.before_sleep();
@@ -329,6 +347,7 @@ mod tests {
     fn a_sleeping_thread_is_not_woken_for_a_cancelled_timer() {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
+
         let listen = |timers| {
             let socket = Arc::new(super::super::udp::Watched::new(socket, tokio::sync::mpsc::channel(1).0)?);
             quinn::Endpoint::new_with_abstract_socket(
@@ -338,9 +357,11 @@ mod tests {
                 Arc::new(Runtime(timers)),
             )
         };
+
         let (thread, _endpoint) = super::super::thread::start("timers", listen).unwrap();
         let timers = thread.timers().clone();
         let (sender, waits) = std::sync::mpsc::channel();
+
         let mut timer = timers.after(HOUR);
         thread.spawn(async move {
             assert!(poll_once(&mut timer).await.is_pending());
@@ -348,11 +369,14 @@ mod tests {
             drop(timer);
             sender.send(armed).unwrap();
         });
+
         assert!(waits.recv().unwrap().is_some());
+
         // The thread parks right after that, or already has.
         while timers.lock().armed.is_some() {
             std::thread::yield_now();
         }
+
         thread.end();
     }
 

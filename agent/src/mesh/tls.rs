@@ -75,18 +75,22 @@ pub fn server(
             members_only: half == Half::Raft,
         }))
         .with_cert_resolver(Arc::new(credential.clone()));
+
     config.alpn_protocols = match half {
         Half::Mesh => vec![CONTROL.to_vec(), BULK.to_vec(), JOIN.to_vec(), OLD_JOIN.to_vec()],
         Half::Raft => vec![raft(epoch)],
     };
+
     let quic = QuicServerConfig::try_from(config).map_err(failed)?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(quic));
+
     let mut transport = transport();
     if half == Half::Mesh {
         transport.receive_window(UNAUTHENTICATED_WINDOW.into());
         transport.max_concurrent_bidi_streams(1u32.into());
         transport.max_concurrent_uni_streams(0u32.into());
     }
+
     server.transport_config(Arc::new(transport));
     Ok(server)
 }
@@ -105,11 +109,13 @@ pub fn client(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(MemberVerifier { roster, unknown, members_only: true }))
         .with_client_cert_resolver(Arc::new(credential.clone()));
+
     let protocol = match class {
         Class::Control => CONTROL.to_vec(),
         Class::Bulk => BULK.to_vec(),
         Class::Raft => raft(epoch),
     };
+
     config.alpn_protocols = vec![protocol];
     finish(config, class.half())
 }
@@ -122,6 +128,7 @@ pub fn joining(ca_hash: [u8; 32], protocols: &[&[u8]]) -> Result<quinn::ClientCo
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(PinnedAuthority { ca_hash }))
         .with_no_client_auth();
+
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     finish(config, Half::Mesh)
 }
@@ -130,6 +137,7 @@ fn finish(config: rustls::ClientConfig, half: Half) -> Result<quinn::ClientConfi
     let quic = QuicClientConfig::try_from(config).map_err(failed)?;
     let mut client = quinn::ClientConfig::new(Arc::new(quic));
     client.transport_config(Arc::new(transport()));
+
     // Until the server has chosen an ID, this one selects the half.
     client.initial_dst_cid_provider(Arc::new(move || half.id()));
     Ok(client)
@@ -156,16 +164,20 @@ pub fn trust(connection: &quinn::Connection) {
 fn transport() -> quinn::TransportConfig {
     let mut transport = quinn::TransportConfig::default();
     transport.max_idle_timeout(timing::MESH_IDLE.try_into().ok());
+
     // A lost handshake packet is repeated after three times this, which must be within the dial timeout.
     transport.initial_rtt(timing::MESH_INITIAL_RTT);
     transport.keep_alive_interval(Some(timing::MESH_KEEP_ALIVE));
     transport.max_concurrent_bidi_streams(STREAMS.into());
     transport.datagram_receive_buffer_size(Some(1 << 20));
+
     let mut acknowledgements = quinn::AckFrequencyConfig::default();
     acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED.into());
+
     // A gap is reported immediately, as it is without the extension.
     acknowledgements.reordering_threshold(1u32.into());
     transport.ack_frequency_config(Some(acknowledgements));
+
     transport
 }
 
@@ -312,15 +324,18 @@ impl ServerCertVerifier for PinnedAuthority {
                 "the node at this address belongs to a different cluster than the token".into(),
             )
         };
+
         let authority = intermediates
             .iter()
             .find(|found| <[u8; 32]>::from(Sha256::digest(found)) == self.ca_hash)
             .ok_or_else(wrong)?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;
+
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
             .build()
             .map_err(|error| rustls::Error::General(error.to_string()))?;
+
         verifier.verify_server_cert(end_entity, &[], server_name, ocsp_response, now)
     }
 

@@ -73,6 +73,7 @@ impl AsyncUdpSocket for Watched {
                     // read is unnecessary.
                     ready.clear_ready();
                 }
+
                 for (buffer, meta) in
                     buffers.iter().zip(meta.iter_mut()).take(*received.as_ref().unwrap_or(&0))
                 {
@@ -82,6 +83,7 @@ impl AsyncUdpSocket for Watched {
                         meta.len = 0;
                     }
                 }
+
                 return Poll::Ready(received);
             }
         }
@@ -124,12 +126,15 @@ impl UdpPoller for WritablePoller {
             if !this.owner.full.load(Ordering::Relaxed) {
                 return Poll::Ready(Ok(()));
             }
+
             let duplicate = this.owner.socket.as_fd().try_clone_to_owned()?;
             this.watch = Some(sys::watch(duplicate, Interest::WRITABLE)?);
         }
+
         if let Some(watch) = &this.watch {
             let _ = ready!(watch.poll_write_ready(context))?;
         }
+
         this.watch = None;
         this.owner.full.store(false, Ordering::Relaxed);
         Poll::Ready(Ok(()))
@@ -155,11 +160,14 @@ mod tests {
     async fn packets_go_out_and_come_in() {
         let (ours, peer) = pair();
         ours.try_send(&packet(&peer)).unwrap();
+
         let mut bytes = [0; 64];
         let (count, from) = peer.recv_from(&mut bytes).unwrap();
         assert_eq!((&bytes[..count], from), (&b"packet"[..], ours.local_addr().unwrap()));
+
         peer.send_to(b"answer", from).unwrap();
         let mut meta = [RecvMeta::default()];
+
         let mut storage = vec![0; 2048];
         let received = std::future::poll_fn(|context| {
             let mut buffers = [IoSliceMut::new(&mut storage)];
@@ -177,11 +185,14 @@ mod tests {
             std::future::poll_fn(|context| Poll::Ready(poller.as_mut().poll_writable(context))).await
         };
         assert!(poll().await.is_ready());
+
         ours.full.store(true, Ordering::Relaxed);
+
         // Once registered, it is writable on the next iteration of the event loop.
         while poll().await.is_pending() {
             tokio::task::yield_now().await;
         }
+
         assert!(!ours.full.load(Ordering::Relaxed));
     }
 }

@@ -415,12 +415,14 @@ pub async fn write_frame<T: Encode>(stream: &mut SendStream, message: &T) -> Res
 pub async fn write_bytes(stream: &mut SendStream, bytes: &[u8]) -> Result<(), FrameError> {
     let length = u32::try_from(bytes.len()).map_err(|_| FrameError::TooLong(bytes.len()))?;
     let ended = |error: quinn::WriteError| FrameError::Ended(error.to_string());
+
     if bytes.len() <= SMALL {
         // A single write, because two can become two packets.
         let mut frame = Vec::with_capacity(4 + bytes.len());
         put_bytes(bytes, &mut frame);
         return stream.write_all(&frame).await.map_err(ended);
     }
+
     stream.write_all(&length.to_be_bytes()).await.map_err(ended)?;
     stream.write_all(bytes).await.map_err(ended)
 }
@@ -449,12 +451,15 @@ pub async fn read_bytes(stream: &mut RecvStream, limit: usize) -> Result<Vec<u8>
         }
         error => FrameError::Ended(error.to_string()),
     };
+
     let mut length = [0u8; 4];
     stream.read_exact(&mut length).await.map_err(ended)?;
+
     let length = u32::from_be_bytes(length) as usize;
     if length > limit {
         return Err(FrameError::TooLong(length));
     }
+
     let mut bytes = Vec::with_capacity(length.min(64 << 10));
     while bytes.len() < length {
         let wanted = (length - bytes.len()).min(64 << 10);
@@ -464,6 +469,7 @@ pub async fn read_bytes(stream: &mut RecvStream, limit: usize) -> Result<Vec<u8>
             Err(error) => return Err(FrameError::Ended(error.to_string())),
         }
     }
+
     Ok(bytes)
 }
 
@@ -475,10 +481,13 @@ mod tests {
     fn messages_round_trip_and_malformed_input_is_rejected() {
         let request = Request::SignClient { user: "a".into(), groups: vec!["b".into()] };
         assert_eq!(decode::<Request>(&encode(&request)).unwrap(), request);
+
         for cut in 0..encode(&request).len() {
             assert!(decode::<Request>(&encode(&request)[..cut]).is_err());
         }
+
         assert!(decode::<Request>(&[0xff; 32]).is_err());
+
         // A declared length above the limit is rejected before memory is allocated.
         assert!(decode::<Request>(&[0, 253, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]).is_err());
     }

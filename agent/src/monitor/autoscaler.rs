@@ -32,6 +32,7 @@ fn all(view: &View, kind: &Kind, namespace: Option<&str>) -> Vec<Object> {
 pub async fn run(monitor: &Monitor, objects: &Objects) {
     let mut changes = objects.store.subscribe().kinds(&[HorizontalPodAutoscaler::KIND]).membership();
     let mut states: BTreeMap<String, Autoscaler> = BTreeMap::new();
+
     let specs = |view: &View| -> Vec<(String, String)> {
         let is_enabled = |_: &Object| view.version() >= features::MONITORING;
         let found = all(view, HorizontalPodAutoscaler::KIND, None).into_iter().filter(is_enabled);
@@ -39,13 +40,16 @@ pub async fn run(monitor: &Monitor, objects: &Objects) {
             .map(|one| (one.uid().into(), HorizontalPodAutoscaler::of(&one).spec().json().to_string()))
             .collect()
     };
+
     loop {
         let view = changes.view();
         let seen = specs(&view);
         states.retain(|uid, _| seen.iter().any(|(own, _)| own == uid));
+
         if !seen.is_empty() {
             pass(monitor, objects, &view, &mut states).await;
         }
+
         // A new or changed autoscaler does not wait for the interval.
         let wait = if seen.is_empty() { Duration::MAX } else { INTERVAL };
         if let Ok(Err(_)) = tokio::time::timeout(wait, changes.wait_for(|view| specs(view) != seen)).await {
@@ -66,17 +70,20 @@ async fn workload(
     let name = HorizontalPodAutoscaler::of(autoscaler).spec().scale_target_ref().name();
     let stored =
         decode_object(view.get(keys::object(model.kind, autoscaler.namespace(), name).as_bytes())?).ok()?;
+
     // A conversion webhook may be down, which must not hold up the other autoscalers for long.
     let workload = tokio::time::timeout(CONVERSION_TIMEOUT, model.present(stored)).await.ok()?.ok()?;
     let scale = Object(model.scale_of(&workload));
     let selector =
         LabelSelector::parse(scale.text("/status/selector")).ok().filter(|found| !found.is_empty())?;
+
     let prefix = keys::prefix(Pod::KIND, Some(autoscaler.namespace()));
     let pods = view
         .prefix(prefix.as_bytes(), None)
         .filter_map(shared_object)
         .filter(|pod| selector.matches(pod.labels()));
     let pods = pods.map(|pod| Object::clone(&pod)).collect();
+
     Some((scale, model.kind, pods))
 }
 
@@ -90,6 +97,7 @@ fn measured<'a>(pod: &'a Object, nodes: &BTreeMap<String, NodeUsage>) -> Measure
             [container.used.nanocores.div_ceil(1_000_000) as i64, container.used.memory_bytes as i64],
         )
     });
+
     let window = |node: &NodeUsage| node.time.checked_sub(Duration::from_millis(node.window_ms)).ok();
     Measured { pod, usage: usage.collect(), since: node.and_then(window).unwrap_or_default() }
 }
@@ -100,6 +108,7 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
         work.push((workload(objects, view, &autoscaler).await, autoscaler));
         tokio::task::yield_now().await;
     }
+
     let pods = work.iter().filter_map(|(found, _)| found.as_ref()).flat_map(|(.., pods)| pods);
     let nodes: Vec<String> = pods.map(|pod| Pod::of(pod).spec().node_name().to_string()).collect();
     let nodes = monitor.usage_of(nodes).await;
@@ -110,6 +119,7 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
         let workload = found.as_ref().map(|(workload, ..)| workload);
         let now = control::Now { millis: clock::millis(), wall: clock::agreed() };
         let decision = state.decide(autoscaler, workload, &pods, now);
+
         if let Some((replicas, reason)) = &decision.scale
             && let Some((workload, scaled_kind, _)) = found
         {
@@ -119,20 +129,25 @@ async fn pass(monitor: &Monitor, objects: &Objects, view: &View, states: &mut BT
                     .send_later(&monitor.cluster);
                 continue;
             }
+
             state.record_scaling(replicas - Workload::of(workload).spec().replicas(), now);
             let message = format!("New size: {replicas}; reason: {reason}");
             Report::normal(kind, autoscaler, "SuccessfulRescale", &message).send_later(&monitor.cluster);
         }
+
         if decision.updated != *autoscaler {
             let target = Target {
                 kind: HorizontalPodAutoscaler::KIND,
                 namespace: autoscaler.namespace(),
                 name: autoscaler.name(),
             };
+
             let options = WriteOptions { part: Part::Status, ..WriteOptions::default() };
             let mut updated = decision.updated.without_resource_version();
+
             // They may have changed since the autoscaler was read.
             updated.edit_meta().annotations().remove();
+
             // The next pass repeats a failed write.
             let _ = objects.change(target, options, |_| Ok(updated.clone())).await;
         }
@@ -154,5 +169,6 @@ async fn scale(
         }
         Ok(objects.scaled(&model, current, Scaling::Update(Some(replicas)))?.without_resource_version())
     };
+
     objects.change(target, WriteOptions { part: Part::Scale, ..WriteOptions::default() }, scaled).await
 }

@@ -67,6 +67,7 @@ pub fn cadvisor(node: &NodeUsage) -> String {
     let more =
         |uid: &str, name: &str, image: &str| labels([("name", &format!("{uid}/{name}")), ("image", image)]);
     add_columns(&mut page, node, &COLUMNS, more);
+
     for (index, direction) in ["receive", "transmit"].into_iter().enumerate() {
         let rows = node.pods.iter().filter_map(|(uid, pod)| {
             let image = &pod.containers.values().next()?.image;
@@ -75,11 +76,13 @@ pub fn cadvisor(node: &NodeUsage) -> String {
         });
         page.add(&format!("container_network_{direction}_bytes_total"), "The pod's network traffic", rows);
     }
+
     page.gauge(
         "machine_cpu_cores",
         "CPU cores",
         std::thread::available_parallelism().map_or(0, usize::from) as f64,
     );
+
     page.gauge("machine_memory_bytes", "Installed memory", node.memory_total as f64);
     page.text()
 }
@@ -88,6 +91,7 @@ pub fn cadvisor(node: &NodeUsage) -> String {
 pub fn resources(node: &NodeUsage) -> String {
     let mut page = Page::default();
     add_columns(&mut page, node, &COLUMNS[..3], |_, _, _| Vec::new());
+
     let pods: Vec<(Labels, Used)> = node.pods.values().map(|pod| (of_pod(pod), pod.total())).collect();
     for (scope, rows) in [("pod", pods), ("node", vec![(Vec::new(), node.used)])] {
         let cpu = rows.iter().map(|(labels, used)| (labels.clone(), seconds(used.cpu_ns)));
@@ -95,6 +99,7 @@ pub fn resources(node: &NodeUsage) -> String {
         let memory = rows.iter().map(|(labels, used)| (labels.clone(), used.memory_bytes as f64));
         page.add(&format!("{scope}_memory_working_set_bytes"), COLUMNS[1].1, memory);
     }
+
     page.text()
 }
 
@@ -107,6 +112,7 @@ pub fn summary(name: &str, node: &NodeUsage) -> Value {
         fields["memory"] = json!({"time": time, "workingSetBytes": used.memory_bytes});
         fields
     };
+
     let pods = node.pods.iter().map(|(uid, pod)| {
         let containers = pod.containers.iter().map(|(name, container)| {
             with(
@@ -114,14 +120,17 @@ pub fn summary(name: &str, node: &NodeUsage) -> Value {
                 json!({"name": name, "startTime": api::duration::rfc3339(container.started)}),
             )
         });
+
         let network =
             pod.network.map(|[rx, tx]| json!({"time": time, "name": "eth0", "rxBytes": rx, "txBytes": tx}));
         let reference = json!({"name": pod.name, "namespace": pod.namespace, "uid": uid});
+
         with(
             pod.total(),
             json!({"podRef": reference, "containers": containers.collect::<Vec<_>>(), "network": network}),
         )
     });
+
     let mut own = with(node.used, json!({"nodeName": name}));
     own["memory"]["availableBytes"] = json!(node.memory_total.saturating_sub(node.used.memory_bytes));
     json!({"node": own, "pods": pods.collect::<Vec<_>>()})

@@ -32,6 +32,7 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
     let view = if cluster.store.leader().is_some() { cluster.store.linearizable().await } else { None };
     let is_current = view.is_some();
     let view = view.unwrap_or_else(|| cluster.store.view());
+
     let mut members = roster::in_view(&view);
     if let Some(name) = names.iter().find(|name| members.iter().all(|member| member.name != **name)) {
         let why = format!("\"{name}\" is not a node of this cluster: list the nodes with 'skein node ls'");
@@ -47,6 +48,7 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
     members.retain(|member| names.is_empty() || names.contains(member.name.as_str()));
     let survey = Survey::of(images, view.clone()).await;
     let now = Now { millis: clock::millis(), wall: clock::agreed() };
+
     let network = *cluster.network();
     let (sender, receiver) = oneshot::channel();
     clock::blocking(move || {
@@ -56,6 +58,7 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
             let LastCopies { mut images, unconfirmed_images, volumes } =
                 LastCopies::of(&survey, &member.name);
             images.extend(unconfirmed_images);
+
             let quorum = quorum(view.members(), &up, member.node_id());
             let own_backups =
                 backups.as_ref().filter(|settings| settings.node.as_ref() == Some(&member.name));
@@ -68,10 +71,12 @@ pub async fn check(images: &Images, names: &BTreeSet<&str>) -> Result<FailoverCh
                 ..Default::default()
             })
         };
+
         // Stops when the client has gone.
         let nodes = members.into_iter().take_while(|_| !sender.is_closed()).map(predict).collect();
         let _ = sender.send(nodes);
     });
+
     let nodes = receiver.await.map_err(|_| ApiError::Internal("the check was interrupted".into()))?;
     Ok(FailoverCheck { is_current, nodes })
 }

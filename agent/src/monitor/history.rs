@@ -65,11 +65,13 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
         };
         add("LeaderElected", &new.leader, previous);
     }
+
     for (name, now) in &new.nodes {
         let Some(before) = old.nodes.get(name) else {
             add(if old.recorded == 0 { "NodePresent" } else { "NodeJoined" }, name, now.build.clone());
             continue;
         };
+
         match now.problem.as_str() {
             _ if now.problem == before.problem => {}
             "" if Cause::from_reason(&before.problem).is_some() => add("NodeFit", name, String::new()),
@@ -80,27 +82,34 @@ fn changes(old: &Summary, new: &Summary) -> Vec<(&'static str, String, String)> 
             }
             _ => add("AgentStopped", name, "the machine responds, but its agent does not".into()),
         }
+
         if now.build != before.build && !before.build.is_empty() && !now.build.is_empty() {
             add("NodeUpgraded", name, format!("from {} to {}", before.build, now.build));
         }
     }
+
     for name in old.nodes.keys().filter(|name| !new.nodes.contains_key(*name)) {
         add("NodeRemoved", name, String::new());
     }
+
     let voters = || format!("the voters are {}", Vec::from_iter(new.voters.iter().cloned()).join(", "));
     for name in new.voters.difference(&old.voters) {
         add("VoterAdded", name, voters());
     }
+
     for name in old.voters.difference(&new.voters) {
         add("VoterRemoved", name, voters());
     }
+
     if old.version != new.version {
         add("ClusterVersion", "", format!("the cluster version is {}", new.version));
     }
+
     if found.len() > AT_ONCE {
         let more = format!("{} further changes at the same time", found.len() - AT_ONCE);
         found.splice(AT_ONCE.., [("Omitted", String::new(), more)]);
     }
+
     found
 }
 
@@ -125,6 +134,7 @@ pub fn append(
     let time = api::duration::rfc3339(clock::agreed());
     let entry = HistoryEntry { time, event: event.into(), node: node.into(), detail: detail.into() };
     let plan = push(plan.expect_unchanged(SUMMARY, stored), &mut summary, &entry);
+
     plan.put(SUMMARY, json!(summary).to_string())
 }
 
@@ -132,9 +142,11 @@ pub fn append(
 fn push(mut plan: TransactionBuilder, summary: &mut Summary, entry: &HistoryEntry) -> TransactionBuilder {
     let key = |number: u64| format!("{ENTRIES}{number:020}");
     plan = plan.put(&key(summary.recorded), json!(entry).to_string());
+
     if let Some(oldest) = summary.recorded.checked_sub(KEPT) {
         plan = plan.delete(&key(oldest));
     }
+
     summary.recorded += 1;
     plan
 }
@@ -143,19 +155,23 @@ fn push(mut plan: TransactionBuilder, summary: &mut Summary, entry: &HistoryEntr
 pub async fn run(cluster: &Cluster, epoch: Epoch) {
     let mut updates =
         cluster.store.subscribe().kinds(&[Node::KIND]).prefix(roster::PREFIX).key(SUMMARY).membership();
+
     let mut nodes = ObjectCache::of(Node::KIND, |node| {
         let problem = match Health::of(node) {
             Health::Healthy | Health::Stale => Cause::of(node).map_or("", Cause::reason),
             Health::AgentDown => "AgentStopped",
             Health::Dead => "NodeDied",
         };
+
         let build =
             Node::of(node).status().node_info().container_runtime_version().trim_start_matches("skein://");
         Some(NodeState { problem: problem.into(), build: build.into() })
     });
+
     loop {
         let view = updates.view();
         nodes.follow(&view, |_, _, _| {});
+
         if view.version() >= features::MONITORING && !record(cluster, epoch, &view, &nodes).await {
             // After a conflict with `append`, the retry must not miss a short-lived state.
             if let Ok(Err(_)) = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), updates.changed()).await
@@ -179,6 +195,7 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
         let began = clock::millis();
         let mut missing = BTreeSet::new();
         let voters = cluster.store.view().members().voters.clone();
+
         while tokio::time::timeout(QUORUM_LOSS, leadership.wait_for(|now| now.leader.is_some()))
             .await
             .is_err()
@@ -187,17 +204,21 @@ pub async fn report_quorum_losses(cluster: Arc<Cluster>) {
             missing
                 .extend(voters.iter().filter(|id| suspects.contains(id)).map(|id| cluster.mesh.name_of(*id)));
         }
+
         if missing.is_empty() || !voters.contains(&cluster.me()) {
             continue;
         }
+
         let ended = clock::agreed();
         let seconds = (clock::millis() - began) / 1000;
+
         let since = api::duration::rfc3339(since);
         let missing = Vec::from_iter(missing).join(", ");
         let detail = format!("no leader for {seconds} s from {since}; this node could not reach {missing}");
         for _ in 0..5 {
             tokio::time::sleep(Duration::from_secs(1)).await;
             let Some(view) = cluster.store.linearizable().await else { continue };
+
             if view.version() >= features::MONITORING && is_unreported(&entries(&view), ended) {
                 let plan = append(TransactionBuilder::new(), &view, "QuorumLost", cluster.name(), &detail);
                 let _ = cluster.store.transact(plan.build(), None).await;
@@ -220,6 +241,7 @@ async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCach
     let stored = view.get(SUMMARY.as_bytes());
     let old: Summary =
         stored.and_then(|entry| serde_json::from_slice(entry.value()).ok()).unwrap_or_default();
+
     let members = roster::in_view(view);
     let state =
         |name: &str| nodes.get(&keys::object(Node::KIND, "", name).into_bytes()).cloned().unwrap_or_default();
@@ -232,15 +254,18 @@ async fn record(cluster: &Cluster, epoch: Epoch, view: &View, nodes: &ObjectCach
         voters: voters.map(|member| member.name.clone()).collect(),
         nodes: members.iter().map(|member| (member.name.clone(), state(&member.name))).collect(),
     };
+
     if new == old {
         return true;
     }
+
     let time = api::duration::rfc3339(clock::agreed());
     let mut plan = TransactionBuilder::new().expect_unchanged(SUMMARY, stored);
     for (event, node, detail) in changes(&old, &new) {
         let entry = HistoryEntry { time: time.clone(), event: event.into(), node, detail };
         plan = push(plan, &mut new, &entry);
     }
+
     cluster.store.transact(plan.put(SUMMARY, json!(new).to_string()).build(), Some(epoch)).await.is_ok()
 }
 
@@ -265,6 +290,7 @@ mod tests {
             node: String::new(),
             detail: String::new(),
         };
+
         let ended = "2027-01-01T00:10:00Z".parse().unwrap();
         let elected = || entry("LeaderElected", "10:01");
         assert!(is_unreported(&[elected(), entry("NodeDied", "10:02")], ended));

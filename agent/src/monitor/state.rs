@@ -64,16 +64,20 @@ pub async fn page(monitor: &Monitor) -> String {
     let mut page = Page::default();
     let view = cluster.store.view();
     METRICS.register(&mut page.0);
+
     let build =
         labels([("version", env!("CARGO_PKG_VERSION")), ("commit", cluster.config.commit.unwrap_or(""))]);
     page.add("skein_build_info", "This agent's build", [(build, 1.0)]);
     page.gauge("skein_cluster_version", "The cluster version", f64::from(view.version().0));
     process(&mut page);
+
     if let Some(status) = cluster.store.status().await {
         raft(&mut page, cluster, &view, &status);
     }
+
     nodes(&mut page, cluster, &view);
     traffic(&mut page);
+
     let certificate = pki::certificate_der(&monitor.credential.certificate());
     if let Ok((_, until)) = certificate.and_then(|certificate| pki::validity(&certificate)) {
         page.gauge(
@@ -82,10 +86,12 @@ pub async fn page(monitor: &Monitor) -> String {
             until as f64,
         );
     }
+
     if cluster.store.leader() == Some(cluster.me()) {
         objects(&mut page, monitor, &view);
         backups(&mut page, &view);
     }
+
     disks(&mut page, cluster, &view).await;
     page.text()
 }
@@ -98,10 +104,12 @@ fn process(page: &mut Page) {
         "The agent's CPU time",
         cpu.map(|time| (Vec::new(), time.as_secs_f64())),
     );
+
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let resident =
         status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
     page.gauge("process_resident_memory_bytes", "The agent's memory", resident.unwrap_or(0.0) * 1024.0);
+
     let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     page.gauge("process_open_fds", "The agent's open files", files as f64);
 }
@@ -125,6 +133,7 @@ fn raft(page: &mut Page, cluster: &Cluster, view: &View, status: &Status) {
     ] {
         page.gauge(&format!("skein_{name}"), help, value as f64);
     }
+
     let (open, opened) = cluster.mesh.connections();
     page.gauge("skein_mesh_connections", "Open connections to other nodes", open as f64);
     page.add(
@@ -144,6 +153,7 @@ fn nodes(page: &mut Page, cluster: &Cluster, view: &View) {
         "Nodes by state",
         by("state", [("alive", alive), ("agent-away", away), ("dead", dead)]),
     );
+
     if cluster.store.leader() == Some(cluster.me()) {
         let down = nodes_with_health(view, Health::is_down);
         let rows = down.iter().map(|name| (labels([("name", name)]), 1.0));
@@ -162,6 +172,7 @@ fn nodes(page: &mut Page, cluster: &Cluster, view: &View) {
 fn traffic(page: &mut Page) {
     let responses = netfabric::dns::responses().map(|(code, count)| (labels([("code", code)]), count as f64));
     page.add("skein_dns_responses_total", "DNS responses", responses);
+
     let totals = ingress::totals();
     let requests = totals.iter().flat_map(|(name, totals)| {
         let row = |(class, count): (usize, &u64)| {
@@ -169,6 +180,7 @@ fn traffic(page: &mut Page) {
         };
         totals.by_class.iter().enumerate().filter(|(_, count)| **count > 0).map(row)
     });
+
     page.add("skein_ingress_requests_total", "Requests to the Ingress proxy", requests);
     let seconds =
         totals.iter().map(|(name, totals)| (labels([("ingress", name)]), totals.time.as_secs_f64()));
@@ -179,8 +191,10 @@ fn objects(page: &mut Page, monitor: &Monitor, view: &View) {
     let Counts { pods, claims } = &mut *monitor.counts.lock();
     pods.follow(view, |_, _, _| {});
     claims.follow(view, |_, _, _| {});
+
     let pods = POD_STATES.map(|state| (state, pods.all().filter(|own| **own == state).count()));
     page.add("skein_pods", "Pods by state. Reported by the leader", by("state", pods));
+
     let claims =
         ["pending", "bound", "lost"].map(|phase| (phase, claims.all().filter(|own| *own == phase).count()));
     page.add(
@@ -188,6 +202,7 @@ fn objects(page: &mut Page, monitor: &Monitor, view: &View) {
         "PersistentVolumeClaims by phase. Reported by the leader",
         by("phase", claims),
     );
+
     let ImageHealth { lost, unavailable, under_replicated } =
         ImageHealth::of(view, &monitor.cluster.suspects());
     let images = [
@@ -195,6 +210,7 @@ fn objects(page: &mut Page, monitor: &Monitor, view: &View) {
         ("unavailable", unavailable.len()),
         ("under-replicated", under_replicated.len()),
     ];
+
     page.add(
         "skein_images_at_risk",
         "Images with too few copies. Reported by the leader",
@@ -211,11 +227,13 @@ fn backups(page: &mut Page, view: &View) {
         "How the last backup ended. Reported by the leader",
         by("result", results),
     );
+
     page.gauge(
         "skein_backup_overdue",
         "Whether a backup is overdue. Reported by the leader",
         f64::from(health.overdue),
     );
+
     page.gauge(
         "skein_backup_last_success_timestamp_seconds",
         "When the last complete or partial backup started. Reported by the leader",

@@ -102,6 +102,7 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
     for pod in runtime.pods().await {
         let mut usage = PodUsage::default();
         let spec = pod.spec;
+
         for container in pod.containers {
             let ContainerStatus::Running(started) = container.status else { continue };
             let counters = runtime.counters(&spec.uid, &container.name).await;
@@ -115,11 +116,13 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
                 used,
                 counters,
             };
+
             usage.containers.insert(container.name.as_str().into(), found);
             if usage.network.is_none() && !spec.host_network {
                 usage.network = network(started.pid);
             }
         }
+
         if !usage.containers.is_empty() {
             pods.insert(
                 spec.uid.as_str().into(),
@@ -127,6 +130,7 @@ pub async fn read(runtime: &Runtime) -> NodeUsage {
             );
         }
     }
+
     let (used, memory_total) = machine();
     NodeUsage { time: clock::wall(), window_ms: 0, used, memory_total, pods }
 }
@@ -136,6 +140,7 @@ impl NodeUsage {
     fn since(mut self, earlier: &NodeUsage, window_ms: u64) -> NodeUsage {
         let rate = |ns: u64, ms: u64| (u128::from(ns) * 1000 / u128::from(ms.max(1))) as u64;
         self.used.nanocores = rate(self.used.cpu_ns.saturating_sub(earlier.used.cpu_ns), window_ms);
+
         for (uid, pod) in &mut self.pods {
             for (name, now) in &mut pod.containers {
                 let before = earlier.pods.get(uid).and_then(|pod| pod.containers.get(name));
@@ -149,6 +154,7 @@ impl NodeUsage {
                 };
             }
         }
+
         NodeUsage { window_ms, ..self }
     }
 }
@@ -182,6 +188,7 @@ impl Sampler {
                 (at, first)
             }
         };
+
         let reading = read(runtime).await;
         let now = clock::millis();
         last.insert((now, Arc::new(reading.since(&earlier, now - then)))).1.clone()
@@ -208,6 +215,7 @@ mod tests {
             let pod = PodUsage { containers: [("c".into(), container)].into(), ..PodUsage::default() };
             NodeUsage { time: at(time), pods: [("u".into(), pod)].into(), ..NodeUsage::default() }
         };
+
         let rate = |now: NodeUsage| now.since(&reading(100, 0, 50), 10_000).pods["u"].total().nanocores;
         assert_eq!([rate(reading(110, 0, 55)), rate(reading(110, 106, 1))], [500_000_000, 250_000_000]);
     }

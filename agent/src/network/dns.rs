@@ -37,22 +37,27 @@ const RETRY: Duration = Duration::from_millis(100);
 pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
     // Clients would trust answers from a stale or empty state.
     cluster.store.startup_view().await;
+
     let kinds =
         [typed::Service::KIND, typed::EndpointSlice::KIND, typed::Pod::KIND, typed::NetworkPolicy::KIND];
     let mut changes =
         cluster.store.subscribe().kinds(&kinds).kinds(&[typed::Node::KIND]).kinds(&Networks::KINDS);
     let own @ [local, _] = cluster.network().dns_addresses();
+
     let mut names = Names::new(*cluster.network());
     names.node = cluster.name().into();
     names.run = cluster.config.run.clone();
     names.search = search_domains();
+
     let (sender, records) = watch::channel(Records::default());
     names.follow(&changes.view(), &sender);
+
     let mut forwarders = upstreams(&cluster.config.upstream_dns, own);
     let mut server = DnsServer::new(records, forwarders.clone(), local);
     let mut domains = names.forwarders();
     server.forward_domains(domains.clone());
     fabric.named.send_replace(names.revision);
+
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     let mut logged = None;
     loop {
@@ -79,13 +84,16 @@ pub async fn run(cluster: Arc<Cluster>, fabric: FabricHandle) {
                 sender.send_modify(|records| records.set_search(&names.search));
             }
         }
+
         let blocks = names.networks.all().filter_map(|network| network.block(cluster.identity.member.block));
         let addresses: Vec<SocketAddr> =
             blocks.map(network::overlay).chain([local]).map(|ip| (ip, 53).into()).collect();
+
         let listens = server.listen(&addresses);
         if listens.is_err() {
             ticks.reset_after(RETRY);
         }
+
         match listens {
             _ if logged.replace(listens.is_ok()) == Some(listens.is_ok()) => {}
             Ok(()) => tracing::info!(?addresses, "DNS server is listening"),
@@ -105,6 +113,7 @@ fn upstreams(configured: &[IpAddr], own: [Ipv4Addr; 2]) -> Vec<SocketAddr> {
     } else {
         configured.to_vec()
     };
+
     let ours = own.map(IpAddr::V4);
     found.into_iter().filter(|ip| !ours.contains(ip)).map(|ip| SocketAddr::new(ip, 53)).collect()
 }
@@ -183,6 +192,7 @@ impl Names {
             changes.services = self.services.entries().map(|(key, _)| key.clone()).collect();
             changes.pods = self.pods.all().map(|pod| (pod.clone(), true)).collect();
             changes.has_custom = true;
+
             // Queries are answered from the old records meanwhile.
             let mut new = self.empty_records();
             self.apply(changes, &mut new);
@@ -190,6 +200,7 @@ impl Names {
         } else {
             records.send_modify(|records| self.apply(changes, records));
         }
+
         rebuilds
     }
 
@@ -203,17 +214,20 @@ impl Names {
             self.slices_of.extend(new.map(|new| (new.service.clone(), key.clone())));
             changes.services.extend(old.iter().chain(&new).map(|slice| slice.service.clone()));
         });
+
         self.pods.follow(view, |_, old, new| {
             changes.pods.extend(
                 old.map(|old| (old.clone(), false)).into_iter().chain(new.map(|new| (new.clone(), true))),
             );
         });
+
         self.policies.follow(view, |_, _, _| has_policies = true);
         if has_policies {
             let now: BTreeSet<&String> = self.policies.all().collect();
             changes.has_restrictions = !self.restricted.iter().eq(now.iter().copied());
             self.restricted = now.into_iter().cloned().collect();
         }
+
         self.nodes.follow(view, |_, _, _| changes.has_custom = true);
         self.custom.follow(view, |_, _, _| changes.has_custom = true);
         changes
@@ -229,20 +243,25 @@ impl Names {
                     records.of_address(*network).set_service(service, is_present);
                 }
             }
+
             self.published.extend(new.map(|new| (key, new)));
         }
+
         let has_policies = &|namespace: &str| self.restricted.contains(namespace);
         let Names { node, run, settings, networks, .. } = &*self;
         let server = pods::Server { node, run, settings, networks, has_policies };
+
         for (pod, is_present) in changes.pods {
             pod.set_names(records, is_present);
             pod.set_client(records, &server, is_present);
         }
+
         if changes.has_restrictions {
             for pod in self.pods.all() {
                 pod.set_client(records, &server, true);
             }
         }
+
         if changes.has_custom {
             let custom = self.custom.all().flat_map(|settings| settings.records.clone()).collect();
             records.set_custom(CustomRecords::new(&custom, self.nodes.all()));
@@ -258,6 +277,7 @@ impl Names {
         let ranges: Vec<_> =
             self.networks.all().map(|network| network.cidr).chain([self.settings.service_cidr]).collect();
         let registry = OWN_REGISTRY.split(':').next().unwrap_or(OWN_REGISTRY);
+
         // This node's server comes first. Clients use the other one while its agent is down.
         let servers = self.settings.dns_addresses();
         let mut all = self.networks.all().map(|network| {
@@ -267,6 +287,7 @@ impl Names {
                 records.with_name(registry, &servers).with_name(SERVER, &servers).with_ranges(ranges.clone()),
             )
         });
+
         let mut records = all.next().map(|(_, records)| records).unwrap_or_default().beside(all.collect());
         records.set_search(&self.search);
         records
@@ -279,11 +300,13 @@ impl Names {
             self.slices_of.range((key.clone(), Key::new())..).take_while(|(service, _)| service == key);
         let slices = keys.filter_map(|(_, slice)| self.slices.get(slice));
         let ready = slices.clone().flat_map(|slice| &slice.endpoints);
+
         let unready = slices.flat_map(|slice| &slice.unready).copied();
         let home = self.networks.of_service(choice, ready.clone().map(|one| one.address), unready)?;
         let endpoints = ready.filter(|one| !self.networks.is_apart(one.address, home)).cloned().collect();
         let networks =
             self.networks.all().filter(|network| *choice == NetworkChoice::All || *network == home);
+
         Some((
             NamedService { endpoints, ..service.clone() },
             networks.map(|network| network.cidr.address()).collect(),
@@ -311,6 +334,7 @@ fn named_service(service: &Object) -> Option<NamedService> {
         "None" => ServiceAddresses::Endpoints,
         text => ServiceAddresses::Vip(text.parse().ok()?),
     };
+
     Some(NamedService {
         name: service.name().into(),
         namespace: service.namespace().into(),
@@ -341,5 +365,6 @@ fn named_slice(object: &Object) -> Option<Slice> {
         let hostname = endpoint.hostname().map(String::from);
         Some(NamedEndpoint { address: address(endpoint)?, hostname, ports: ports.clone() })
     });
+
     Some(Slice { service: service_key(object)?, endpoints: endpoints.collect(), unready: unready(object) })
 }

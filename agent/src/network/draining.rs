@@ -34,10 +34,12 @@ async fn removed_everywhere(cluster: &Cluster, fabric: &FabricHandle, pod: &Obje
     if view.version() < KERNEL_PROBES {
         return tokio::time::sleep(timing::LEAVE_FALLBACK.get()).await;
     }
+
     let dead = nodes_with_health(&view, |health| health == Health::Dead);
     let members = cluster.roster.all().into_iter().filter(|member| !dead.contains(&member.name));
     join_all(members.map(|member| applied_or_suspected(cluster, fabric, member.node_id(), view.revision())))
         .await;
+
     // Lets the pod answer the connections that are already in flight.
     tokio::time::sleep(timing::LEAVE_DRAIN.get()).await;
 }
@@ -60,6 +62,7 @@ pub async fn follows(cluster: &Cluster, fabric: &FabricHandle, member: NodeId, r
         fabric.applied(revision).await;
         return;
     }
+
     let request = Request::NetworkFollows { revision: revision.0 };
     while !matches!(cluster.mesh.request(member, request.clone()).await, Ok(Response::Done)) {
         tokio::time::sleep(timing::RETRY_PAUSE).await;
@@ -120,16 +123,19 @@ mod tests {
         let web = bed.create("Pod", pod(json!({"app": "web", "tier": "front"})));
         let other = bed.create("Pod", pod(json!({"app": "other", "tier": "front"})));
         assert!(!is_served(&bed.view(), &web));
+
         let selector = json!({"tier": "front", "app": "web"});
         bed.create("Service", json!({"metadata": {"name": "web"}, "spec": {"selector": selector}}));
         bed.create("Service", json!({"metadata": {"name": "by-hand"}, "spec": {}}));
         assert!(is_served(&bed.view(), &web));
         assert!(!is_served(&bed.view(), &other), "one of two labels");
+
         let endpoint = |ready| json!([{"addresses": ["10.42.1.2"], "conditions": {"ready": ready}, "targetRef": {"uid": web.uid()}}]);
         let slice =
             json!({"metadata": {"name": "web-1"}, "addressType": "IPv4", "endpoints": endpoint(true)});
         bed.create("EndpointSlice", slice);
         assert!(is_listed(&bed.view(), &web) && !is_listed(&bed.view(), &other));
+
         bed.change("EndpointSlice", "web-1", |slice| slice.0["endpoints"] = endpoint(false));
         assert!(!is_listed(&bed.view(), &web));
 

@@ -97,6 +97,7 @@ impl Tunnels {
         if !self.reports.has_changed(view) {
             return false;
         }
+
         self.keys.clear();
         for member in roster::in_view(view) {
             for (generation, key) in encryption::report(view, &member.name).unwrap_or_default().keys {
@@ -104,6 +105,7 @@ impl Tunnels {
                 self.keys.entry(generation).or_default().extend(key);
             }
         }
+
         true
     }
 
@@ -111,6 +113,7 @@ impl Tunnels {
     pub fn desired(&mut self, members: &[Member], roster: &Roster) -> Encryption {
         let saved = self.saved.borrow_and_update();
         self.setting = saved.setting.unwrap_or_default();
+
         let tunnel = |generation: Generation| {
             let key = saved.key(generation.id)?;
             Some(Tunnel {
@@ -121,9 +124,11 @@ impl Tunnels {
                 peers: self.keys.get(&generation.id).cloned().unwrap_or_default(),
             })
         };
+
         if self.setting.accepts() == [None] {
             return Encryption::default();
         }
+
         let members = if members.is_empty() { &roster.all() } else { members };
         Encryption {
             tunnels: self.setting.generations().filter_map(tunnel).collect(),
@@ -144,6 +149,7 @@ impl Tunnels {
             // A network that this node cannot have carries no traffic.
             Subject::Network(_) | Subject::Pod(_) | Subject::Service(_) => false,
         });
+
         let new = Some((self.setting.serial, problem.map(|failure| failure.reason.to_string())));
         self.applied.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
     }
@@ -154,9 +160,11 @@ async fn run(cluster: Arc<Cluster>, current: watch::Sender<Saved>, mut applied: 
     let data = &cluster.config.data;
     let mut on_disk = Saved::load(data);
     let mut changes = store.subscribe().key(SETTING).key(encryption::report_key(cluster.name()));
+
     // Without a quorum, the node starts from what it has saved.
     current.send_replace(on_disk.clone());
     store.startup_view().await;
+
     let mut is_confirmed = false;
     let mut probes = None;
     loop {
@@ -172,6 +180,7 @@ async fn run(cluster: Arc<Cluster>, current: watch::Sender<Saved>, mut applied: 
             current.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
             cluster.mesh.set_wireguard_ports(setting.ports());
             is_done &= unsaved.is_none();
+
             let result = applied.borrow_and_update().clone().filter(|(serial, _)| *serial == setting.serial);
             if let Some((serial, problem)) = result.filter(|_| is_confirmed && setting.serial > 0) {
                 let unheard = probe(&cluster, &view, &setting, &mut probes).await;
@@ -182,10 +191,12 @@ async fn run(cluster: Arc<Cluster>, current: watch::Sender<Saved>, mut applied: 
                 is_done &= publish(&cluster, &view, report).await;
             }
         }
+
         if !is_confirmed && let Some(view) = store.linearizable().await {
             is_confirmed = store.at_least(view.revision()).await.is_some();
             continue;
         }
+
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = applied.changed() => if changed.is_err() { return },
@@ -202,6 +213,7 @@ async fn save(new: &Saved, on_disk: &mut Saved, data: &Path) -> Result<(), Strin
         saved.map_err(|error| format!("cannot save its keys: {error}"))?;
         *on_disk = new.clone();
     }
+
     Ok(())
 }
 
@@ -212,9 +224,11 @@ async fn publish(cluster: &Cluster, view: &View, report: Report) -> bool {
     if encryption::report(view, cluster.name()).as_ref() == Some(&report) || !is_listed() {
         return true;
     }
+
     let write = TransactionBuilder::new()
         .expect_unchanged(&member, view.get(member.as_bytes()))
         .put(&encryption::report_key(cluster.name()), serde_json::to_vec(&report).unwrap_or_default());
+
     cluster.store.transact(write.build(), None).await.is_ok()
 }
 
@@ -234,6 +248,7 @@ async fn probe(
 ) -> Result<Vec<String>, String> {
     let failed = |error: std::io::Error| format!("cannot send test packets: {error}");
     probes.take_if(|probes| probes.serial != setting.serial);
+
     let Phase::Prepare { to, .. } = setting.phase else { return Ok(Vec::new()) };
     let probes = match probes {
         Some(probes) => probes,
@@ -242,6 +257,7 @@ async fn probe(
             probes.insert(Probes { serial: setting.serial, prober, heard: BTreeSet::new() })
         }
     };
+
     let network = cluster.network().default_network();
     let target = |member: &Member| {
         let through = to.map_or(member.address.ip(), |to| to.slot().address(member.block).into());
@@ -251,6 +267,7 @@ async fn probe(
             through,
         })
     };
+
     let Some(own) = target(&cluster.identity.member) else { return Ok(Vec::new()) };
     let origin = Origin {
         name: own.name,
@@ -260,10 +277,12 @@ async fn probe(
         vni: network.vni,
         vxlan_port: cluster.network().vxlan_port,
     };
+
     let members = roster::in_view(view);
     let peers: Vec<Target> =
         members.iter().filter(|member| member.name != cluster.name()).filter_map(target).collect();
     probes.heard.extend(probes.prober.received());
+
     let unheard = peers.iter().filter(|peer| !probes.heard.contains(&peer.overlay));
     let unheard = unheard.map(|peer| peer.name.to_string()).collect();
     let prober = probes.prober.clone();
@@ -271,5 +290,6 @@ async fn probe(
         .await
         .map_err(|error| error.to_string())?
         .map_err(failed)?;
+
     Ok(unheard)
 }

@@ -57,10 +57,12 @@ pub fn all(view: &View) -> BTreeMap<Ipv4Addr, String> {
 pub fn check_free(view: &View, pod: &Object, address: Ipv4Addr) -> Result<(), String> {
     let claimant = view.get(key(address).as_bytes()).and_then(Claim::of).and_then(|claim| claim.pod(view));
     let prefix = keys::prefix(Pod::KIND, None);
+
     let text = address.to_string();
     let entries = view.prefix(prefix.as_bytes(), None);
     let mentioning =
         entries.filter(|entry| str::from_utf8(entry.value()).is_ok_and(|all| all.contains(&text)));
+
     let having =
         mentioning.filter_map(shared_object).filter(|other| sandbox::addresses(other).contains(&address));
     let user = claimant
@@ -72,6 +74,7 @@ pub fn check_free(view: &View, pod: &Object, address: Ipv4Addr) -> Result<(), St
         Some(other) if other.namespace() == pod.namespace() => containers::names::shown(&other.0),
         Some(_) => "a pod in another namespace",
     };
+
     Err(format!("address {address} is already in use by {name}: choose another with --ip"))
 }
 
@@ -81,24 +84,29 @@ pub async fn claim(store: &Store, node: &str, pod: &Object, address: Ipv4Addr) -
     let key = key(address);
     let mut view = store.view();
     let unavailable = |why: &dyn std::fmt::Display| format!("cannot reserve address {address}: {why}");
+
     for _ in 0..ATTEMPTS {
         if view.get(key.as_bytes()).is_some_and(|entry| entry.value() == value.as_bytes()) {
             return Ok(());
         }
+
         view = store.linearizable().await.ok_or_else(|| unavailable(&"the cluster has no leader"))?;
         check_free(&view, pod, address)?;
+
         let entry = view.get(key.as_bytes());
         let mut plan = TransactionBuilder::new().expect_unchanged(&key, entry);
         if let Some(Claim { pod_key, .. }) = entry.and_then(Claim::of) {
             // Its pod may be starting again.
             plan = plan.expect_unchanged(pod_key, view.get(pod_key.as_bytes()));
         }
+
         match store.transact(plan.put(&key, value.clone()).build(), None).await {
             Ok(revision) => view = store.at_least(revision).await.unwrap_or(view),
             Err(TransactError::CompareFailed { .. }) => {}
             Err(error) => return Err(unavailable(&error)),
         }
     }
+
     Err(unavailable(&"too many concurrent changes"))
 }
 
@@ -111,6 +119,7 @@ pub async fn release_unused(store: Store, me: NodeId) {
         let leads = leadership.borrow_and_update().leader == Some(me);
         let entries: Vec<Entry> = view.prefix(PREFIX.as_bytes(), None).filter(|_| leads).cloned().collect();
         changes.set_keys(entries.iter().filter_map(Claim::of).map(|claim| claim.pod_key.into()));
+
         let mut has_failed = false;
         for entry in &entries {
             let Some(claim) = Claim::of(entry).filter(|claim| claim.pod(&view).is_none()) else { continue };
@@ -120,6 +129,7 @@ pub async fn release_unused(store: Store, me: NodeId) {
                 .delete(&key(claim.address));
             has_failed |= store.transact(plan.build(), None).await.is_err();
         }
+
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },

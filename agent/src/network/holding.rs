@@ -68,17 +68,20 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
         balancer::given(service).map(|(ip, holder)| (ip, holder.to_string()))
     });
     let mut nodes = ObjectCache::of(Node::KIND, |node| Some(Health::of(node)));
+
     // The addresses assigned to this node, and whether an address or a node was added or removed.
     let mut read_assigned = || {
         let view = store.view();
         let mut differs = false;
         services.follow(&view, |_, _, _| differs = true);
         nodes.follow(&view, |_, _, _| differs = true);
+
         (
             services.all().filter(|(_, holder)| *holder == me).map(|(ip, _)| *ip).collect::<Addresses>(),
             differs,
         )
     };
+
     let mut holder = Holder::default();
     let mut responder = ArpResponder::new();
     let mut in_table = None;
@@ -86,16 +89,19 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
     loop {
         let round = probe(&store, &given).await;
         let has_quorum = matches!(round, RoundResult::Confirmed);
+
         // Addresses that were assigned meanwhile have not been probed. The next round does that.
         let (newest, differs) = read_assigned();
         let (kept, announces) = holder.decide(&(&given & &newest), round, has_changed);
         held.send_if_modified(|now| now.replace(kept.clone()).as_ref() != Some(&kept));
+
         let loose = responder.respond(&store.view(), &kept, has_quorum);
         // The previous holder's last announcement may have arrived after the first round.
         let is_due = !kept.is_empty() && holder.rounds % RESTORE_TABLE == SHORT_INTERVAL;
         if in_table.replace(kept.clone()).as_ref() != Some(&kept) || is_due {
             write_table(kept.clone()).await;
         }
+
         if announces && !kept.is_empty() {
             let _ = blocking(move || {
                 arp::announce(&kept);
@@ -103,8 +109,10 @@ pub async fn run(store: Store, me: String, held: watch::Sender<Option<Addresses>
             })
             .await;
         }
+
         given = newest;
         has_changed = differs;
+
         let mut rest = std::pin::pin!(tokio::time::sleep(HOLDER_ROUND));
         while !has_changed {
             tokio::select! {
@@ -153,9 +161,11 @@ impl ArpResponder {
             }
             wanted.contains(address) && !task.is_finished()
         });
+
         for address in &wanted {
             self.responding.entry(*address).or_insert_with(|| spawn(arp::answer_for(*address)));
         }
+
         wanted
     }
 }
@@ -166,6 +176,7 @@ async fn probe(store: &Store, given: &Addresses) -> RoundResult {
     {
         return RoundResult::Confirmed;
     }
+
     let given = given.clone();
     RoundResult::NoQuorum(
         blocking(move || arp::claimed(&given).unwrap_or_default()).await.unwrap_or_default(),
@@ -180,16 +191,19 @@ mod tests {
     fn a_holder_without_a_quorum_keeps_its_address_unannounced_until_another_node_claims_it() {
         let given = Addresses::from([[192, 0, 2, 100].into()]);
         let none = Addresses::new();
+
         let mut holder = Holder::default();
         let announced = (0..40).filter(|_| holder.decide(&given, RoundResult::Confirmed, false).1).count();
         assert_eq!(announced, 6);
         assert_eq!(holder.decide(&given, RoundResult::NoQuorum(none.clone()), true), (given.clone(), false));
+
         assert_eq!(holder.decide(&given, RoundResult::NoQuorum(given.clone()), false), (none.clone(), false));
         assert_eq!(
             holder.decide(&given, RoundResult::NoQuorum(none.clone()), false),
             (none, false),
             "it does not bounce back"
         );
+
         assert_eq!(holder.decide(&given, RoundResult::Confirmed, false), (given, true));
     }
 }

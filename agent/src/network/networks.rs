@@ -125,9 +125,11 @@ impl Networks {
             }
             NetworkChoice::All => DEFAULT,
         };
+
         let addresses = ready.map(|address| (0, address)).chain(others.map(|address| (1, address)));
         let found = addresses.filter_map(|(rank, address)| Some((rank, self.of_address(address)?)));
         let best = found.min_by_key(|(rank, network)| (*rank, network.name != usual, network.vni));
+
         best.map(|(_, network)| network).or_else(|| named(usual))
     }
 }
@@ -159,6 +161,7 @@ pub fn named(view: &View, name: &str) -> Result<Network, String> {
     if name == DEFAULT {
         return Ok(stored_network(view).default_network());
     }
+
     let object = view.get(&key(typed::Network::KIND, name)).and_then(shared_object);
     let found = object.and_then(|object| Network::of(&object));
     found.ok_or_else(|| format!("network {name} not found: create it with 'skein network create {name}'"))
@@ -171,6 +174,7 @@ pub fn block(view: &View, network: &Network, block_number: u16) -> Result<Block,
 let room = network.machines();
         format!("network {name} has addresses for the first {room} nodes only: run the pod on one of them, or create a larger network")
     })?;
+
     // The default network has no fixed addresses.
     let fixed = if network.name == DEFAULT { Default::default() } else { super::fixed::all(view) };
     Ok(Block { range, reserved: fixed.into_keys().chain(network.gateway).collect() })

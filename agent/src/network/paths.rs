@@ -49,6 +49,7 @@ pub fn start(cluster: &Arc<Cluster>, pings: &Arc<Pings>) -> Paths {
     let paths = Paths { avoided: avoided.subscribe(), broken: broken.subscribe() };
     spawn(unite([cluster.suspects.clone(), unreachable.subscribe()], avoided));
     spawn(Prober { cluster: cluster.clone(), pings: pings.clone() }.run(unreachable, broken));
+
     paths
 }
 
@@ -76,6 +77,7 @@ impl Prober {
         let pods = cluster.network().default_network();
         cluster.store.startup_view().await;
         super::encryption::routes_exist(cluster).await;
+
         let mut tracker = Tracker::default();
         let mut unhealthy = ObjectCache::of(Node::KIND, |node| {
             (Health::of(node) != Health::Healthy).then(|| node.name().to_owned())
@@ -88,6 +90,7 @@ impl Prober {
             let round = timing::PATH_ROUND.get().max(timing::PATH_PROBE_SPACING * count);
             let echo = Echo::send(peers.iter().map(|(address, _)| *address));
             tokio::time::sleep(round).await;
+
             let answered = echo.map(Echo::answered).unwrap_or_default();
             // A firewall may drop ICMP and nothing else, so silence is confirmed with TCP.
             let faults = join_all(peers.iter().map(async |(address, member)| {
@@ -95,6 +98,7 @@ impl Prober {
             }))
             .await;
             unhealthy.follow(&cluster.store.view(), |_, _, _| {});
+
             let suspects = cluster.suspects();
             let probes = peers.into_iter().zip(faults).map(|((_, member), fault)| Probe {
                 node: member.node_id(),
@@ -103,14 +107,17 @@ impl Prober {
                 name: member.name,
                 fault,
             });
+
             tracker.round(probes);
             publish(&unreachable, tracker.unreachable());
             self.pings.set_lost_overlays(tracker.lost());
+
             let now = tracker.broken();
             if !now.is_empty() && now != *broken.borrow() {
                 let port = crate::members::encryption::overlay_port(&cluster.store.view(), cluster.network());
                 warn!("{}", tracker::describe(&now, port).1);
             }
+
             publish(&broken, now);
         }
     }

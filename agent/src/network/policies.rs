@@ -103,6 +103,7 @@ fn built_in(dns: Ipv4Addr, replaces_traefik: bool) -> Vec<Pod> {
         let labels = json!({"app.kubernetes.io/name": name, "app.kubernetes.io/instance": name, "app.kubernetes.io/component": "controller"});
         Pod { namespace: namespace.into(), labels, is_proxy: true, ..Pod::default() }
     };
+
     let dns = Pod {
         namespace: "kube-system".into(),
         labels: json!({"k8s-app": "kube-dns"}),
@@ -110,10 +111,12 @@ fn built_in(dns: Ipv4Addr, replaces_traefik: bool) -> Vec<Pod> {
         ports: ports.into(),
         ..Pod::default()
     };
+
     let traefik = replaces_traefik.then(|| Pod {
         labels: json!({"app.kubernetes.io/name": "traefik", "app.kubernetes.io/instance": "traefik-kube-system"}),
         ..proxy(api::ingress::SERVICE)
     });
+
     [dns, proxy(api::ingress::SERVICE), proxy(("ingress-nginx", "ingress-nginx"))]
         .into_iter()
         .chain(traefik)
@@ -128,10 +131,12 @@ impl Policies {
         let mut changed = BTreeSet::new();
         policies
             .follow(view, |_, old, new| changed.extend(old.or(new).map(|policy| policy.namespace.clone())));
+
         if policies.all().next().is_none() {
             (*rules, *members, *filters) = Default::default();
             return !was_empty;
         }
+
         let mut differs = was_empty;
         if !changed.is_empty() {
             rules.retain(|uid, _| {
@@ -141,7 +146,9 @@ impl Policies {
                 !is_outdated
             });
         }
+
         traefik.follow(view, |_, _, _| differs = true);
+
         namespaces.0.follow(view, |_, old, new| {
             members.retain(|peers, _| {
                 // An absent namespace may have other labels than none, or hold pods that are about to go.
@@ -151,12 +158,15 @@ impl Policies {
                 !is_outdated
             });
         });
+
         pods.follow(view, |key, old, new| {
             old.iter().for_each(|old| _ = by_uid.remove(&old.uid));
             by_uid.extend(new.map(|new| (new.uid.clone(), key.clone())));
+
             for pod in old.iter().chain(&new) {
                 differs |= rules.remove(&pod.uid).is_some();
             }
+
             let new = new.map(|new| (new, namespaces.labels(&new.namespace)));
             for (peers, members) in members.iter_mut() {
                 differs |= members.remove(key);
@@ -164,9 +174,11 @@ impl Policies {
                     && members.insert(key.clone());
             }
         });
+
         if differs {
             *filters = None;
         }
+
         differs
     }
 
@@ -174,11 +186,13 @@ impl Policies {
         if self.policies.all().next().is_none() {
             return Vec::new();
         }
+
         let local = local.iter().filter(|pod| !pod.uid.0.starts_with(super::BUILD_STEP));
         let local: Vec<_> = local.map(|pod| (pod.uid.0.clone(), pod.address)).collect();
         if let Some((_, filters)) = self.filters.as_ref().filter(|(known, _)| *known == local) {
             return filters.clone();
         }
+
         let mut known = std::mem::take(&mut self.rules);
         for (uid, _) in &local {
             if !self.rules.contains_key(uid) {
@@ -186,6 +200,7 @@ impl Policies {
                 self.rules.insert(uid.clone(), rules);
             }
         }
+
         let built_in = built_in(dns, self.traefik.all().next().is_none());
         let resolved = self.resolve(&built_in);
         let filters = local.iter().flat_map(|(uid, address)| {
@@ -194,6 +209,7 @@ impl Policies {
                 Some(Filter { pod: *address, direction, allowed: allowed(rules.as_ref()?, &resolved) })
             })
         });
+
         let filters: Vec<Filter> = filters.collect();
         self.filters = Some((local, filters.clone()));
         filters
@@ -217,6 +233,7 @@ impl Policies {
             if resolved.contains_key(peers) {
                 continue;
             }
+
             let includes = |pod: &Pod| peers.includes(pod, namespaces.labels(&pod.namespace));
             let keys = known.remove(peers).unwrap_or_else(|| {
                 let candidates = pods.entries().filter(|(_, pod)| peers.may_include(&pod.namespace));
@@ -229,6 +246,7 @@ impl Policies {
             resolved.insert(peers.clone(), peers.resolve(all, namespaces));
             members.insert(peers.clone(), keys);
         }
+
         resolved
     }
 }
@@ -246,6 +264,7 @@ fn allowed(rules: &Rules, resolved: &Resolved) -> Vec<Allowed> {
                 named.push(found.clone());
                 continue;
             }
+
             let merged = by_ports.entry(ports).or_insert_with(|| Allowed {
                 peers: Vec::new(),
                 proxies: false,
@@ -253,9 +272,11 @@ fn allowed(rules: &Rules, resolved: &Resolved) -> Vec<Allowed> {
                     all.iter().map(|(protocol, first, last)| (*protocol, *first..=*last)).collect()
                 }),
             });
+
             merged.peers.extend_from_slice(&found.peers);
             merged.proxies |= found.proxies;
         }
     }
+
     by_ports.into_values().chain(named).collect()
 }

@@ -30,6 +30,7 @@ pub fn parse(text: &str) -> DnsConfig {
             _ => {}
         }
     }
+
     config
 }
 
@@ -72,16 +73,19 @@ pub fn of_container(pod: PodSpec<'_>, node: &str, cluster: &[IpAddr]) -> DnsConf
         search: Vec::new(),
         options: vec!["ndots:0".into(), "timeout:2".into()],
     };
+
     if pod.host_network() {
         if own.nameservers().is_empty() && own.searches().is_empty() && own.options().is_empty() {
             // The runtime copies the node's file.
             return DnsConfig::default();
         }
+
         config = parse(node);
         if !own.nameservers().is_empty() {
             config.servers = own.nameservers().filter_map(|text| text.parse().ok()).collect();
         }
     }
+
     config.search = own_search(own).unwrap_or(config.search);
     set_options(&mut config, own);
     config

@@ -133,6 +133,7 @@ impl Services {
             }
             stale.insert(key.clone());
         });
+
         self.slices.follow(view, |key, before, after| {
             if let Some(slice) = before {
                 slices_of.remove(&(slice.service.clone(), key.clone()));
@@ -141,16 +142,19 @@ impl Services {
                 }
                 stale.insert(slice.service.clone());
             }
+
             if let Some(slice) = after {
                 slices_of.insert((slice.service.clone(), key.clone()));
                 slices_on.extend(slice.endpoints.iter().map(|endpoint| (endpoint.node.clone(), key.clone())));
                 stale.insert(slice.service.clone());
             }
         });
+
         let has_moved = self.networks.follow(view);
         if has_moved {
             self.stale.extend(self.specs.entries().map(|(key, _)| key.clone()));
         }
+
         has_moved || !self.stale.is_empty()
     }
 
@@ -169,6 +173,7 @@ impl Services {
         if held == self.held {
             return;
         }
+
         let is_outdated = |one: &Balancer| one.held != held.contains(&one.address);
         let outdated =
             self.made.balanced().filter(|one| one.traffic.balancer.as_ref().is_some_and(is_outdated));
@@ -188,6 +193,7 @@ impl Services {
                 None => self.made.remove(&spec.id),
             }
         }
+
         self.made.clone()
     }
 
@@ -204,11 +210,13 @@ impl Services {
         let ready = candidates.filter(|endpoint| endpoint.is_ready).map(|endpoint| endpoint.address);
         let unready = slices.iter().flat_map(|slice| &slice.unready).copied();
         let network = self.networks.of_service(&spec.network, ready, unready)?;
+
         let home = (spec.network != NetworkChoice::All).then(|| networks::id(network));
         let mut traffic = Traffic { network: home, ..spec.traffic.clone() };
         for balancer in traffic.balancer.iter_mut() {
             balancer.held = self.held.contains(&balancer.address);
         }
+
         let ports = spec.ports.iter().map(|port| ServicePort {
             protocol: port.protocol,
             port: port.port,
@@ -216,6 +224,7 @@ impl Services {
             endpoints: self.endpoints(&port.name, &slices, network, |node| !self.out.dead.contains(node)),
             local: self.endpoints(&port.name, &slices, network, |node| node == me),
         });
+
         Some(Service { id: spec.id.clone(), vip: spec.vip, ports: ports.collect(), traffic })
     }
 
@@ -260,9 +269,11 @@ fn service_spec(service: &Object) -> Option<ServiceSpec> {
             typed::Protocol::TCP | typed::Protocol::Unset => Protocol::Tcp,
             _ => return None,
         };
+
         let node_port = port_number(port.node_port());
         Some(Port { name: port.name().into(), protocol, port: port_number(port.port())?, node_port })
     });
+
     Some(ServiceSpec {
         id: ServiceId(format!("{}/{}", service.namespace(), service.name())),
         vip: spec.cluster_ip().parse().ok()?,
@@ -280,6 +291,7 @@ fn traffic(service: &Object) -> Traffic {
     let ranges = spec.load_balancer_source_ranges();
     let sources =
         (!ranges.is_empty()).then(|| ranges.filter_map(|range| range.trim().parse().ok()).collect());
+
     Traffic {
         network: None,
         affinity_seconds: (spec.session_affinity() == typed::SessionAffinity::ClientIP).then_some(seconds),

@@ -37,18 +37,22 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
             api::balancer::given(service).filter(|_| api::ingress::is_service(service))?;
         Some((address, holder.to_owned()))
     });
+
     let mut silent = 0;
     loop {
         tokio::time::sleep(HOLDER_ROUND).await;
         assigned.follow(&cluster.store.view(), |_, _, _| {});
+
         let Some((address, holder)) = assigned.all().next().cloned() else { continue };
         silent = if is_abandoned(cluster, ingress, address, &holder).await { silent + 1 } else { 0 };
+
         let suspects = cluster.suspects();
         let before_me = cluster.roster.all().into_iter().map(|member| member.node_id());
         let rank = before_me.filter(|id| *id < cluster.me() && !suspects.contains(id)).count();
         if silent < ROUNDS_PER_RANK * (rank + 1) {
             continue;
         }
+
         info!(%address, %holder, "no leader, and the holder's agent is down: answering for the Ingress address");
         let until_claimed = async {
             while is_unclaimed(address).await && is_listening(ingress) {
@@ -56,10 +60,12 @@ async fn substitute(cluster: &Cluster, ingress: &IngressState) {
                 tokio::time::sleep(HOLDER_ROUND).await;
             }
         };
+
         tokio::select! {
             _ = arp::answer_for(address) => {}
             () = until_claimed => {}
         }
+
         silent = 0;
     }
 }

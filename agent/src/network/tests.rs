@@ -37,11 +37,13 @@ impl Cluster {
     fn new() -> Cluster {
         let roster = Roster::default();
         roster.replace((1..=3).map(member).collect());
+
         let mut bed = Bed::new(&["host1", "host2", "host3"]);
         bed.create(
             "Service",
             json!({"metadata": {"name": "web"}, "spec": {"clusterIP": "10.43.0.20", "ports": [{"port": 80, "protocol": "TCP"}]}}),
         );
+
         let endpoint = |host: u8, last: u8, ready: bool| json!({"addresses": [format!("10.42.{host}.{last}")], "nodeName": format!("host{host}"), "conditions": {"ready": ready}});
         bed.create(
             "EndpointSlice",
@@ -51,6 +53,7 @@ impl Cluster {
                 "endpoints": [endpoint(1, 2, true), endpoint(2, 2, true), endpoint(3, 2, true), endpoint(3, 3, false)],
             }),
         );
+
         Cluster { bed, roster }
     }
 
@@ -58,12 +61,14 @@ impl Cluster {
     fn used(&self, suspects: &[u64]) -> (Vec<u8>, Vec<String>) {
         let suspects: BTreeSet<NodeId> = suspects.iter().map(|id| NodeId(*id)).collect();
         let desired = fresh(&self.bed.view()).desired(&member(1), &self.roster, &suspects, Vec::new());
+
         let service = desired.services.get(&"default/web".into()).unwrap();
         let hosts: Vec<u8> = service.ports[0].endpoints.iter().map(|one| one.address.octets()[2]).collect();
         for (host, endpoint) in hosts.iter().zip(&service.ports[0].endpoints) {
             let address = Ipv4Addr::new(10, 42, *host, 2);
             assert_eq!(*endpoint, Endpoint { address, port: 8080 }, "what is not ready serves nobody");
         }
+
         let names = desired.peers.iter().filter(|peer| peer.serves_dns).map(|peer| peer.name.0.clone());
         (hosts, names.collect())
     }
@@ -91,10 +96,12 @@ fn suspected_endpoints_are_a_last_resort_and_dead_ones_are_never_used() {
     assert_eq!(cluster.used(&[]).0, [2, 3]);
     assert_eq!(cluster.used(&[2, 3]).0, [2, 3], "suspicion alone leaves no service without anyone");
     assert_eq!(cluster.used(&[3]).0, [2]);
+
     cluster.bed.change("Node", "host2", |node| {
         node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "Unknown"}]))
     });
     assert_eq!(cluster.used(&[3]).0, [3], "a suspect is better than a dead one");
+
     cluster.bed.change("Node", "host3", |node| {
         node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "Unknown"}]))
     });
@@ -150,6 +157,7 @@ fn a_recurring_failure_is_logged_once_per_cause() {
     let logged = |before: &[Failure], now: &[Failure]| new_failures(before, now).cloned().collect::<Vec<_>>();
     let first = [failure("a", "taken")];
     let both = [first[0].clone(), failure("b", "taken")];
+
     let other = [failure("a", "no device")];
     assert_eq!(logged(&[], &first), first);
     assert_eq!(logged(&first, &both), &both[1..]);
@@ -163,6 +171,7 @@ fn fresh(view: &View) -> NetworkState {
         publish_addresses: PublishAddresses::Primary,
         checksum_offload: Default::default(),
     });
+
     known.follow(view);
     known
 }
@@ -187,6 +196,7 @@ pub(crate) fn random_change(bed: &mut Bed, rng: &mut Rng) {
                 json!({"addresses": [format!("10.42.{host}.{}", rng.below(3))], "nodeName": format!("host{host}"), "conditions": {"ready": rng.below(4) > 0, "terminating": host > 1}})
             };
             let endpoints: Vec<_> = (0..rng.below(4)).map(|_| endpoint(rng)).collect();
+
             let service = format!("s{}", rng.below(4));
             let labels = json!({"kubernetes.io/service-name": service});
             let ports = json!([{"name": "", "port": 8080 + rng.below(2)}]);
@@ -224,6 +234,7 @@ pub(crate) fn random_change(bed: &mut Bed, rng: &mut Rng) {
 fn incremental_state_equals_a_full_rebuild_after_any_changes() {
     let roster = Roster::default();
     roster.replace((1..=3).map(member).collect());
+
     for seed in 0..8 {
         let mut bed = Bed::new(&["host1", "host2", "host3"]);
         let mut rng = Rng(seed);
@@ -232,9 +243,11 @@ fn incremental_state_equals_a_full_rebuild_after_any_changes() {
             for _ in 0..=rng.below(3) {
                 random_change(&mut bed, &mut rng);
             }
+
             if rng.below(20) == 0 {
                 bed.forget_history();
             }
+
             known.follow(&bed.view());
             let suspects = (1..=3).filter(|_| rng.below(4) == 0).map(NodeId).collect();
             let desired =
@@ -250,13 +263,16 @@ fn a_change_rebuilds_only_the_affected_services() {
     let member_record = serde_json::to_vec(&member(1)).unwrap();
     let put = Op::Put { key: Key::from("m/host1"), value: member_record.into() };
     cluster.bed.write(vec![put]);
+
     let mut known = fresh(&cluster.bed.view());
     known.desired(&member(1), &cluster.roster, &BTreeSet::new(), Vec::new());
     cluster.bed.create("ConfigMap", json!({"metadata": {"name": "other"}}));
     assert!(!known.follow(&cluster.bed.view()), "nothing of the network's");
+
     cluster.bed.create("Service", json!({"metadata": {"name": "new"}, "spec": {"clusterIP": "10.43.0.21"}}));
     assert!(known.follow(&cluster.bed.view()));
     assert_eq!(known.services.stale(), ["o/core/services/default/new"]);
+
     known.desired(&member(1), &cluster.roster, &BTreeSet::new(), Vec::new());
     known.services.exclude(Excluded { suspected: ["host2".into()].into(), ..Excluded::default() });
     assert_eq!(known.services.stale(), ["o/core/services/default/web"]);

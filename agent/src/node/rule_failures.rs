@@ -34,17 +34,21 @@ pub fn watch(
             if tokio::time::timeout(GRACE, recovery(&mut conditions)).await.is_ok() {
                 continue;
             }
+
             let Some(cause) = failure(&conditions.borrow()) else { continue };
             let message = format!("new pods and Service changes do not work on this node: {cause}");
+
             let key = keys::object(Node::KIND, "", cluster.name());
             if let Some(node) = cluster.store.view().get(key.as_bytes()).and_then(shared_object) {
                 Report::warning(Node::KIND, &node, REASON, &message).send_later(&cluster);
             }
+
             sender.send_replace(Some(message));
             recovery(&mut conditions).await;
             sender.send_replace(None);
         }
     });
+
     receiver
 }
 

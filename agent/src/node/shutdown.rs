@@ -59,26 +59,32 @@ async fn end_pods(host: &PodHost) {
     let view = cluster.store.view();
     let all = list(&view, Pod::KIND);
     let mut own: Vec<&Object> = all.iter().filter(|pod| runs_on(pod, cluster.name())).collect();
+
     // The pod that is deleted first is replaced first.
     own.sort_by_key(|pod| Reverse(Pod::of(pod).spec().priority().unwrap_or(0)));
+
     let (critical, ordinary): (Vec<&Object>, Vec<&Object>) =
         own.iter().partition(|pod| priority::is_critical(pod));
     let grace = longest_grace(&ordinary).saturating_add(longest_grace(&critical));
     extend_stop_timeout(grace.saturating_add(6 * NOTIFY_TIMEOUT));
     info!(pods = own.len(), grace_s = grace.as_secs(), "the node is shutting down: stopping its pods");
     host.lifecycle.shutdown.send_replace(Stage::Leaving);
+
     let has_others =
         list(&view, Node::KIND).iter().any(|node| node.name() != cluster.name() && takes_pods(node));
     let leaving = if has_others { replaceable(host, &view, &own).await } else { BTreeSet::new() };
     hand_over(host, &ordinary, &leaving).await;
+
     if !critical.is_empty() {
         host.lifecycle.shutdown.send_replace(Stage::EndingOrdinary);
         let limit = longest_grace(&ordinary).saturating_add(NOTIFY_TIMEOUT);
         let _ = tokio::time::timeout(limit, until_stopped(&host.runtime, &critical)).await;
         hand_over(host, &critical, &leaving).await;
     }
+
     host.lifecycle.shutdown.send_replace(Stage::Ending);
     until_stopped(&host.runtime, &[]).await;
+
     let _ = tokio::time::timeout(
         NOTIFY_TIMEOUT,
         until(&cluster.store, Pod::KIND, |view| {
@@ -86,6 +92,7 @@ async fn end_pods(host: &PodHost) {
         }),
     )
     .await;
+
     info!("all pods on this node have stopped");
 }
 
@@ -129,6 +136,7 @@ async fn notify(cluster: &Cluster, objects: &Objects, replaced: impl Iterator<It
         !list(view, Node::KIND).iter().any(|node| node.name() == cluster.name() && is_true(node, "Ready"))
     })
     .await;
+
     for pod in replaced {
         let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
         let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };

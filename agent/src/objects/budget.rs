@@ -32,32 +32,39 @@ fn check_eviction(mut budgets: Vec<Object>, pod: &Object) -> Result<Option<Objec
     if pod.is_deleting() || pod.text("/status/phase") != "Running" {
         return Ok(None);
     }
+
     budgets.retain(|budget| LabelSelector::of_budget(budget).is_some_and(|one| one.matches(pod.labels())));
     let Some(mut budget) = budgets.pop() else { return Ok(None) };
+
     if !budgets.is_empty() {
         let why = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
         return Err(ApiError::Internal(why.into()));
     }
+
     let name = budget.name();
     let status = |field: &str| budget.int(&format!("/status/{field}"));
     let healthy = status("currentHealthy");
     let needed = status("desiredHealthy");
     let allowed = status("disruptionsAllowed");
+
     let conditions = pod.list("/status/conditions");
     let is_ready = conditions.iter().any(|one| one["type"] == "Ready" && one["status"] == "True");
     let always = budget.text("/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow";
     if !is_ready && (always || (healthy >= needed && needed > 0)) {
         return Ok(None);
     }
+
     if status("observedGeneration") < budget.generation() {
         let why = format!("The disruption budget {name} is still being processed by the server.");
         return Err(ApiError::Disruption(why));
     }
+
     if allowed == 0 {
         let why =
             format!("The disruption budget {name} needs {needed} healthy pods and has {healthy} currently");
         return Err(ApiError::Disruption(why));
     }
+
     budget.set(&["status", "disruptionsAllowed"], json!(allowed - 1));
     Ok(Some(budget))
 }
@@ -96,13 +103,17 @@ mod tests {
         );
         let spent = spent.unwrap().unwrap();
         assert_eq!(spent.int("/status/disruptionsAllowed"), 0);
+
         let error = check_eviction(vec![spent], &running).unwrap_err();
         assert_eq!(error.code_and_reason(), (429, "TooManyRequests"));
+
         let cause = &error.to_status()["details"]["causes"][0];
         assert_eq!(cause["message"], "The disruption budget b needs 2 healthy pods and has 3 currently");
+
         let mut changed = budget("a", 1, 3, Value::Null);
         changed.set(&["metadata", "generation"], json!(2));
         assert!(check_eviction(vec![changed], &running).is_err(), "its status is for an older spec");
+
         let two = vec![budget("a", 1, 3, Value::Null), budget("a", 1, 3, Value::Null)];
         assert_eq!(check_eviction(two, &running).unwrap_err().code_and_reason().0, 500);
     }

@@ -73,16 +73,19 @@ impl Catalog {
         {
             return Some(known.clone());
         }
+
         let summary = summary::of_definition(entry.value())?;
         let kinds = definitions::served(&summary);
         let parsed = Arc::new(Definition { entry: entry.clone(), summary, kinds, compiled: OnceCell::new() });
         let mut known = lock();
+
         // Forgets deleted and replaced definitions, but not those that are newer than this view.
         known.retain(|key, one| {
             let revision = one.entry.mod_revision();
             revision > view.revision() || view.get(key).is_some_and(|now| now.mod_revision() == revision)
         });
         known.entry(entry.key().to_vec()).or_insert_with(|| parsed.clone());
+
         Some(parsed)
     }
 }
@@ -97,8 +100,10 @@ impl Definition {
                 let topology = Topology::from_open_api(source);
                 (version.name().into(), Version { schema, columns: Columns::of(version), topology })
             });
+
             Ok(Arc::new(versions.collect()))
         };
+
         let entry = self.entry.clone();
         self.compiled.get_or_try_init(|| compute(move || compile(entry))).await.cloned()
     }

@@ -23,12 +23,15 @@ impl Objects {
     ) -> Result<Written, ApiError> {
         let model = self.model(target.kind).await?;
         let (object, mut warnings) = model.decode(body, options.field_validation)?;
+
         if options.part == Part::Main {
             warnings.extend(idle::warnings(target.kind.type_name, &object.0));
             warnings.extend((Rules::of(target.kind).warnings)(&object, target.namespace, &self.store.view()));
         }
+
         check_identity(target.kind, target.namespace, Some(target.name), &object)?;
         model.check_is_conditional(&object)?;
+
         let written = self.change(target, options, |_| Ok(object.clone())).await?;
         warnings.extend(idle::of_dropped_change(target.kind, &object.0, &written.0));
         Ok(Written { object: written, warnings })
@@ -47,23 +50,29 @@ impl Objects {
             .change(target, options, |current| {
                 let mut document = patch.with_value(current.0.clone());
                 patch::apply(target.kind, target.name, format, &patch.value, &mut document.value)?;
+
                 let decoded = model.decode(document, options.field_validation);
                 let (object, found) = decoded.map_err(|error| error.of_patched(target.kind, target.name))?;
                 warnings = found;
+
                 // A list of operations does not have the object's shape.
                 if patch.value.is_array() {
                     let [known, all] =
                         [current, &object].map(|one| idle::warnings(target.kind.type_name, &one.0));
                     warnings.extend(all.into_iter().filter(|warning| !known.contains(warning)));
                 }
+
                 if options.part == Part::Main {
                     warnings.extend(idle::of_dropped_change(target.kind, &object.0, &current.0));
                 }
+
                 check_identity(target.kind, target.namespace, Some(target.name), &object)?;
                 Ok(object)
             })
             .await?;
+
         warnings.extend((Rules::of(target.kind).warnings)(&object, target.namespace, &self.store.view()));
+
         // Warns about the fields in the patch, not those that were already set.
         warnings.extend(idle::warnings(target.kind.type_name, &patch.value));
         Ok(Written { object, warnings })
@@ -90,12 +99,14 @@ impl Objects {
                 }
                 return Err(target.not_found());
             };
+
             let old = model.present(opener.read(entry)?).await?;
             // A rejection must not rest on a stale view: a patch's test or a rule may pass on the newest state.
             let requested = match make(&old) {
                 Err(_) if attempt == 0 => continue,
                 made => made?,
             };
+
             if let Some(wanted) = requested.resource_version()
                 && old.resource_version() != Some(wanted)
             {
@@ -104,24 +115,30 @@ impl Objects {
                 }
                 return Err(target.conflict());
             }
+
             // The client read an earlier object of this name, which has been deleted.
             if !requested.uid().is_empty() && requested.uid() != old.uid() {
                 if attempt == 0 {
                     continue;
                 }
+
                 let why = format!(
                     "the object's uid is {}, not {}: it was deleted and recreated",
                     old.uid(),
                     requested.uid()
                 );
+
                 return Err(target.conflict_because(&why));
             }
+
             let mut new = requested;
             self.track(&model, options, Some(&old), &mut new);
             hooks.mutate(&view, Some(&old), &mut new).await?;
+
             let owners = managed::replace(&mut new.0, None);
             admission::prepare_update(&model, options.part, &old, &mut new);
             managed::replace(&mut new.0, owners);
+
             let allocated = (rules.allocate)(Some(&old), &mut new, &view, &clock::random_u64);
             let write =
                 Write { view: &view, kind: target.kind, part: options.part, old: Some(&old), new: &new };
@@ -130,19 +147,23 @@ impl Objects {
                 model.validate(Some(&old), &new, options.part).await?;
                 self.check(&hooks, write, extra).await
             };
+
             let extra = match admitted.await {
                 Err(_) if attempt == 0 => continue,
                 admitted => admitted?,
             };
             managed::discard_time_changes(&old, &mut new);
+
             let new = new.without_resource_version();
             let stored = model.stored(&new).await?;
+
             // An unchanged custom object is rewritten if it lacks a default or is in an earlier storage version.
             let same = if target.kind.is_custom() {
                 stored.to_vec() == entry.value()
             } else {
                 new == old.clone().without_resource_version()
             };
+
             // A no-op must not be reported from a view that may lag behind an acknowledged write.
             if same && attempt == 0 {
                 continue;
@@ -150,6 +171,7 @@ impl Objects {
             if same {
                 return Ok(new.with_resource_version(entry.mod_revision().0));
             }
+
             let finished =
                 new.is_deleting() && new.finalizers().is_empty() && !(rules.outlives_finalizers)(&new);
             let plan = extra.expect_revision(&target.key(), entry.mod_revision().0);
@@ -158,6 +180,7 @@ impl Objects {
             } else {
                 plan.put(&target.key(), commit::encode(&opener, &stored, options)?)
             };
+
             match hooks.commit((&view, attempt), plan, Some(&old), Some(&new)).await? {
                 Ok(revision) => {
                     return Ok(new.with_resource_version(revision.unwrap_or(entry.mod_revision()).0));
@@ -166,6 +189,7 @@ impl Objects {
                 Err(error) => return Err(write_error(error)),
             }
         }
+
         Err(target.conflict_because("the write conflicted with other writes eight times in a row; try again"))
     }
 }

@@ -17,6 +17,7 @@ pub(super) fn encode(opener: &Opener, object: &Object, options: WriteOptions) ->
         managed::replace(&mut untracked.0, None);
         bytes = opener.seal(&untracked);
     }
+
     if bytes.len() > VALUE_BYTES { Err(ApiError::TooLarge { limit: VALUE_BYTES }) } else { Ok(bytes) }
 }
 
@@ -35,10 +36,12 @@ impl Objects {
                     entry.is_some_and(|entry| entry.create_revision() == revision)
                 }
             };
+
             if !holds {
                 return Err(TransactError::CompareFailed { index, key, actual });
             }
         }
+
         Ok(())
     }
 }

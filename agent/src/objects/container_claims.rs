@@ -51,6 +51,7 @@ pub fn name_in_use(name: &str) -> ApiError {
 pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, ApiError> {
     let name = names::shown(&pod.0);
     let mut locks = Locks::default();
+
     let is_rival = |other: &Object| names::shown(&other.0) == name && other.uid() != pod.uid();
     if let Some(other) = all(view, Pod::KIND, Some(namespace)).iter().find(|other| is_rival(other)) {
         let nodes = [other, pod].map(|pod| Pod::of(pod).spec().node_name());
@@ -61,8 +62,10 @@ pub fn claim_name(view: &View, namespace: &str, pod: &Object) -> Result<Locks, A
             );
             return Err(ApiError::FieldConflict { message, causes: Vec::new() });
         }
+
         return Err(name_in_use(name));
     }
+
     locks.add_name(pod, namespace);
     Ok(locks)
 }
@@ -90,10 +93,12 @@ pub fn claim(
         let shown = names::shown(&pod.0).to_string();
         let prefix = format!("{}-", pod.name());
         pod.set_annotation(NAME, &shown);
+
         if let Some(name) = pod.metadata_mut().get_mut("name") {
             *name = format!("{prefix:.247}{}", api::names::suffix(random, 5)).into();
         }
     }
+
     if !open.is_empty() {
         let node = Pod::of(pod).spec().node_name();
         let pods = all(view, Pod::KIND, None);
@@ -103,5 +108,6 @@ pub fn claim(
         let chosen = open.allocate(pod, taken, random).map_err(ApiError::BadRequest)?;
         locks.0.extend(chosen.into_iter().map(|port| port % LOCKS));
     }
+
     Ok(locks)
 }

@@ -53,6 +53,7 @@ pub async fn submit(
         let view = objects.view(Freshness::Linearizable).await?;
         let entry = view.get(target.key().as_bytes()).ok_or_else(|| target.not_found())?;
         let pod = decode_object(entry)?;
+
         match action {
             _ if uid.is_some_and(|uid| uid != pod.uid()) => return Err(target.not_found()),
             Action::Pause | Action::Unpause if !containers::is(&pod, containers::CONTAINER) => {
@@ -73,16 +74,19 @@ pub async fn submit(
             }
             _ => {}
         }
+
         let mut new = pod.clone().without_resource_version();
         apply(&mut new, action).map_err(|state| ApiError::Conflict {
             resource: Pod::KIND.resource(),
             name: name.into(),
             why: format!("container {} {state}", names::shown(&pod.0)),
         })?;
+
         api::managed::system::record(Pod::KIND, &pod, &mut new, crate::clock::wall());
         let plan = TransactionBuilder::new().expect_unchanged(&target.key(), Some(entry));
         let plan = volume_writers::admit(plan, &view, Pod::KIND, Some(&pod), &new)?;
         let plan = plan.put(&target.key(), new.to_vec());
+
         // A container that has ended is charged again when it starts.
         let write = control::quota::Transition { kind: target.kind, old: Some(&pod), new: Some(&new) };
         match objects.transact_charged(plan, write).await? {
@@ -94,6 +98,7 @@ pub async fn submit(
             }
         }
     }
+
     Err(ApiError::Unavailable(format!("{name} keeps being modified concurrently: try again")))
 }
 
@@ -102,6 +107,7 @@ fn apply(pod: &mut Object, action: Action) -> Result<(), &'static str> {
     let is_running = lifecycle::status(pod).state().running().exists();
     let is_wanted = is_running && containers::stopped(pod).is_none();
     let id = lifecycle::status(pod).container_id().to_string();
+
     let is_paused = is_wanted && containers::said(pod, PAUSE) == Some(&id);
     match action {
         Action::Start { .. } if is_paused => return Err("is paused: resume it with 'skein unpause'"),
@@ -124,6 +130,7 @@ fn apply(pod: &mut Object, action: Action) -> Result<(), &'static str> {
         Action::Unpause if !is_paused => return Err("is not paused"),
         Action::Pause | Action::Unpause => {}
     }
+
     note(pod, PAUSE, (action == Action::Pause).then_some(id));
     Ok(())
 }
@@ -144,11 +151,14 @@ fn stop(pod: &mut Object, seconds: Option<u64>, verb: &str, signal: i32) {
 fn begin_run(pod: &mut Object, seconds: Option<u64>) {
     let status = lifecycle::status(pod);
     let next = if status.container_id().is_empty() { 0 } else { status.restart_count() + 1 };
+
     for name in [STOPPED, ATTACHED, UNSTARTED] {
         note(pod, name, None::<bool>);
     }
+
     note(pod, GRACE, seconds);
     note(pod, RUN, Some(next));
+
     if matches!(Pod::of(pod).status().phase(), PodPhase::Succeeded | PodPhase::Failed) {
         Pod::edit(pod).status().phase().set(PodPhase::Pending);
         Pod::edit(pod).status().reason().remove();
@@ -191,11 +201,14 @@ mod tests {
         let mut ended = pod("Failed", "terminated");
         apply(&mut ended, Action::Stop { seconds: None }).unwrap();
         assert_eq!(containers::stopped(&ended), Some(7));
+
         apply(&mut ended, Action::Kill).unwrap();
         assert_eq!(containers::stopped(&ended), Some(0));
+
         apply(&mut ended, START).unwrap();
         let state = (containers::stopped(&ended), containers::run(&ended), ended.text("/status/phase"));
         assert_eq!(state, (None, 3, "Pending"));
+
         let mut running = pod("Running", "running");
         apply(&mut running, START).unwrap();
         assert_eq!(containers::run(&running), 0, "it runs already");
@@ -204,11 +217,14 @@ mod tests {
     #[test]
     fn only_a_running_container_is_paused_and_a_stop_or_signal_resumes_it() {
         assert_eq!(apply(&mut pod("Failed", "terminated"), Action::Pause), Err("is not running"));
+
         for ending in [Action::Unpause, Action::Kill, Action::Signal(1), Action::Restart { seconds: None }] {
             let mut pod = pod("Running", "running");
             assert_eq!(apply(&mut pod, Action::Unpause), Err("is not paused"));
+
             apply(&mut pod, Action::Pause).unwrap();
             assert!([Action::Pause, START].iter().all(|action| apply(&mut pod, *action).is_err()));
+
             apply(&mut pod, ending).unwrap();
             assert_eq!(containers::said(&pod, PAUSE), None);
         }

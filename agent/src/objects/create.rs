@@ -42,22 +42,26 @@ impl Objects {
         warnings.extend((Rules::of(kind).warnings)(&object, namespace, &self.store.view()));
         check_identity(kind, namespace, None, &object)?;
         self.track(&model, options, None, &mut object);
+
         // If both are set, the name takes precedence.
         let prefix = if object.name().is_empty() { object.text("/metadata/generateName") } else { "" };
         let generated = prefix.to_string();
         let opener = self.opener(kind).await?;
         let hooks = self.admission(&model, Operation::Create, namespace, options);
+
         for attempt in hooks.first_attempt().await?..MAX_ATTEMPTS {
             if object.name().is_empty() && !generated.is_empty() {
                 object
                     .set(&["metadata", "name"], json!(api::names::generate(&generated, clock::random_u64())));
             }
+
             let view = self.view_with_namespace(kind, namespace).await?;
             let mut new = object.clone();
             let locks = complete(&mut new, &view)?;
             hooks.mutate(&view, None, &mut new).await?;
             admission::prepare_create(kind, namespace, &mut new, clock::agreed(), &clock::uuid());
             model.default(&mut new);
+
             let extra = match (Rules::of(kind).allocate)(None, &mut new, &view, &clock::random_u64) {
                 Err(_) if attempt == 0 => {
                     // What is allocated in the local view may have been released since.
@@ -66,10 +70,12 @@ impl Objects {
                 }
                 allocated => allocated?,
             };
+
             model.validate(None, &new, Part::Main).await?;
             for caller in self.caller.iter() {
                 caller.notes().created = Some(new.name().into());
             }
+
             let write = Write { view: &view, kind, part: Part::Main, old: None, new: &new };
             let extra = match self.check(&hooks, write, extra).await {
                 // A rejection must not rest on a stale view.
@@ -79,9 +85,11 @@ impl Objects {
                 }
                 checked => checked?,
             };
+
             let extra = model.expect_open(&view, locks.take(&view, extra))?;
             let stored = commit::encode(&opener, &*model.stored(&new).await?, options)?;
             let key = keys::object(kind, namespace, new.name());
+
             let mut plan = extra.expect_absent(&key).put(&key, stored);
             if kind.namespaced {
                 // Fails if the namespace has changed, because a terminating one accepts no new objects.
@@ -89,6 +97,7 @@ impl Objects {
                 let seen = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
                 plan = plan.expect_revision(&key, seen);
             }
+
             match hooks.commit((&view, attempt), plan, None, Some(&new)).await? {
                 Ok(None) => return Ok(Written { object: new, warnings }),
                 Ok(Some(revision)) => {
@@ -103,6 +112,7 @@ impl Objects {
                             name: new.name().into(),
                         });
                     }
+
                     object.metadata_mut().remove("name");
                 }
                 // The namespace is gone, or an address was allocated concurrently. Retry with a newer view.
@@ -117,6 +127,7 @@ impl Objects {
                 Err(error) => return Err(write_error(error)),
             }
         }
+
         Err(ApiError::Unavailable(
             "the write conflicted with other writes eight times in a row; try again".into(),
         ))
@@ -128,6 +139,7 @@ impl Objects {
         if !kind.namespaced || namespace::check_open(&local, namespace, kind).is_ok() {
             return Ok(local);
         }
+
         let newest = self.view(Freshness::Linearizable).await?;
         namespace::check_open(&newest, namespace, kind).map(|()| newest)
     }

@@ -16,8 +16,10 @@ pub fn establish(old: Option<&Object>, new: &mut Object, view: &View) {
     if old.is_some_and(|old| old.generation() == new.generation()) {
         return;
     }
+
     status::record_storage_version(new);
     let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
+
     let suffix = format!(".{}", new.text("/spec/group"));
     let entries =
         view.prefix(prefix.as_bytes(), None).filter(|entry| entry.key().ends_with(suffix.as_bytes()));
@@ -34,9 +36,11 @@ pub fn warnings(definition: &Object, view: &View) -> Vec<String> {
     let is_new = view.get(definitions::key(group, plural).as_bytes()).is_none();
     let in_use = built_in
         .filter(|kind| is_new && view.prefix(keys::prefix(kind, None).as_bytes(), None).next().is_some());
+
     let warning = |kind: &api::Kind| {
         format!("skein no longer acts on {}: cert-manager must now renew their certificates", kind.plural)
     };
     let alternative = api::alternatives::warning(group, definition.text("/spec/names/kind"));
+
     in_use.map(warning).into_iter().chain(alternative).collect()
 }

@@ -71,6 +71,7 @@ pub fn decide(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timest
         Some("Orphan") => Some("orphan"),
         _ => None,
     };
+
     if let Some(name) = finalizer
         && !kept.finalizers().contains(&name)
     {
@@ -78,6 +79,7 @@ pub fn decide(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timest
         list.push(json!(name));
         kept.set(&["metadata", "finalizers"], json!(list));
     }
+
     let rules = Rules::of(kind);
     let grace = (rules.grace)(object, options);
     let earlier = kept.0.pointer("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64);
@@ -85,13 +87,16 @@ pub fn decide(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timest
         if !kept.is_deleting() && kind.counts_generation {
             kept.set(&["metadata", "generation"], json!(object.generation() + 1));
         }
+
         let end = now.checked_add(SignedDuration::from_secs(grace)).unwrap_or(Timestamp::MAX);
         kept.set(&["metadata", "deletionTimestamp"], json!(duration::rfc3339(end)));
         kept.set(&["metadata", "deletionGracePeriodSeconds"], json!(grace));
     }
+
     if kept.finalizers().is_empty() && !(rules.outlives_finalizers)(&kept) {
         return Verdict::Remove;
     }
+
     (rules.on_terminating)(&mut kept, options, now);
     Verdict::Keep(kept)
 }
@@ -129,6 +134,7 @@ impl Objects {
                 }
                 return Err(target.not_found());
             };
+
             let object = decode_object(entry)?;
             match check_preconditions(target, &object, options)
                 .and_then(|()| check_unused(target, &object, &view))
@@ -137,10 +143,12 @@ impl Objects {
                 Err(_) if attempt == 0 => continue,
                 met => met?,
             }
+
             // Webhooks have seen an eviction as the creation of a subresource.
             if !options.evicts {
                 hooks.check_deletion(&view, &object).await?;
             }
+
             let spent = if options.evicts { budget::spend(&view, &object) } else { Ok(None) };
             let spent = match spent {
                 Err(_) if attempt == 0 => continue,
@@ -148,6 +156,7 @@ impl Objects {
             };
             let verdict =
                 decide(target.kind, &object.clone().without_resource_version(), options, clock::agreed());
+
             let done = deleted_status(target.kind.plural, target.kind.group, target.name, object.uid());
             let plan = TransactionBuilder::new().expect_revision(&target.key(), entry.mod_revision().0);
             let plan = spent.into_iter().fold(plan, budget::write);
@@ -156,6 +165,7 @@ impl Objects {
                 &view,
                 &(Rules::of(target.kind).referred_to_as)(&object),
             );
+
             let (plan, answer) = match verdict {
                 Verdict::Remove => {
                     let plan = (Rules::of(target.kind).on_removal)(&object, &view, plan)?;
@@ -163,6 +173,7 @@ impl Objects {
                 }
                 Verdict::Keep(kept) => (plan.put(&target.key(), kept.to_vec()), Some(kept)),
             };
+
             match hooks.commit((&view, attempt), plan, Some(&object), None).await? {
                 Ok(revision) => {
                     let revision = revision.unwrap_or(entry.mod_revision());
@@ -173,6 +184,7 @@ impl Objects {
                 Err(error) => return Err(write_error(error)),
             }
         }
+
         Err(if options.evicts { budget::contended() } else { target.conflict() })
     }
 
@@ -186,6 +198,7 @@ fn check_deletable(target: Target<'_>) -> Result<(), ApiError> {
     if (Rules::of(target.kind).is_deletable)(target.name) {
         return Ok(());
     }
+
     let why = format!("this {} may not be deleted", target.kind.singular);
     Err(ApiError::Denied { resource: target.kind.resource(), name: target.name.into(), why })
 }
@@ -196,6 +209,7 @@ fn check_unused(target: Target<'_>, object: &Object, view: &View) -> Result<(), 
         [one] => one.clone(),
         [one, more @ ..] => format!("{one} and {} more", more.len()),
     };
+
     let Target { kind, name, .. } = target;
     Err(ApiError::Forbidden(format!(
         "{} {name} is in use by {named}: delete the objects that use it first",
@@ -208,6 +222,7 @@ fn check_preconditions(target: Target<'_>, object: &Object, options: &DeleteOpti
     let resource = || format!("{}.{}", target.kind.kind, target.kind.group).trim_end_matches('.').into();
     let conflict =
         |why: &str| ApiError::Conflict { resource: resource(), name: target.name.into(), why: why.into() };
+
     if let Some(uid) = &options.uid
         && uid != object.uid()
     {
@@ -215,11 +230,13 @@ fn check_preconditions(target: Target<'_>, object: &Object, options: &DeleteOpti
             format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", object.uid());
         return Err(conflict(&why));
     }
+
     if let Some(wanted) = &options.resource_version
         && Some(wanted.as_str()) != object.resource_version()
     {
         return Err(conflict("Precondition failed: the object has a different resourceVersion"));
     }
+
     Ok(())
 }
 
@@ -243,6 +260,7 @@ mod tests {
         let Verdict::Keep(kept) = verdict(&pod("a", "Running"), DeleteOptions::default()) else {
             unreachable!()
         };
+
         assert_eq!(kept.text("/metadata/deletionTimestamp"), "1970-01-01T00:02:10Z");
         assert_eq!(kept.generation(), 2);
     }
@@ -251,9 +269,11 @@ mod tests {
     fn force_removes_immediately_and_a_second_delete_cannot_extend_the_grace_period() {
         let force = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
         assert_eq!(verdict(&pod("a", "Running"), force), Verdict::Remove);
+
         let Verdict::Keep(first) = verdict(&pod("a", "Running"), DeleteOptions::default()) else {
             unreachable!()
         };
+
         let longer = DeleteOptions { grace_period_seconds: Some(60), ..DeleteOptions::default() };
         assert_eq!(verdict(&first, longer), Verdict::Keep(first));
     }
@@ -262,6 +282,7 @@ mod tests {
     fn an_evicted_pod_gets_a_condition_and_keeps_the_others() {
         let mut running = pod("a", "Running");
         running.set(&["status", "conditions"], json!([{"type": "Ready", "status": "True"}]));
+
         let evicts = DeleteOptions { evicts: true, ..DeleteOptions::default() };
         for (options, reason) in [(DeleteOptions::default(), None), (evicts, Some("EvictionByEvictionAPI"))] {
             let Verdict::Keep(kept) = verdict(&running, options.clone()) else { unreachable!() };
@@ -295,6 +316,7 @@ mod tests {
     fn the_default_namespaces_cannot_be_deleted() {
         let check =
             |kind, name| check_deletable(Target { kind: Kind::by_name(kind).unwrap(), namespace: "", name });
+
         for name in ["default", "kube-system", "kube-public", "kube-node-lease"] {
             let error = check("Namespace", name).unwrap_err();
             assert_eq!(error.code_and_reason(), (403, "Forbidden"));
@@ -303,6 +325,7 @@ mod tests {
                 format!("namespaces \"{name}\" is forbidden: this namespace may not be deleted")
             );
         }
+
         assert!(check("Namespace", "mine").is_ok() && check("Node", "default").is_ok());
     }
 
@@ -315,6 +338,7 @@ mod tests {
         else {
             unreachable!()
         };
+
         assert_eq!(kept.finalizers(), ["foregroundDeletion"]);
         assert!(kept.is_deleting());
     }

@@ -15,16 +15,19 @@ pub fn check(old: Option<&Object>, namespace: &Object, view: &View) -> Result<()
     if !dns::is_changed(old, namespace) {
         return Ok(());
     }
+
     if view.version() < features::K3S_COMPATIBILITY {
         let why = "DNS settings require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }
+
     let own = stored_network(view).dns_addresses().map(IpAddr::V4);
     let (settings, _) = dns::Settings::of(namespace);
     let Some(server) = settings.forwarders.values().flatten().find(|server| own.contains(&server.ip()))
     else {
         return Ok(());
     };
+
     let why = "is the cluster's own DNS server, so queries would loop";
     Err(ApiError::Invalid {
         kind: Namespace::KIND.kind.into(),

@@ -87,23 +87,29 @@ impl Objects {
         nfs::check(caller, write)?;
         node_ports::check(caller, write)?;
         priority::warn(caller, write);
+
         // A creation compares its namespace anyway.
         if write.old.is_some() && (write.templates().is_some() || write.kind == Service::KIND) {
             let key = keys::object(namespace::kind(), "", write.new.namespace());
             plan = plan.expect_unchanged(&key, write.view.get(key.as_bytes()));
         }
+
         if caller.user.is_admin() {
             return Ok(plan);
         }
+
         super::token_secrets::guard(caller, write.old, write.new)?;
         check_escalation(caller, write)?;
+
         if write.kind == namespace::kind() && api::dns::is_changed(write.old, write.new) {
             return Err(write.denied("only an administrator can change the cluster's DNS settings".into()));
         }
+
         issuers::check(caller, write)?;
         networks::check(caller, write)?;
         priority::check(caller, write)?;
         self.check_images(caller, write).await?;
+
         ingresses::check(caller, write, plan)
     }
 }
@@ -112,6 +118,7 @@ fn check_escalation(caller: &Caller, Write { kind, old, new, .. }: Write<'_>) ->
     if !policy::KINDS.contains(&kind) {
         return Ok(());
     }
+
     let grant = escalation::grant(&caller.authorizer.policy(), &caller.user, kind, old, new)?;
     grant.map_or(Ok(()), |grant| grant.check(&caller.user, kind, new.name()))
 }

@@ -28,9 +28,11 @@ pub fn is_open_to(image: &Object, namespace: &str) -> bool {
 pub fn by_name(view: &View, reference: &str) -> Option<Object> {
     let keys = object_names(reference).map(|name| keys::object(Image::KIND, "", &name));
     let record = decode_object(keys.iter().find_map(|key| view.get(key.as_bytes()))?).ok()?;
+
     // The hash in a name is short enough for someone to craft a reference with the same name.
     let own = forms(Image::of(&record).spec().reference());
     let wanted = forms(reference);
+
     own.iter().any(|form| wanted.contains(form)).then_some(record)
 }
 
@@ -57,6 +59,7 @@ fn lenient_form(reference: &str) -> String {
         Some(_) => ("docker.io".into(), name.to_string()),
         None => ("docker.io".into(), format!("library/{name}")),
     };
+
     let last = rest.rsplit('/').next().unwrap_or("");
     match digest {
         Some(digest) => format!("{host}/{rest}@{digest}"),
@@ -73,6 +76,7 @@ fn object_name(full: &str) -> String {
         .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' })
         .take(60)
         .collect();
+
     format!("{plain}-{}", crate::identity::pki::hex(&Sha256::digest(full.as_bytes())[..4]))
 }
 

@@ -64,6 +64,7 @@ pub fn change_class(
         let key = keys::object(Ingress::KIND, ingress.namespace(), ingress.name());
         plan = plan.expect_unchanged(&key, view.get(key.as_bytes())).put(&key, value);
     }
+
     Ok(plan)
 }
 
@@ -97,6 +98,7 @@ fn mark_traefik(old: Option<&Object>, new: &mut Object, view: &View) {
     if ingress::class(new) != TRAEFIK || new.annotation(REPLACES_TRAEFIK).is_some() {
         return;
     }
+
     let is_replaced = || {
         view.version() >= features::K3S_COMPATIBILITY
             && !all(view, IngressClass::KIND, None).iter().any(|class| ingress::is_traefik(class))
@@ -105,6 +107,7 @@ fn mark_traefik(old: Option<&Object>, new: &mut Object, view: &View) {
         Some(old) => old.annotation(REPLACES_TRAEFIK),
         None => is_replaced().then_some("true"),
     };
+
     if let Some(mark) = mark {
         new.set_annotation(REPLACES_TRAEFIK, mark);
     }
@@ -117,8 +120,10 @@ fn takeover_warnings(class: &Object, view: &View) -> Vec<String> {
     let others = stored.iter().map(|one| &**one).filter(|one| one.name() != class.name());
     let mut with: Vec<&Object> = others.clone().chain([class]).collect();
     with.sort_by_key(|one| one.name());
+
     let mut lost = all(view, Ingress::KIND, None);
     lost.retain(|one| ingress::is_ours(one, others.clone()) && !ingress::is_ours(one, with.iter().copied()));
+
     Vec::from_iter(lost.first().map(|first| {
         format!(
             "IngressClass {} takes {} Ingress(es) away from skein's proxy, such as {}/{}: set 'ingressClassName: skein' \
@@ -144,6 +149,7 @@ pub fn check_issuer_version(issuer: &Object, view: &View) -> Result<(), ApiError
     if Issuer::of(issuer).spec().acme().exists() || view.version() >= features::K3S_COMPATIBILITY {
         return Ok(());
     }
+
     let why = "self-signed and CA issuers require all nodes to be upgraded: 'skein cluster status' shows which are not";
     Err(ApiError::Unavailable(why.into()))
 }

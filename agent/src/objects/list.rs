@@ -115,10 +115,12 @@ impl PageReader {
         self.scan(|selection, entry| {
             Ok(selection.read(entry)?.map(|object| objects.push(object)).is_some())
         })?;
+
         if self.selection.model.kind.is_custom() {
             self.selection.model.convert(objects.iter_mut().collect()).await?;
             objects.retain(|object| self.selection.matches(object));
         }
+
         self.left -= objects.len();
         Ok((objects, self.left > 0 && self.from.is_some()))
     }
@@ -129,6 +131,7 @@ impl PageReader {
         let copy = |selection: &Selection, entry: &Entry| {
             let length = out.len();
             out.push(b',');
+
             match selection.verbatim(entry) {
                 Some(text) => text.iter().for_each(|text| text.write(entry.mod_revision().0, true, out)),
                 None => out.extend(
@@ -138,10 +141,12 @@ impl PageReader {
                         .flat_map(|object| item(selection.model.kind, object).to_string().into_bytes()),
                 ),
             }
+
             let is_selected = out.len() > length + 1;
             out.truncate(if is_selected { out.len() } else { length });
             Ok(is_selected)
         };
+
         self.selection.is_verbatim().then(|| {
             self.left -= self.scan(copy)?;
             Ok(self.left > 0 && self.from.is_some())
@@ -154,6 +159,7 @@ impl PageReader {
         loop {
             let (objects, has_more) = self.next().await?;
             all.extend(objects);
+
             if !has_more {
                 return Ok(all);
             }
@@ -175,11 +181,13 @@ impl PageReader {
                 next = Some(entry.key().to_vec());
                 break;
             }
+
             if take(&self.selection, entry)? {
                 bytes += entry.value().len();
                 count += 1;
             }
         }
+
         self.from = next;
         Ok(count)
     }
@@ -193,6 +201,7 @@ impl PageReader {
                 metadata["remainingItemCount"] = json!(self.entries(from)?.count());
             }
         }
+
         Ok(metadata)
     }
 }
@@ -217,11 +226,13 @@ fn read_token(view: &View, token: &str) -> Result<(u64, Option<String>), ApiErro
     let (Some(revision), Some(start)) = (value["rv"].as_u64(), value["start"].as_str()) else {
         return Err(bad());
     };
+
     // Revision 0 stands for the current one.
     let revision = if revision == 0 { view.revision().0 } else { revision };
     if revision < view.floor().0 {
         return Err(ApiError::ExpiredPage { token: write_token(0, start) });
     }
+
     Ok((revision, Some(start.to_string())))
 }
 
@@ -248,6 +259,7 @@ mod tests {
         bed.forget_history();
         let status = read_token(&bed.view(), &old).unwrap_err().to_status();
         assert_eq!(status["code"], 410);
+
         let new = status["metadata"]["continue"].as_str().unwrap();
         assert_eq!(read_token(&bed.view(), new), Ok((bed.view().revision().0, Some("key".into()))));
     }

@@ -48,12 +48,14 @@ impl Objects {
                 ..Model::builtin(kind)
             });
         }
+
         let definition = self.catalog.get(&self.store.view(), kind.group, kind.plural);
         let is_served = |found: &Arc<Definition>| {
             found.kinds.iter().any(|one| *one == kind && one.namespaced == kind.namespaced)
         };
         let definition = definition.filter(is_served).ok_or(ApiError::NoSuchPath)?;
         let versions = definition.versions().await?;
+
         Ok(Model {
             kind,
             is_legacy: false,
@@ -127,10 +129,12 @@ impl Model {
                 .iter()
                 .any(|part| old.0.get(part) != new.0.get(part));
         }
+
         let fields =
             [old, new].into_iter().filter_map(|object| object.0.as_object()).flat_map(|map| map.keys());
         let is_counted =
             |field: &&String| *field != "metadata" && !(*field == "status" && self.kind.has_status());
+
         fields.filter(is_counted).any(|field| old.0.get(field) != new.0.get(field))
     }
 
@@ -141,6 +145,7 @@ impl Model {
             Err(ApiError::Invalid { causes, .. }) if self.custom.is_some() => causes,
             checked => checked.map(|()| Vec::new())?,
         };
+
         if self.custom.is_some() || self.kind == CustomResourceDefinition::KIND {
             let model = self.clone();
             let old = old.cloned();
@@ -153,8 +158,10 @@ impl Model {
                 .concat()),
                 None => Ok(custom_resources::definition::check(old.as_ref(), &new)),
             };
+
             causes.extend(catalog::compute(check).await?);
         }
+
         if causes.is_empty() { Ok(()) } else { Err(self.invalid(new, causes)) }
     }
 
@@ -174,6 +181,7 @@ impl Model {
         {
             return Ok(());
         }
+
         Err(self.invalid(
             object,
             vec![Cause::invalid("metadata.resourceVersion", &json!(0), "must be specified for an update")],
@@ -193,10 +201,12 @@ impl Model {
         } else {
             definition.summary.is_deleting()
         };
+
         if is_deleting {
             let why = "create not allowed while custom resource definition is terminating".into();
             return Err(ApiError::Denied { resource: self.kind.resource(), name: String::new(), why });
         }
+
         Ok(plan.expect_unchanged(&key, Some(entry)))
     }
 
@@ -204,6 +214,7 @@ impl Model {
     pub fn deprecation(&self) -> Option<String> {
         let version = self.declaration().filter(|version| version.deprecated())?;
         let Kind { group, version: name, kind, .. } = self.kind;
+
         let summary = &self.custom.as_ref()?.definition.summary;
         let others = CustomResourceDefinition::of(summary)
             .spec()
@@ -212,6 +223,7 @@ impl Model {
         let newest = others.map(|one| one.name()).min_by_key(|one| definitions::preference(one));
         let newer = newest.filter(|newest| definitions::preference(newest) < definitions::preference(name));
         let advice = newer.map(|newer| format!("; use {group}/{newer} {kind}")).unwrap_or_default();
+
         Some(
             version
                 .deprecation_warning()
@@ -267,6 +279,7 @@ fn decode_with(
     if !body.is_object() {
         return Err(ApiError::BadRequest("the body must be a JSON object".into()));
     }
+
     let version = body["apiVersion"].as_str().unwrap_or("");
     let name = body["kind"].as_str().unwrap_or("");
     if (!version.is_empty() && version != kind.api_version()) || (!name.is_empty() && name != kind.kind) {
@@ -277,15 +290,19 @@ fn decode_with(
             kind.kind
         )));
     }
+
     body["apiVersion"] = json!(kind.api_version());
     body["kind"] = json!(kind.kind);
+
     let mut object = Object(body);
     let found = decode(&mut object);
     let subject =
         || format!("{} in version \"{}\" cannot be handled as a {}", kind.kind, kind.version, kind.kind);
+
     if !found.mistyped.is_empty() {
         return Err(ApiError::BadRequest(format!("{}: {}", subject(), found.mistyped.join(", "))));
     }
+
     let problems = document.field_problems(&found.unknown);
     match validation {
         FieldValidation::Strict if !problems.is_empty() => Err(ApiError::BadRequest(format!(

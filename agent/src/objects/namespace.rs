@@ -47,5 +47,6 @@ pub fn check_open(view: &View, namespace: &str, kind: &Kind) -> Result<(), ApiEr
             kind.resource()
         )));
     }
+
     Ok(())
 }

@@ -43,9 +43,11 @@ pub fn allocate(
         let why = "--internal and --gateway require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }
+
     if has_gateway && object.text("/spec/cidr").is_empty() {
         return Err(invalid(object, "gateway", "needs a range: specify it with --subnet"));
     }
+
     let others = networks(view);
     if others.iter().any(|other| other.name == object.name()) {
         return Err(ApiError::AlreadyExists {
@@ -53,18 +55,21 @@ pub fn allocate(
             name: object.name().into(),
         });
     }
+
     if others.len() >= MAX_NETWORKS {
         let why = format!(
             "a cluster can have at most {MAX_NETWORKS} networks: remove unused ones with 'skein network prune'"
         );
         return Err(ApiError::Forbidden(why));
     }
+
     let mut taken = taken(view, "");
     taken.extend(
         subnets
             .iter()
             .map(|(link, subnet)| (range_of(*subnet), format!("{subnet} on this node's interface {link}"))),
     );
+
     let clash = |cidr: Ipv4Net| taken.iter().find(|(range, _)| overlap(range, &range_of(cidr)));
     if object.text("/spec/cidr").is_empty() {
         let private = (44..=255).map(|second| [10, second]).chain((20..32).map(|second| [172, second]));
@@ -76,6 +81,7 @@ pub fn allocate(
         })?;
         object.set(&["spec", "cidr"], json!(free.to_string()));
     }
+
     let owner = |vni: i64| others.iter().find(|other| i64::from(other.vni) == vni);
     if object.0["spec"].get("vni").is_none() {
         object.set(&["spec", "vni"], json!((DEFAULT_VNI.into()..).find(|vni| owner(*vni).is_none())));
@@ -83,8 +89,10 @@ pub fn allocate(
     if let Some(other) = owner(object.int("/spec/vni")) {
         return Err(invalid(object, "vni", &format!("is already used by network {}", other.name)));
     }
+
     // Validation reports the invalid CIDR.
     let Ok(cidr) = object.text("/spec/cidr").parse() else { return Ok(plan) };
+
     if let Some((_, used_by)) = clash(cidr) {
         return Err(invalid(
             object,
@@ -92,10 +100,12 @@ pub fn allocate(
             &format!("overlaps {used_by}: choose another range, or omit it"),
         ));
     }
+
     let machines = roster::in_view(view).iter().map(|member| u32::from(member.block) + 1).max().unwrap_or(1);
     if object.0["spec"].get("blockSize").is_none() {
         object.set(&["spec", "blockSize"], json!(network::block_size(cidr, machines)));
     }
+
     match Network::of(object).map(|network| network.machines()).filter(|capacity| *capacity < machines) {
         Some(capacity) => Err(invalid(
             object,
@@ -119,6 +129,7 @@ pub fn allocate_pool(
             .iter()
             .map(|address| (*address..=*address, format!("{address}, a gateway or DNS server of this node"))),
     );
+
     if let Some(address) = control::api_service::setting(view).address
         && old_ranges.iter().any(|range| range.contains(&address))
         && !balancer::ranges(pool).any(|range| range.contains(&address))
@@ -128,6 +139,7 @@ pub fn allocate_pool(
         );
         return Err(invalid(pool, "addresses", &why));
     }
+
     let mut new = balancer::ranges(pool).filter(|range| !old_ranges.contains(range));
     match new.find_map(|range| taken.iter().find(|(other, _)| overlap(&range, other))) {
         Some((_, used_by)) => Err(invalid(
@@ -161,6 +173,7 @@ pub fn users(object: &Object, view: &View) -> Vec<String> {
             None => has_address || names(pod),
         }
     });
+
     pods.chain(all(view, typed::Namespace::KIND).filter(names)).map(|user| title(&user)).collect()
 }
 
@@ -169,6 +182,7 @@ pub fn neighbours(view: &View, pod: &Object) -> Vec<Arc<Object>> {
     let uids =
         |pod: &Object| Vec::from_iter(Sandbox::of(pod).unwrap_or_default().neighbours().map(String::from));
     let mut wanted = uids(pod);
+
     let mut found = Vec::new();
     let prefix = keys::prefix(typed::Pod::KIND, Some(pod.namespace()));
     let entries = view.prefix(prefix.as_bytes(), None).take_while(|_| !wanted.is_empty());
@@ -180,6 +194,7 @@ pub fn neighbours(view: &View, pod: &Object) -> Vec<Arc<Object>> {
             found.push(other);
         }
     }
+
     found
 }
 
@@ -197,6 +212,7 @@ pub fn shared_hosts(ingress: &Object, namespace: &str, view: &View) -> Vec<Strin
     let hosts: std::collections::BTreeSet<&str> = api::ingress::hosts(ingress).collect();
     let [prefix, own] =
         [None, Some(namespace)].map(|namespace| keys::prefix(typed::Ingress::KIND, namespace));
+
     // Only the Ingresses that mention a host are decoded.
     let finders: Vec<_> = hosts.iter().map(|host| memchr::memmem::Finder::new(*host)).collect();
     let entries =
@@ -207,6 +223,7 @@ pub fn shared_hosts(ingress: &Object, namespace: &str, view: &View) -> Vec<Strin
         let other = others.iter().find(|other| api::ingress::hosts(other).any(|used| used == host))?;
         Some(api::ingress::shared_host(host, other))
     });
+
     warnings.collect()
 }
 
@@ -225,6 +242,7 @@ fn lock_ranges(view: &View) -> Result<TransactionBuilder, ApiError> {
         let why = "networks and address pools require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }
+
     Ok(TransactionBuilder::new()
         .expect_unchanged(RANGES, view.get(RANGES.as_bytes()))
         .put(RANGES, view.revision().0.to_string()))
@@ -237,14 +255,17 @@ fn taken(view: &View, except_pool: &str) -> Vec<(Range, String)> {
     for Network { name, cidr, .. } in networks(view) {
         taken.push((range_of(cidr), format!("network {name} ({cidr})")));
     }
+
     for member in roster::in_view(view) {
         if let IpAddr::V4(address) = member.address.ip() {
             taken.push((address..=address, format!("the address of node {} ({address})", member.name)));
         }
     }
+
     for pool in all(view, typed::AddressPool::KIND).filter(|pool| pool.name() != except_pool) {
         taken.extend(balancer::ranges(&pool).map(|range| (range, format!("address pool {}", pool.name()))));
     }
+
     taken
 }
 
@@ -266,6 +287,7 @@ pub fn title(object: &Object) -> String {
     } else {
         format!("{}/", object.namespace())
     };
+
     if api::containers::is(object, api::containers::CONTAINER) {
         format!("container {within}{}", api::containers::names::shown(&object.0))
     } else {

@@ -52,12 +52,14 @@ impl Objects {
             Some(Manager { name, kind }) => (&**name, *kind),
             None => (managed::system::CONTROLLER, model.kind),
         };
+
         let scope = match part {
             Part::Main => Scope::Main,
             Part::Status => Scope::Status,
             Part::Scale => Scope::Scale,
             Part::EphemeralContainers => Scope::EphemeralContainers,
         };
+
         Writer { kind, topology, manager, scope, now: clock::agreed() }
     }
 
@@ -67,11 +69,13 @@ impl Objects {
         if options.is_apply || options.part == Part::Scale {
             return;
         }
+
         let requested = managed::replace(&mut new.0, None);
         let is_tracked = requested.is_some() || old.is_none_or(|old| !managed::of(old).is_empty());
         if !(is_tracked && self.is_tracking()) {
             return;
         }
+
         let mut defaulted = new.clone();
         match old {
             // Such a write keeps the annotations.
@@ -82,8 +86,10 @@ impl Objects {
             Some(old) => model.default_update(old, &mut defaulted),
             None => model.default(&mut defaulted),
         }
+
         (Rules::of(model.kind).as_requested)(new, &mut defaulted);
         managed::replace(&mut defaulted.0, requested);
+
         let entries = self.writer(model, &model.topology(), options.part).update(old, &defaulted);
         managed::replace(&mut new.0, entries);
     }
@@ -117,6 +123,7 @@ impl Objects {
         let (mut config, mut warnings) = model.decode(body, options.field_validation)?;
         check_identity(target.kind, target.namespace, Some(target.name), &config)?;
         topology.restore_nulls(&written, &mut config.0);
+
         let options = WriteOptions { is_apply: true, field_validation: FieldValidation::Ignore, ..options };
         let writer = self.writer(&model, &topology, options.part);
         let merge =
@@ -130,6 +137,7 @@ impl Objects {
                 }
                 Ok(new)
             };
+
             match self.change(target, options, make).await {
                 Err(error) if options.part == Part::Main && error == target.not_found() => {}
                 changed => {
@@ -140,10 +148,13 @@ impl Objects {
                         warnings.extend(idle::warnings(target.kind.type_name, &config.0));
                         warnings.extend(idle::of_dropped_change(target.kind, &config.0, &object.0));
                     }
+
                     return Ok((Written { object, warnings }, false));
                 }
             }
+
             self.check_may_create(target, &config).await?;
+
             match self.create(target.kind, target.namespace, merge(None)?, options).await {
                 Err(ApiError::AlreadyExists { .. }) => {}
                 created => {
@@ -153,6 +164,7 @@ impl Objects {
                 }
             }
         }
+
         Err(target.conflict_because("the object keeps being created and deleted; try again"))
     }
 
@@ -163,9 +175,11 @@ impl Objects {
         if !config.uid().is_empty() {
             return Err(target.conflict_because(&format!("no object with the uid {} exists", config.uid())));
         }
+
         let Some(caller) = &self.caller else { return Ok(()) };
         let kind = self.manager.as_ref().map_or(target.kind, |manager| manager.kind);
         let wanted = Attributes::kind("create", kind).named(target.namespace, target.name);
+
         caller.authorizer.require(&caller.user, &wanted).await
     }
 }
@@ -175,6 +189,7 @@ pub fn check_type(api_version: &str, kind: &str, config: &Value) -> Result<(), A
     if config["apiVersion"] == api_version && config["kind"] == kind {
         return Ok(());
     }
+
     let why =
         format!("an apply to this path needs an object with apiVersion: {api_version} and kind: {kind}");
     Err(ApiError::BadRequest(why))

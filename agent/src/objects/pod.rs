@@ -25,9 +25,11 @@ pub fn admit_account(
     if view.version() < features::ACCESS_CONTROL {
         return plan;
     }
+
     let key = keys::object(ServiceAccount::KIND, pod.namespace(), service_accounts::requested_by(pod));
     let entry = view.get(key.as_bytes());
     service_accounts::admit(pod, entry.and_then(shared_object).as_deref(), random);
+
     plan.expect_unchanged(&key, entry)
 }
 
@@ -64,13 +66,16 @@ pub fn grace(pod: &Object, options: &DeleteOptions) -> i64 {
     if pod.text("/spec/nodeName").is_empty() {
         return 0;
     }
+
     let requested = options
         .grace_period_seconds
         .or_else(|| pod.0.pointer("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64));
+
     // Only a forced deletion may free the place of a pod that could be exclusive before its node has stopped it.
     let waits =
         options.grace_period_seconds.is_none() && !has_ended(pod) && control::fencing::may_be_exclusive(pod);
     let grace = requested.unwrap_or(30).max(i64::from(waits));
+
     // A finished pod needs no time to stop, but its node still has to clean up, so it gets the shortest
     // nonzero grace period.
     if has_ended(pod) && grace > 0 { 1 } else { grace }
@@ -79,15 +84,19 @@ pub fn grace(pod: &Object, options: &DeleteOptions) -> i64 {
 /// Records that an unfinished pod was interrupted, and whether by an eviction: its Job counts it accordingly.
 pub fn mark_interrupted(pod: &mut Object, options: &DeleteOptions, now: Timestamp) {
     const NAME: &str = "DisruptionTarget";
+
     if has_ended(pod) {
         return;
     }
+
     control::job_tracking::mark_interrupted(pod, !options.evicts && options.grace_period_seconds == Some(0));
     let mut conditions = pod.list("/status/conditions").to_vec();
+
     let is_marked = conditions.iter().any(|found| found["type"] == NAME && found["status"] == "True");
     if !options.evicts || is_marked {
         return;
     }
+
     conditions.retain(|condition| condition["type"] != NAME);
     conditions.push(json!({
         "type": NAME, "status": "True", "lastTransitionTime": duration::rfc3339(now),

@@ -38,6 +38,7 @@ pub fn admit_pod(
     if view.version() < features::HEALING {
         return Ok(plan);
     }
+
     let spec = Pod::of(pod).spec();
     let class = match spec.priority_class_name() {
         "" => default_class(view),
@@ -47,6 +48,7 @@ pub fn admit_pod(
             denied(Pod::KIND, pod, why)
         })?),
     };
+
     let class = class.as_deref();
     let value = priority::value(class);
     let policy = priority::policy(class);
@@ -55,10 +57,12 @@ pub fn admit_pod(
         (_, PreemptionPolicy::Unset) => None,
         (_, given) => (given != policy).then(|| format!("spec.preemptionPolicy must be {}", policy.as_str())),
     };
+
     if let Some(mismatch) = mismatch {
         let why = format!("{mismatch}: omit it, and choose a PriorityClass with spec.priorityClassName");
         return Err(denied(Pod::KIND, pod, why));
     }
+
     priority::admit(pod, class);
     Ok(match class.map(|class| key(class.name())) {
         Some(key) => plan.expect_unchanged(&key, view.get(key.as_bytes())),

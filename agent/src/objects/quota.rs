@@ -34,11 +34,13 @@ fn charges(view: &View, write: Transition<'_>) -> Result<Vec<Charge>, ApiError> 
     else {
         return Ok(Vec::new());
     };
+
     let prefix = keys::prefix(ResourceQuota::KIND, Some(new.namespace()));
     let mut entries = view.prefix(prefix.as_bytes(), None).peekable();
     if entries.peek().is_none() {
         return Ok(Vec::new());
     }
+
     let meter = quota::meter(view, clock::agreed());
     let mut census = Census::new(view, &meter, new.namespace());
     let mut charges = Vec::new();
@@ -50,6 +52,7 @@ fn charges(view: &View, write: Transition<'_>) -> Result<Vec<Charge>, ApiError> 
         let key = String::from_utf8_lossy(entry.key()).into_owned();
         charges.extend(charged.map_err(denied)?.map(|charged| (key, entry.mod_revision().0, charged)));
     }
+
     Ok(charges)
 }
 
@@ -76,10 +79,12 @@ impl Objects {
         if charges(&self.store.view(), write).is_ok_and(|charges| charges.is_empty()) {
             return Ok(self.store.transact(plan.build(), None).await);
         }
+
         let turn = turn_of(write.new.map_or("", Object::namespace)).lock();
         let Ok(_turn) = tokio::time::timeout(Duration::from_secs(10), turn).await else {
             return Err(contended());
         };
+
         for attempt in 0..MAX_CHARGES {
             let view =
                 if attempt == 0 { self.store.view() } else { self.view(Freshness::Linearizable).await? };
@@ -90,13 +95,16 @@ impl Objects {
             let charged = charges.iter().fold(plan.clone(), |plan, (key, revision, quota)| {
                 plan.expect_revision(key, *revision).put(key, quota.to_vec())
             });
+
             match self.store.transact(charged.build(), None).await {
                 Err(TransactError::CompareFailed { key, .. })
                     if charges.iter().any(|(own, ..)| key.0.as_ref() == own.as_bytes()) => {}
                 outcome => return Ok(outcome),
             }
+
             tokio::time::sleep(Duration::from_millis(clock::random_u64() % (2 << attempt.min(4)))).await;
         }
+
         Err(contended())
     }
 }

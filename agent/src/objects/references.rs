@@ -65,6 +65,7 @@ impl Reference {
             Reference::Network(name) => ("networks", name),
             Reference::Image(name) => ("images", name),
         };
+
         format!("a/references/{sort}/{}", Sha256::digest(name.as_bytes())[0])
     }
 
@@ -201,6 +202,7 @@ mod tests {
         let volumes = json!([{"persistentVolumeClaim": {"claimName": "data"}}]);
         let pod =
             json!({"metadata": metadata, "spec": {"containers": [{"image": "app"}], "volumes": volumes}});
+
         let workload = json!({"metadata": {"namespace": "default"}, "spec": {"template": pod}});
         let cron_job = json!({"metadata": {"namespace": "default"}, "spec": {"jobTemplate": workload}});
         let targets = [

@@ -322,6 +322,7 @@ fn after_upgrade(
     if view.version() >= features::EXTENSIONS {
         return Ok(TransactionBuilder::new());
     }
+
     let why = "requires all nodes to be upgraded: 'skein cluster status' shows which are not";
     Err(ApiError::Unavailable(format!("a {} {why}", new.kind())))
 }
@@ -372,6 +373,7 @@ mod tests {
         keep_schedule(&cron("@daily"), &mut same, Timestamp::UNIX_EPOCH);
         keep_schedule(&cron("@daily"), &mut changed, Timestamp::UNIX_EPOCH);
         assert_eq!((same.annotation(SINCE), changed.annotation(SINCE)), (None, Some("1970-01-01T00:00:00Z")));
+
         let mut put = cron("@hourly");
         keep_schedule(&changed, &mut put, Timestamp::MAX);
         assert_eq!(put, changed);

@@ -30,6 +30,7 @@ impl Objects {
         if !is_encrypted(kind) {
             return Ok(Opener::default());
         }
+
         let keys = self.keys.data_keys().await;
         keys.map(|keys| Opener(Some(keys))).map_err(|error| ApiError::Unavailable(error.to_string()))
     }
@@ -55,6 +56,7 @@ impl Opener {
     pub fn open(&self, mut object: Object) -> Result<Object, ApiError> {
         let (Some(keys), Some(map)) = (&self.0, object.0.as_object_mut()) else { return Ok(object) };
         let Some(sealed) = map.remove(SEALED) else { return Ok(object) };
+
         map.remove(DIGEST_FIELD);
         let sealed = STANDARD.decode(sealed.as_str().unwrap_or("")).unwrap_or_default();
         let opened = keys.open_secret(context(&object).as_bytes(), &sealed);
@@ -64,6 +66,7 @@ impl Opener {
                 "the content of {name} cannot be read: {error}. Delete it and create it again"
             ))
         })?;
+
         let parts: Map<String, Value> = serde_json::from_slice(&opened).unwrap_or_default();
         for (name, part) in parts {
             match name.as_str() {
@@ -71,6 +74,7 @@ impl Opener {
                 _ => object.0.as_object_mut().and_then(|map| map.insert(name, part)),
             };
         }
+
         Ok(object)
     }
 
@@ -82,17 +86,22 @@ impl Opener {
         for name in ["annotations", "managedFields"] {
             parts.extend(stored.metadata_mut().remove_entry(name));
         }
+
         let data = stored.0.as_object_mut().and_then(|map| map.remove("data"));
         parts.extend(data.map(|part| ("data".into(), part)));
+
         let plain = zeroize::Zeroizing::new(json!(parts).to_string());
         let mut nonce = [0; 12];
         clock::fill_random(&mut nonce);
+
         // Fails only if the current generation's key is missing, and a keyring always has it.
         let sealed = keys.seal_secret(nonce, context(object).as_bytes(), plain.as_bytes());
         stored.0[SEALED] = json!(STANDARD.encode(sealed.unwrap_or_default()));
+
         if let Some(token) = secret::token(object).filter(|token| Claims::unverified(token).is_some()) {
             stored.0[DIGEST_FIELD] = claims::digest(&token).into();
         }
+
         stored.to_vec()
     }
 
@@ -137,11 +146,13 @@ mod tests {
         let text = String::from_utf8(stored.clone()).unwrap();
         assert!(text.contains("\"labels\":{\"a\":\"b\"}") && text.contains("Opaque"), "{text}");
         assert!(!text.contains("aHVudGVyMg") && !text.contains("hunter2") && !text.contains("last"));
+
         let entry = Object::from_slice(&stored).unwrap();
         assert_eq!(opener(1).open(entry.clone()).unwrap(), secret("s"));
         assert!(
             opener(2).open(entry.clone()).unwrap_err().to_string().contains("Delete it and create it again")
         );
+
         let mut moved = entry;
         moved.set(&["metadata", "name"], json!("t"));
         assert!(opener(1).open(moved).is_err(), "it does not decrypt as another object");

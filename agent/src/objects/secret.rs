@@ -12,6 +12,7 @@ pub fn merge_string_data(object: &mut Object) {
     let Some(Value::Object(text)) = object.0.as_object_mut().and_then(|map| map.remove("stringData")) else {
         return;
     };
+
     for (key, value) in text {
         object.set(&["data", &key], json!(STANDARD.encode(value.as_str().unwrap_or(""))));
     }

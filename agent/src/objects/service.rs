@@ -24,11 +24,14 @@ pub fn keep_addresses(old: &Object, new: &mut Object) {
     if let Some(holder) = old.annotation(HOLDER) {
         new.set_annotation(HOLDER, holder);
     }
+
     request::mark_movable(old, new);
     drop_fields_of_old_type(old, new);
+
     if new.text("/spec/type") == "ExternalName" {
         return;
     }
+
     for field in ["clusterIP", "clusterIPs"] {
         let absent =
             matches!(new.0["spec"].get(field), None | Some(Value::Null)) || new.0["spec"][field] == "";
@@ -36,6 +39,7 @@ pub fn keep_addresses(old: &Object, new: &mut Object) {
             new.0["spec"][field] = value.clone();
         }
     }
+
     keep_node_ports(old, new);
 }
 
@@ -58,21 +62,25 @@ pub fn warnings(service: &Object, _namespace: &str, view: &View) -> Vec<String> 
         let text = "skein reverts changes to this Service's spec, except to loadBalancerSourceRanges: use 'skein cluster api-address'";
         warnings.push(text.into());
     }
+
     if let Some(scheme @ ("https" | "h2c")) = service.annotation(SERVERS_SCHEME) {
         let protocol = if scheme == "h2c" { "kubernetes.io/h2c" } else { scheme };
         warnings.push(format!(
             "{SERVERS_SCHEME} has no effect on the built-in Ingress proxy: set the port's appProtocol to {protocol}"
         ));
     }
+
     if let Some((source, "0.0.0.0")) = Request::of(service).address {
         warnings.push(format!(
             "{source}: skein gets no addresses by DHCP. Remove it to get one from an address pool"
         ));
     }
+
     if view.version() < features::SHARED_ADDRESSES && Request::of(service) != Request::of_spec(service) {
         let why = "load balancer annotations have no effect until all nodes are upgraded: see 'skein cluster status'";
         warnings.push(why.into());
     }
+
     warnings
 }
 
@@ -86,6 +94,7 @@ pub fn omit_ip_families(request: &Object, defaulted: &mut Object) {
 fn drop_fields_of_old_type(old: &Object, new: &mut Object) {
     const EXTERNAL: &[&str] = &["NodePort", "LoadBalancer"];
     const WITH_ADDRESS: &[&str] = &["", "ClusterIP", "NodePort", "LoadBalancer"];
+
     for (field, types) in [
         ("allocateLoadBalancerNodePorts", ["LoadBalancer"].as_slice()),
         ("loadBalancerClass", &["LoadBalancer"]),
@@ -131,12 +140,14 @@ pub fn allocate(
         for field in ["clusterIP", "clusterIPs"] {
             object.0["spec"].as_object_mut().map(|spec| spec.remove(field));
         }
+
         let previous = old
             .map(|old| old.text("/spec/clusterIP"))
             .filter(|previous| !previous.is_empty() && *previous != "None");
         plan =
             previous.into_iter().fold(plan, |plan, previous| plan.delete(&format!("{ADDRESSES}{previous}")));
     }
+
     let wants_address = !is_external_name && object.text("/spec/clusterIP") != "None";
     if wants_address && old.is_none_or(|old| old.text("/spec/clusterIP").is_empty()) {
         let address = choose_address(object, view, random)?;
@@ -144,10 +155,12 @@ pub fn allocate(
         let key = format!("{ADDRESSES}{address}");
         plan = plan.expect_absent(&key).put(&key, &owner);
     }
+
     if !object.text("/spec/clusterIP").is_empty() {
         let address = object.text("/spec/clusterIP").to_string();
         object.set(&["spec", "clusterIPs"], json!([address]));
     }
+
     let before: Vec<i64> = old.map(node_ports).unwrap_or_default();
     if matches!(object.text("/spec/type"), "NodePort" | "LoadBalancer") {
         plan = choose_ports(object, &before, view, random, &owner, plan)?;
@@ -156,10 +169,12 @@ pub fn allocate(
             port.as_object_mut().map(|map| map.remove("nodePort"));
         }
     }
+
     let after = node_ports(object);
     for released in before.iter().filter(|port| !after.contains(port)) {
         plan = plan.delete(&format!("{PORTS}{released}"));
     }
+
     Ok(plan)
 }
 
@@ -195,6 +210,7 @@ fn choose_address(object: &Object, view: &View, random: &dyn Fn() -> u64) -> Res
     let network = stored_network(view);
     let requested = object.text("/spec/clusterIP");
     let range = network.service_cidr;
+
     if !requested.is_empty() {
         let in_range = requested.parse().is_ok_and(|address| network.is_assignable(address));
         return match (in_range, free(requested)) {
@@ -217,6 +233,7 @@ fn choose_address(object: &Object, view: &View, random: &dyn Fn() -> u64) -> Res
             )),
         };
     }
+
     let found = network.assignable(random()).map(|address| address.to_string()).find(|address| free(address));
     found.ok_or_else(|| {
         ApiError::Internal(format!(
@@ -271,11 +288,14 @@ fn choose_ports(
                 found.ok_or_else(|| ApiError::Internal("all node ports 30000-32767 are allocated".into()))?
             }
         };
+
         taken.push(chosen);
         port["nodePort"] = json!(chosen);
+
         let key = format!("{PORTS}{chosen}");
         plan = plan.expect_absent(&key).put(&key, owner);
     }
+
     object.0["spec"]["ports"] = json!(ports);
     Ok(plan)
 }

@@ -33,6 +33,7 @@ pub(super) fn guard(caller: &Caller, old: Option<&Object>, new: &Object) -> Resu
     if !is_token_secret(new) || old.is_some_and(|old| old.annotation(NAME_ANNOTATION) == account) {
         return Ok(());
     }
+
     let account = account.unwrap_or_default();
     let wanted = Attributes::resource("create", "", "serviceaccounts/token").named(new.namespace(), account);
     caller.may(&wanted).then_some(()).ok_or_else(|| ApiError::Denied {
@@ -96,11 +97,13 @@ async fn lead(objects: &Objects) {
         secret.resource_version().filter(|_| is_token_secret(secret)).map(String::from)
     });
     let mut done: BTreeMap<Key, Reconciled> = BTreeMap::new();
+
     loop {
         let view = changes.view();
         let mut has_failed = false;
         secrets.follow(&view, |key, _, _| drop(done.remove(key)));
         done.retain(|_, seen| revision(&view, &seen.account_key) == seen.account_revision);
+
         for (key, _) in secrets.entries().filter(|_| view.version() >= features::ACCESS_CONTROL) {
             let Some(entry) = view.get(key).filter(|_| !done.contains_key(key)) else { continue };
             match reconcile(objects, &view, entry).await {
@@ -111,6 +114,7 @@ async fn lead(objects: &Objects) {
                 }
             }
         }
+
         if has_failed {
             let _ = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changes.changed()).await;
         } else if changes.changed().await.is_err() {
@@ -131,6 +135,7 @@ async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reco
     let target = Target { kind: Secret::KIND, namespace: secret.namespace(), name: secret.name() };
     let name = secret.annotation(NAME_ANNOTATION).unwrap_or_default();
     let account_key = keys::object(ServiceAccount::KIND, target.namespace, name);
+
     let account = view.get(account_key.as_bytes()).map(decode_object).transpose()?;
     match (decide(&secret, account.as_ref(), &ring.token_key().ok_or_else(no_key)?), account) {
         (Action::Delete, _) => {
@@ -140,13 +145,16 @@ async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reco
         (action @ (Action::Issue | Action::Complete), Some(account)) => {
             let mut filled = secret.clone();
             filled.set_annotation(UID_ANNOTATION, account.uid());
+
             let mut set =
                 |key, text: &str| Secret::edit(&mut filled).data().key(key).set(&STANDARD.encode(text));
             set("ca.crt", &objects.keys.cluster.identity.ca_certificate);
             set("namespace", target.namespace);
+
             if action == Action::Issue {
                 set("token", &issue::sign(&objects.keys, &ring, &Claims::of_secret(target.name, &account))?);
             }
+
             if filled != secret {
                 api::managed::system::record(target.kind, &secret, &mut filled, crate::clock::agreed());
                 let plan = TransactionBuilder::new().expect_unchanged(&target.key(), Some(entry));
@@ -156,6 +164,7 @@ async fn reconcile(objects: &Objects, view: &View, entry: &Entry) -> Result<Reco
         }
         _ => {}
     }
+
     Ok(Reconciled { account_revision: revision(view, &account_key), account_key })
 }
 

@@ -53,6 +53,7 @@ impl Objects {
             let Some(user) = users.of(claim.name()).find(|user| Some(user.uid()) != leaving) else {
                 return Ok(());
             };
+
             // Docker's clients look for the words "volume is in use".
             Err(state_conflict(format!(
                 "cannot remove {}: volume is in use by {}: remove that before the volume",

@@ -43,6 +43,7 @@ impl<'a> Verbatim<'a> {
                 append(member, out);
             }
         }
+
         close(out);
     }
 
@@ -51,14 +52,18 @@ impl<'a> Verbatim<'a> {
             self.metadata.split_at(self.metadata.partition_point(|member| *member < VERSION));
         out.extend_from_slice(METADATA);
         out.push(b'{');
+
         for member in before.iter() {
             append(member, out);
         }
+
         out.extend_from_slice(VERSION);
         append(format!("\"{revision}\"").as_bytes(), out);
+
         for member in after.iter().filter(|member| !member.starts_with(VERSION)) {
             append(member, out);
         }
+
         close(out);
         out.push(b',');
     }
@@ -80,10 +85,12 @@ fn members(object: &[u8]) -> Option<Vec<&[u8]>> {
     let text = object.strip_prefix(b"{")?.strip_suffix(b"}")?;
     let mut found = Vec::with_capacity(8);
     let mut start = 0;
+
     let mut at = 0;
     let mut depth = 0_usize;
     while let Some(byte) = text.get(at) {
         at += 1;
+
         match byte {
             b'"' => loop {
                 at += memchr::memchr2(b'"', b'\\', text.get(at..)?)? + 1;
@@ -99,6 +106,7 @@ fn members(object: &[u8]) -> Option<Vec<&[u8]>> {
             _ => {}
         }
     }
+
     found.extend((!text.is_empty()).then(|| &text[start..]));
     (depth == 0).then_some(found)
 }
@@ -142,8 +150,10 @@ mod tests {
                 3 => map(random, depth - 1),
                 _ => vec![map(random, depth - 1), word(random).into()].into(),
             };
+
             (word(random), value)
         };
+
         (0..depth * 2).map(member).collect()
     }
 
@@ -154,9 +164,11 @@ mod tests {
         for revision in 0..2_000 {
             let mut object = Object(map(&mut random, 3));
             object.0["metadata"] = map(&mut random, revision as u32 % 4);
+
             let stored = object.to_vec();
             let verbatim = Verbatim::split(&stored).unwrap();
             assert_eq!(verbatim.labels().as_ref(), object.labels());
+
             let whole = object.with_resource_version(revision);
             for (is_item, expected) in [(true, list::item(kind, whole.clone())), (false, whole.0)] {
                 let mut out = Vec::new();
@@ -174,6 +186,7 @@ mod tests {
             r#"{"metadata":{}]}"#,
             r#"{"metadata":{{}}"#,
         ];
+
         for text in ["", "{}", "[]", r#"{"metadata":1}"#, "{\"metadata\":{},\n\"a\":1}"].iter().chain(&cut) {
             assert!(Verbatim::split(text.as_bytes()).is_none(), "{text}");
         }

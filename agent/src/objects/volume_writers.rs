@@ -46,9 +46,11 @@ impl<'a> Writer<'a> {
         } else {
             (Tool::Stack, pod.metadata().labels().get(STACK)?)
         };
+
         if is_idle(kind, object) {
             return None;
         }
+
         Some(Writer { tool, application, name: names::shown(&object.0), claims: writable_claims(pod) })
     }
 
@@ -80,6 +82,7 @@ impl<'a> Writer<'a> {
                  the volume, and wait until its pods have stopped"
             ),
         };
+
         ApiError::Forbidden(format!(
             "volume {} would have two writers, because {reason}. To share it on purpose, run 'skein annotate pvc {} \
              {SHARED}=true'",
@@ -154,6 +157,7 @@ pub fn admit(
         plan = references::mark(plan, view, &[own]);
         plan = references::expect_no_new_users(plan, view, &[opposite]);
     }
+
     Ok(plan)
 }
 

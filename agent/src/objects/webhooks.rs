@@ -122,15 +122,19 @@ impl Admission<'_> {
             self.set_limits(view, new);
             return Ok(());
         }
+
         self.complete(view, new);
         let name = old.unwrap_or(new).name().to_string();
+
         if self.payload == Payload::Whole {
             return self.run_mutating(view, &configurations, &name, old, Some(new)).await;
         }
+
         let old = old.map(|old| self.scale_of(old));
         let mut scale = self.scale_of(new);
         self.run_mutating(view, &configurations, &name, old.as_ref(), Some(&mut scale)).await?;
         new.set(&self.model.replicas_path(), scale.int("/spec/replicas").into());
+
         Ok(())
     }
 
@@ -140,18 +144,21 @@ impl Admission<'_> {
         if webhooks::KINDS.contains(&kind) {
             return conditions::check(kind, new).await;
         }
+
         if limit_range::applies(kind, old, new)
             && let Some(why) =
                 self.limit_ranges(view).iter().find_map(|range| limit_range::violation(range, kind, new))
         {
             return Err(ApiError::Denied { resource: kind.resource(), name: new.name().into(), why });
         }
+
         if self.payload == Payload::Whole {
             self.run_validating(view, new.name(), old, Some(new)).await?;
         } else {
             let old = old.map(|old| self.scale_of(old));
             self.run_validating(view, new.name(), old.as_ref(), Some(&self.scale_of(new))).await?;
         }
+
         // Any other write is charged when it is committed.
         if self.dry_run {
             super::quota::check(view, Transition { kind, old, new: Some(new) })
@@ -165,6 +172,7 @@ impl Admission<'_> {
         if !self.is_watched(view) {
             return Ok(());
         }
+
         let old = self.objects.opener(self.model.kind).await?.open(stored.clone());
         // A Secret that cannot be decrypted must stay deletable.
         let old = &self
@@ -173,6 +181,7 @@ impl Admission<'_> {
             .await?;
         let configurations = self.configurations(view, MutatingWebhookConfiguration::KIND);
         self.run_mutating(view, &configurations, old.name(), Some(old), None).await?;
+
         self.run_validating(view, old.name(), Some(old), None).await
     }
 
@@ -196,6 +205,7 @@ impl Admission<'_> {
         if self.dry_run {
             return Ok(self.objects.check_conditions(plan.build()).await.map(|()| None));
         }
+
         let write = Transition { kind: self.model.kind, old, new };
         if view.version() >= features::EXTENSIONS {
             // Later attempts have read the newest state since the request began.
@@ -206,6 +216,7 @@ impl Admission<'_> {
                 plan = plan.put(POLICY_KEY, clock::uuid());
             }
         }
+
         Ok(self.objects.transact_charged(plan, write).await?.map(Some))
     }
 
@@ -237,11 +248,14 @@ impl Admission<'_> {
         if self.payload != Payload::Whole {
             return;
         }
+
         new.edit_meta().namespace().set_if_present(self.model.kind.namespaced.then_some(self.namespace));
         self.model.default(new);
+
         if self.model.kind == Secret::KIND {
             secret::merge_string_data(new);
         }
+
         if self.creates_pod() {
             self.set_limits(view, new);
             drop(pod::admit_account(TransactionBuilder::new(), new, view, clock::random_u64()));
@@ -264,11 +278,13 @@ impl Admission<'_> {
                 if is_last && seen.as_ref() == new.as_deref() {
                     continue;
                 }
+
                 let Some((version, review)) =
                     self.ask(view, (webhook, true), name, old, new.as_deref()).await?
                 else {
                     continue;
                 };
+
                 match (review.patched(webhook)?, new.as_deref_mut()) {
                     (None, _) => {}
                     (Some(patched), Some(new)) if self.payload != Payload::Options => {
@@ -283,14 +299,17 @@ impl Admission<'_> {
                         return Err(review::internal(webhook, "this request has no object to change"));
                     }
                 }
+
                 if webhook.reinvocation_policy() == Some("IfNeeded") {
                     pending.push((webhook, new.as_deref().cloned()));
                 }
             }
+
             for new in new.as_deref_mut() {
                 self.complete(view, new);
             }
         }
+
         Ok(())
     }
 
@@ -328,20 +347,24 @@ impl Admission<'_> {
         else {
             return Ok(None);
         };
+
         let objects = [self.in_version(version, new).await?, self.in_version(version, old).await?];
         let mut review = Review::new(self, webhook, version, name, objects);
         let answered = async {
             if !conditions::hold(webhook, review.request()).await.map_err(Failure::Condition)? {
                 return Ok(false);
             }
+
             let timeout = Duration::from_secs(webhook.timeout_seconds().unwrap_or(10).unsigned_abs());
             let config = webhook.client_config().json();
             let response = crate::webhooks::call(&self.objects.store, config, review.body(), timeout).await;
+
             response
                 .and_then(|response| review.set_response(response, may_patch))
                 .map(|()| true)
                 .map_err(Failure::Call)
         };
+
         match answered.await {
             Ok(true) => {}
             Ok(false) => return Ok(None),
@@ -353,12 +376,15 @@ impl Admission<'_> {
             }
             Err(failure) => return Err(failure.error(webhook, kind, name)),
         }
+
         for caller in self.objects.caller.iter() {
             warn(caller, review.warnings());
         }
+
         for (key, value) in review.annotations() {
             self.annotate(format!("{}/{key}", webhook.name()), value);
         }
+
         review.verdict(webhook).map(|()| Some((version, review)))
     }
 

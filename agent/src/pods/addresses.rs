@@ -63,6 +63,7 @@ impl Addresses {
         let directory = run.join("addresses");
         fs::create_dir_all(&directory)
             .map_err(|cause| AddressError::Record { path: directory.clone(), cause })?;
+
         let entries = fs::read_dir(&directory)
             .map_err(|cause| AddressError::Record { path: directory.clone(), cause })?;
         let mut state = State::default();
@@ -71,6 +72,7 @@ impl Addresses {
                 state.allocated.insert(uid, text.lines().filter_map(parse).collect());
             }
         }
+
         Ok(Addresses { directory, state: Mutex::new(state) })
     }
 
@@ -86,6 +88,7 @@ impl Addresses {
             written.map_err(|cause| AddressError::Record { path, cause })?;
             state.allocated.insert(uid.into(), leases);
         }
+
         Ok(())
     }
 
@@ -120,17 +123,20 @@ impl Addresses {
                 result = Err(AddressError::Exhausted(request.block.range));
                 continue;
             };
+
             // A higher number than all others, so that a new network does not take over the default route.
             let all = old.iter().chain(new.iter().map(|(_, lease)| lease));
             let used: BTreeSet<u16> = all.map(|lease| lease.interface.number).collect();
             let next = used.last().and_then(|last| last.checked_add(1));
             let next = next.or_else(|| (0..u16::MAX).find(|number| !used.contains(number))).unwrap_or(0);
+
             let number = known.map_or(next, |lease| lease.interface.number);
             new.push((
                 request.is_internal,
                 Lease { address, interface: Interface { number, mac: request.mac } },
             ));
         }
+
         for address in requests.iter().filter_map(|request| request.fixed) {
             let has_it = |leases: &[Lease]| leases.iter().any(|lease| lease.address == address);
             let previous = state.allocated.iter().find(|(other, leases)| *other != uid && has_it(leases));
@@ -140,6 +146,7 @@ impl Addresses {
                 self.save(&mut state, &other, leases)?;
             }
         }
+
         new.sort_by_key(|(is_internal, lease)| (*is_internal, lease.interface.number));
         self.save(&mut state, uid, new.into_iter().map(|(_, lease)| lease).collect()).and(result)
     }
@@ -182,15 +189,18 @@ impl State {
         if let Some(address) = known.map(|lease| lease.address).filter(is_allowed) {
             return Some(address);
         }
+
         let taken = self.taken(*range);
         let is_free = |address: &Ipv4Addr| is_allowed(address) && !taken.contains(address);
         if let Some(address) = request.previous.filter(|one| for_pods(*range).contains(one)).filter(is_free) {
             return Some(address);
         }
+
         let last = self.last.get(range).or(taken.last()).copied();
         let address =
             for_pods(*range).skip_while(|one| Some(*one) <= last).chain(for_pods(*range)).find(is_free)?;
         self.last.insert(*range, address);
+
         Some(address)
     }
 }
@@ -228,6 +238,7 @@ mod tests {
     fn connecting_and_disconnecting_leaves_the_other_leases_alone() {
         let run = std::env::temp_dir().join(format!("skein-leases-{}", std::process::id()));
         let addresses = Addresses::open(&run).unwrap();
+
         let request = |second| {
             let [cidr, range] = [16, 24].map(|length| Ipv4Net::around([10, second, 0, 0].into(), length));
             Request {
@@ -239,6 +250,7 @@ mod tests {
                 mac: None,
             }
         };
+
         let assign = |uid, requests: &[Request]| {
             addresses.assign(uid, requests).unwrap();
             assert_eq!(Addresses::open(&run).unwrap().leases(uid), addresses.leases(uid));
@@ -246,11 +258,13 @@ mod tests {
         };
         assert_eq!(assign("a", &[request(46), request(44)]), ["10.44.0.2 1", "10.46.0.2"]);
         assert_eq!(assign("a", &[request(45), request(44)]), ["10.44.0.2 1", "10.45.0.2 2"]);
+
         let fixed = Some([10, 45, 0, 2].into());
         let mac = Some(Mac([2, 0, 0, 0, 0, 0]));
         assert_eq!(assign("b", &[Request { fixed, mac, ..request(45) }]), ["10.45.0.2 0 2199023255552"]);
         assert_eq!(assign("a", &[request(45), request(44)]), ["10.44.0.2 1", "10.45.0.3 2"]);
         assert_eq!(assign("a", &[]), [""; 0]);
+
         fs::remove_dir_all(&run).unwrap();
     }
 
@@ -264,9 +278,11 @@ mod tests {
         addresses.keep("late", low(2), BLOCK);
         addresses.keep("of another block", Ipv4Addr::new(10, 42, 4, 9), BLOCK);
         addresses.keep("on the host's network", Ipv4Addr::new(192, 0, 2, 1), BLOCK);
+
         let allocated =
             ["late", "b", "a", "of another block"].map(|uid| addresses.allocate(uid, block(BLOCK)).unwrap());
         assert_eq!(allocated, [low(4), low(3), low(2), low(5)]);
+
         fs::remove_dir_all(&run).unwrap();
     }
 
@@ -277,17 +293,21 @@ mod tests {
         let first = addresses.allocate("a", block(BLOCK)).unwrap();
         let second = addresses.allocate("b", block(BLOCK)).unwrap();
         assert_eq!((first, second), (Ipv4Addr::new(10, 42, 3, 2), Ipv4Addr::new(10, 42, 3, 3)));
+
         addresses.release("a");
         assert_eq!(
             addresses.allocate("c", block(BLOCK)).unwrap(),
             Ipv4Addr::new(10, 42, 3, 4),
             "the returned address rests"
         );
+
         let again = Addresses::open(&run).unwrap();
         assert_eq!(again.allocate("b", block(BLOCK)).unwrap(), second);
+
         for n in 0..251 {
             again.allocate(&format!("x{n}"), block(BLOCK)).unwrap();
         }
+
         assert!(matches!(again.allocate("more", block(BLOCK)), Err(AddressError::Exhausted(_))));
         fs::remove_dir_all(&run).unwrap();
     }

@@ -36,12 +36,14 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
             objects.store.subscribe().kinds(&[PersistentVolumeClaim::KIND, PersistentVolume::KIND]);
         let _ = tokio::time::timeout(BINDING, changes.wait_for(are_bound)).await;
     }
+
     let here = runtime.pods().await;
     // Once a container has been started, the files are the pod's to manage.
     let is_first = !here.iter().any(|own| own.spec.uid.as_str() == pod.uid() && !own.containers.is_empty());
     let scope = Scope::from(Pod::of(pod).spec().security_context().fs_group_change_policy());
     let view = objects.store.view();
     let mut located = pod.clone();
+
     for (index, volume) in Pod::of(pod).spec().volumes().enumerate() {
         let Some(claim) = claim_name(pod, volume.json()) else { continue };
         // A container can create device nodes in its volumes.
@@ -50,11 +52,14 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
         {
             return Err(format!("the device {} is not a hostPath volume", volume.name()));
         }
+
         let found = found(&view, pod.namespace(), &claim)?;
         check_present(&found, &claim, Pod::of(pod).spec().node_name())?;
+
         if is_first {
             check_not_deleting(&view, pod, &claim)?;
         }
+
         let mut orphans = here.iter().filter(|other| is_orphan(&view, other));
         if let Some(other) = orphans.find(|other| may_use(runtime, other, pod.namespace(), &claim)) {
             let namespace = &other.spec.namespace;
@@ -63,6 +68,7 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
                 "waiting for the deleted pod {namespace}/{name} to stop: it may still write to the volume"
             ));
         }
+
         let group = volume_group(pod).filter(|_| is_first && !volume.persistent_volume_claim().read_only());
         let source = match super::volumes::of_nfs_volume(volume.name(), &found) {
             Some(source) => source,
@@ -71,6 +77,7 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
                 .map(|path| json!({"name": volume.name(), "hostPath": path}))
                 .map_err(|error| format!("the volume of persistentvolumeclaim \"{claim}\": {error}"))?,
         };
+
         if let Some(mut item) = Pod::edit(&mut located).spec().volumes().items().nth(index) {
             item.set_json(source);
         }
@@ -78,6 +85,7 @@ pub async fn located(objects: &Objects, runtime: &Runtime, pod: &Object) -> Resu
             mount_read_only(&mut located, volume.name());
         }
     }
+
     Ok(located)
 }
 
@@ -121,6 +129,7 @@ fn found(view: &View, namespace: &str, claim: &str) -> Result<Object, String> {
     let volume = get(PersistentVolume::KIND, "", PersistentVolumeClaim::of(&object).spec().volume_name());
     let volume =
         volume.filter(|volume| PersistentVolume::of(volume).spec().claim_ref().uid() == object.uid());
+
     volume.ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" is not bound yet"))
 }
 
@@ -129,6 +138,7 @@ fn check_present(volume: &Object, claim: &str, node: &str) -> Result<(), String>
     if let Some(target) = directory::held_for(volume) {
         return Err(format!("persistentvolumeclaim \"{claim}\" is being moved to node {target}"));
     }
+
     match directory::volume_node(volume).filter(|_| directory::provisioned_path(volume).is_some()) {
         Some(own) if own != node => Err(format!("persistentvolumeclaim \"{claim}\" is on node {own}")),
         _ => Ok(()),
@@ -156,13 +166,16 @@ fn mount_read_only(pod: &mut Object, volume: &str) {
             mount.read_only().set(true);
         }
     };
+
     let mut pod = Pod::edit(pod);
     for mut container in pod.spec().containers().items() {
         protect(container.volume_mounts());
     }
+
     for mut container in pod.spec().init_containers().items() {
         protect(container.volume_mounts());
     }
+
     for mut container in pod.spec().ephemeral_containers().items() {
         protect(container.volume_mounts());
     }
@@ -177,9 +190,11 @@ async fn prepare(objects: &Objects, volume: &Object, group: Option<(u32, Scope)>
                 .into(),
         );
     }
+
     if spec.host_path().exists() {
         return Ok(spec.host_path().into());
     }
+
     let path = spec.local().path().to_string();
     let is_new =
         directory::provisioned_path(volume).is_some() && !volume.finalizers().contains(&DIRECTORY_FINALIZER);
@@ -192,9 +207,11 @@ async fn prepare(objects: &Objects, volume: &Object, group: Option<(u32, Scope)>
         io::ErrorKind::NotFound => format!("{path} does not exist: mount its disk or restore it from a backup. Deleting the claim abandons its data"),
         _ => format!("{path}: {error}"),
     })?;
+
     if is_new {
         record_directory(objects, volume.name(), true).await.map_err(|error| error.to_string())?;
     }
+
     Ok(json!({"path": path, "type": "Directory"}))
 }
 
@@ -225,11 +242,13 @@ mod tests {
                 }],
             }
         };
+
         let pod = json!({"metadata": {"name": "p", "namespace": "default", "uid": "new"}});
         let view =
             crate::testing::view(&[(keys::object(Pod::KIND, "default", "p"), pod.to_string().into_bytes())]);
         assert!(!is_orphan(&view, &running("new")));
         assert!(is_orphan(&view, &running("old")));
+
         let ended = PodState { containers: Vec::new(), ..running("old") };
         assert!(!is_orphan(&view, &ended));
     }
@@ -241,6 +260,7 @@ mod tests {
             json!({"spec": {"containers": [{"volumeMounts": mounts}], "initContainers": [{"volumeMounts": mounts}]}}),
         );
         mount_read_only(&mut pod, "v");
+
         for list in ["containers", "initContainers"] {
             let mounts = &pod.0["spec"][list][0]["volumeMounts"];
             assert_eq!((&mounts[0]["readOnly"], &mounts[1]["readOnly"]), (&json!(true), &Value::Null));

@@ -35,20 +35,25 @@ pub fn of(pod: &Object, view: &View, obstacles: Obstacles) -> Dependencies {
     if has_ended(pod) {
         return Dependencies::default();
     }
+
     let mut found: BTreeSet<String> = account_key(pod).into_iter().collect();
     for reference in references::all(pod) {
         let kind = if reference.kind == DataKind::Secret { Secret::KIND } else { ConfigMap::KIND };
         found.insert(keys::object(kind, pod.namespace(), reference.name));
     }
+
     found
         .extend(pull_secrets(pod, view).iter().map(|name| keys::object(Secret::KIND, pod.namespace(), name)));
+
     let images = all_containers(pod).flat_map(|container| object_names(container.image()));
     found.extend(images.map(|name| keys::object(Image::KIND, "", &name)));
+
     // The controller decides whether the pod needs a lease. Its status changes too often to follow it all the time.
     for owner in pod.meta().owner_references().filter(|owner| obstacles.is_held && owner.is_controller()) {
         let kind = [StatefulSet::KIND, Job::KIND].into_iter().find(|kind| owner.is(kind));
         found.extend(kind.map(|kind| keys::object(kind, pod.namespace(), owner.name())));
     }
+
     let by_digest = containers::is(pod, containers::CONTAINER)
         || all_containers(pod).any(|container| container.image().contains('@'));
     Dependencies { keys: found, all_images: obstacles.has_failed && by_digest }
@@ -112,6 +117,7 @@ mod tests {
             "ephemeralContainers": [{"env": [{"valueFrom": {"secretKeyRef": {"name": "v"}}}]}],
             "imagePullSecrets": [{"name": "w"}],
         }));
+
         assert_eq!(names(&pod, ConfigMap::KIND, FAILED), "a b c d");
         assert_eq!(names(&pod, Secret::KIND, FAILED), "s t u v w");
     }
@@ -135,6 +141,7 @@ mod tests {
         let found = dependencies(&tagged, FAILED);
         let key = keys::object(Image::KIND, "", &object_names("docker.io/library/nginx:latest")[0]);
         assert!(found.keys.contains(&key) && !found.all_images);
+
         tagged.set_annotation(containers::CONTAINER, "true");
         for pod in [tagged, pod(json!({"containers": [{"image": "nginx@sha256:12"}]}))] {
             assert!(dependencies(&pod, FAILED).all_images);
@@ -150,6 +157,7 @@ mod tests {
         pod.set(&["metadata", "ownerReferences"], json!([owner]));
         assert_eq!(names(&pod, StatefulSet::KIND, held), "db");
         assert_eq!(names(&pod, StatefulSet::KIND, FAILED), "");
+
         pod.set(&["status", "phase"], json!("Failed"));
         assert_eq!(dependencies(&pod, held), Dependencies::default());
     }

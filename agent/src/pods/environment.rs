@@ -26,6 +26,7 @@ pub fn environment(
     if Pod::of(pod).spec().enable_service_links() != Some(false) {
         services = (context.services)(pod.namespace());
     }
+
     // Programs take the variables of the cluster's API to mean that they run in Kubernetes and have a token.
     let is_docker_style =
         containers::is(pod, containers::CONTAINER) || pod.label(docker_compat::stack::STACK).is_some();
@@ -33,22 +34,26 @@ pub fn environment(
         let api = (context.services)("default").into_iter().find(|service| service.name() == "kubernetes");
         services.extend(api);
     }
+
     env.extend(services.iter().flat_map(service_variables));
     let set = |env: &mut Vec<(String, String)>, name: String, value: String| {
         env.retain(|(known, _)| *known != name);
         env.push((name, value));
     };
+
     for source in container.env_from() {
         let Some(reference) = references::of_env_from(source) else {
             let what = "envFrom with a source other than configMapRef or secretRef".into();
             return Err(SpecError::Unsupported { what });
         };
+
         for (key, value) in entries(reference, context)? {
             if let Ok(value) = String::from_utf8(value) {
                 set(&mut env, format!("{}{key}", source.prefix()), value);
             }
         }
     }
+
     for variable in container.env() {
         let value = match variable.value_from() {
             source if source.exists() => value_from(pod, container, source, context)?,
@@ -58,6 +63,7 @@ pub fn environment(
             set(&mut env, variable.name().into(), value);
         }
     }
+
     Ok(env)
 }
 
@@ -68,22 +74,27 @@ fn service_variables(service: &Object) -> Vec<(String, String)> {
     let Some(first) = spec.ports().next().filter(|_| !matches!(address, "" | "None")) else {
         return Vec::new();
     };
+
     let upper = |text: &str| text.to_uppercase().replace('-', "_");
     let name = upper(service.name());
     let mut all = vec![
         (format!("{name}_SERVICE_HOST"), address.to_string()),
         (format!("{name}_SERVICE_PORT"), first.port().to_string()),
     ];
+
     for (index, port) in spec.ports().enumerate() {
         let number = port.port().to_string();
         let protocol = port.protocol().or(Protocol::TCP).as_str();
+
         if let Some(own) = non_empty(port.name()) {
             all.push((format!("{name}_SERVICE_PORT_{}", upper(own)), number.clone()));
         }
+
         let url = format!("{}://{address}:{number}", protocol.to_lowercase());
         if index == 0 {
             all.push((format!("{name}_PORT"), url.clone()));
         }
+
         let link = format!("{name}_PORT_{number}_{protocol}");
         all.extend([
             (format!("{link}_PROTO"), protocol.to_lowercase()),
@@ -92,6 +103,7 @@ fn service_variables(service: &Object) -> Vec<(String, String)> {
             (link, url),
         ]);
     }
+
     all
 }
 
@@ -125,11 +137,13 @@ fn value_from(
             None => Err(SpecError::NoKey { kind, name: name.into(), key: key.into() }),
         };
     }
+
     if let Some(value) =
         own_value(pod, Some(container), source.field_ref(), source.resource_field_ref(), context)?
     {
         return Ok(Some(value));
     }
+
     let kinds: Vec<&str> =
         source.json().as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect();
     Err(SpecError::Unsupported { what: format!("env valueFrom {}", kinds.join(", ")) })
@@ -148,9 +162,11 @@ pub fn own_value(
         let value = field(pod, path, context);
         return value.map(Some).ok_or_else(|| SpecError::Unsupported { what: format!("fieldRef {path}") });
     }
+
     if !resource_ref.exists() {
         return Ok(None);
     }
+
     let spec = Pod::of(pod).spec();
     let named = non_empty(resource_ref.container_name());
     let found = spec.containers().chain(spec.init_containers()).find(|one| Some(one.name()) == named);
@@ -158,12 +174,14 @@ pub fn own_value(
     let amount = found.or(container).and_then(|container| resource_amount(container, resource, context));
     let amount =
         amount.ok_or_else(|| SpecError::Unsupported { what: format!("resourceFieldRef {resource}") })?;
+
     let divisor = resource_ref
         .divisor()
         .quantity()
         .map(Quantity::millis)
         .filter(|divisor| *divisor > 0)
         .unwrap_or(1_000);
+
     // Rounded up, as in Kubernetes.
     Ok(Some((amount.saturating_add(divisor - 1) / divisor).to_string()))
 }
@@ -176,6 +194,7 @@ fn resource_amount(container: Container<'_>, resource: &str, context: &PodContex
         "requests" => container.resources().requests(),
         _ => return None,
     };
+
     match (amounts.quantity(name), section, name) {
         (Some(amount), ..) => Some(amount.millis()),
         (None, "limits", "cpu") => Some(context.cpus.saturating_mul(1_000)),
@@ -193,6 +212,7 @@ fn field(pod: &Object, path: &str, context: &PodContext<'_>) -> Option<String> {
     if let Some(key) = keyed("metadata.annotations['") {
         return Some(pod.annotation(key).unwrap_or("").into());
     }
+
     match path {
         "metadata.name" => Some(pod.name().into()),
         "metadata.namespace" => Some(pod.namespace().into()),
@@ -222,6 +242,7 @@ pub fn expanded(text: &str, env: &[(String, String)]) -> String {
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         rest = &rest[at..];
+
         if let Some(tail) = rest.strip_prefix("$$") {
             out.push('$');
             rest = tail;
@@ -236,6 +257,7 @@ pub fn expanded(text: &str, env: &[(String, String)]) -> String {
             rest = &rest[1..];
         }
     }
+
     out.push_str(rest);
     out
 }
@@ -282,6 +304,7 @@ mod tests {
                 {"name": "URL", "value": "http://$(IP)/$(C_k)/$$(IP)/$(NONE)"},
             ],
         }));
+
         let url = env.unwrap().into_iter().find(|(name, _)| name == "URL").unwrap().1;
         assert_eq!(url, "http://10.42.0.2/v/$(IP)/$(NONE)");
     }
@@ -292,6 +315,7 @@ mod tests {
             json!({"env": [{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "x", "key": "k"}}}]}),
         );
         assert_eq!(missing, Err(SpecError::Missing { kind: "configmap", name: "x".into() }));
+
         let secret =
             env_of(json!({"env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "x", "key": "k"}}}]}));
         assert_eq!(secret.unwrap_err().to_string(), "secret \"x\" not found");
@@ -325,6 +349,7 @@ mod tests {
         assert_eq!(value("MY_DB_SERVICE_PORT_SQL"), Some("5432"));
         assert_eq!(value("MY_DB_PORT_5432_TCP_ADDR"), Some("10.43.1.2"));
         assert_eq!(value("URL"), Some("tcp://10.43.1.2:5432"));
+
         let pod = Object(json!({"metadata": {"namespace": "n"}, "spec": {"enableServiceLinks": false}}));
         let services = |namespace: &str| {
             let named = |name: &str| {
@@ -334,13 +359,16 @@ mod tests {
             };
             if namespace == "default" { vec![named("db"), named("kubernetes")] } else { vec![named("own")] }
         };
+
         let context = PodContext { services: &services, ..context(&|_| None) };
         let variables = environment(&pod, Container::new(&json!({})), &context).unwrap();
         assert!(variables.contains(&("KUBERNETES_SERVICE_HOST".into(), "10.43.1.2".into())));
         assert!(variables.iter().all(|(name, _)| name.starts_with("KUBERNETES_")), "{variables:?}");
+
         let mut docker_style = pod.clone();
         docker_style.set_annotation(containers::CONTAINER, "true");
         assert_eq!(environment(&docker_style, Container::new(&json!({})), &context).unwrap(), []);
+
         let headless =
             Object(json!({"metadata": {"name": "a"}, "spec": {"clusterIP": "None", "ports": [{"port": 1}]}}));
         assert_eq!(service_variables(&headless), []);
@@ -353,12 +381,15 @@ mod tests {
             if let Some(divisor) = divisor {
                 reference["divisor"] = json!(divisor);
             }
+
             let env = env_of(json!({
                 "resources": {"limits": {"cpu": "1500m", "memory": "100Mi"}},
                 "env": [{"name": "A", "valueFrom": {"resourceFieldRef": reference}}],
             }));
+
             env.unwrap().into_iter().find(|(name, _)| name == "A").unwrap().1
         };
+
         assert_eq!(of("limits.cpu", None), "2");
         assert_eq!(of("limits.cpu", Some("1m")), "1500");
         assert_eq!(of("limits.memory", Some("1Mi")), "100");

@@ -60,6 +60,7 @@ pub async fn disarm(fencing: &Fencing) {
 pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, fencing: Arc<Fencing>) {
     let deadlines = runtime.deadlines().into_iter().map(|(uid, deadline)| (uid.to_string(), deadline));
     let leases = Leases::new(cluster.name(), deadlines.collect());
+
     let mut changes = cluster.store.subscribe().kinds(&[Pod::KIND]).kinds(&fencing::INPUTS).membership();
     let mut stopping = fencing.is_stopping.subscribe();
     let mut driver = Driver { cluster, runtime, fencing, leases, guard_error: None, next_relay: 0 };
@@ -69,6 +70,7 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, fencing: Arc<Fenc
         let is_stopping = *stopping.borrow_and_update();
         let can_guard =
             !is_stopping && view.members().voters.len() >= fencing::MIN_VOTERS && driver.runtime.can_freeze();
+
         // While the guard fails, the record stays outdated; that is retried at the interval.
         let is_outdated = driver.leases.is_outdated(&view, can_guard) && driver.guard_error.is_none();
         let is_due =
@@ -77,6 +79,7 @@ pub async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, fencing: Arc<Fenc
             due = clock::millis() + timing::LEASE_RENEWAL.as_millis() as u64;
             driver.renew(can_guard).await;
         }
+
         driver.announce(is_stopping);
 
         // A slow renewal has used up the interval before the next one.
@@ -147,10 +150,13 @@ impl Driver {
             if self.guard_error.as_ref() != Some(error) {
                 warn!(%error, "cannot start the fencing guard: this node's fenced pods will not be replaced automatically");
             }
+
             update = self.leases.renew(began, view, false);
             let _ = self.guard().await;
         }
+
         self.guard_error = error;
+
         if let Some(RecordUpdate { key, revision, node }) = update {
             let write = TransactionBuilder::new().expect_revision(&key, revision.0).put(&key, node.to_vec());
             let store = self.cluster.store.clone();
@@ -166,11 +172,14 @@ impl Driver {
         let cluster = &self.cluster;
         let mut members: Vec<NodeId> = cluster.roster.all().iter().map(|member| member.node_id()).collect();
         members.retain(|member| *member != cluster.me());
+
         if members.is_empty() || !self.leases.is_armed() {
             return None;
         }
+
         self.next_relay = (self.next_relay + RELAYS) % members.len();
         members.rotate_left(self.next_relay);
+
         let requests = members.into_iter().take(RELAYS).map(|member| {
             Box::pin(async move {
                 match cluster.mesh.request_for(member, Request::ConfirmLeases, timing::LEASE_READ).await {
@@ -179,6 +188,7 @@ impl Driver {
                 }
             })
         });
+
         select_ok(requests).await.ok().map(|(record, _)| record)
     }
 
@@ -188,15 +198,18 @@ impl Driver {
         let existing: BTreeSet<String> =
             runtime.pods().await.iter().map(|pod| pod.spec.uid.to_string()).collect();
         self.leases.prune_deadlines(|uid| existing.contains(uid));
+
         let before = runtime.deadlines();
         if before.is_empty() && self.leases.deadlines().is_empty() {
             return Ok(());
         }
+
         let deadlines = self.leases.deadlines().iter();
         let deadlines: BTreeMap<PodUid, u64> = deadlines
             .filter_map(|(uid, deadline)| Some((PodUid::new(uid.as_str()).ok()?, *deadline)))
             .collect();
         let now = clock::millis();
+
         // Announced before the guard acts, so that no pod task sees a thawed pod with its old probe results.
         self.fencing.state.send_if_modified(|state| {
             state.thaws.retain(|uid, _| existing.contains(uid));
@@ -207,11 +220,14 @@ impl Driver {
                 info!(pod = %uid, "lease renewed: thawing the pod");
                 *state.thaws.entry(uid.to_string()).or_default() += 1;
             }
+
             false
         });
+
         let is_thawing = before.values().any(|deadline| *deadline <= now);
         let result = runtime.set_deadlines(deadlines).await;
         self.fencing.state.send_if_modified(|_| is_thawing);
+
         result
     }
 

@@ -51,6 +51,7 @@ fn mapping(port: ContainerPort<'_>, host_port: u16, own: OwnPorts) -> Result<Por
         Protocol::UDP => PortProtocol::Udp,
         other => return unsupported(format!("hostPort {host_port} with protocol {}", other.as_str())),
     };
+
     let host_address = match port.host_ip() {
         "" | "0.0.0.0" | "::" => None,
         text => match text.parse::<Ipv4Addr>() {
@@ -58,6 +59,7 @@ fn mapping(port: ContainerPort<'_>, host_port: u16, own: OwnPorts) -> Result<Por
             Err(_) => return unsupported(format!("hostPort {host_port} with hostIP {text}")),
         },
     };
+
     let needed = match protocol {
         PortProtocol::Tcp => vec![own.api],
         PortProtocol::Udp => vec![own.mesh, own.vxlan],
@@ -66,6 +68,7 @@ fn mapping(port: ContainerPort<'_>, host_port: u16, own: OwnPorts) -> Result<Por
         let why = format!("hostPort {host_port} is reserved for skein on every node: choose another port");
         return Err(SpecError::Invalid(why));
     }
+
     let container_port = number("containerPort", port.container_port())?
         .ok_or_else(|| SpecError::Invalid(format!("hostPort {host_port} without a containerPort")))?;
     Ok(PortMapping { protocol, host_port, container_port, host_address })
@@ -98,12 +101,14 @@ mod tests {
             {"containerPort": 81, "hostPort": 8081, "hostIP": "127.0.0.1"},
             {"containerPort": 90}, {"containerPort": 91, "hostPort": 0},
         ]));
+
         let mapping = |protocol, host_port, container_port, host_address| PortMapping {
             protocol,
             host_port,
             container_port,
             host_address,
         };
+
         assert_eq!(
             found,
             Ok(vec![

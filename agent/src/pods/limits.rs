@@ -21,6 +21,7 @@ pub fn pids(pod: &Object, configured: Option<i64>) -> Result<Option<u64>, SpecEr
             containers::PIDS_LIMIT
         ))
     };
+
     let own =
         containers::said(pod, containers::PIDS_LIMIT).map(|text| text.parse().map_err(|_| invalid(text)));
     Ok(match own.transpose()?.or(configured) {
@@ -78,16 +79,20 @@ pub fn excess(pod: &Object, usage: &StorageUsage) -> Option<String> {
         let Some(own) = usage.containers.iter().find(|own| container.name() == own.name.as_str()) else {
             continue;
         };
+
         let name = &own.name;
         let used = own.layer + own.logs;
+
         let limit = storage(container.resources().limits());
         if limit > 0 && used > limit {
             return Some(format!(
                 "Container {name} uses {used} bytes, more than its ephemeral-storage limit of {limit}."
             ));
         }
+
         total += used;
     }
+
     let limit = storage_limit(pod);
     (limit > 0 && total > limit).then(|| {
         format!(

@@ -197,6 +197,7 @@ fn wants_pause(pod: &Object, facts: &Facts) -> bool {
             && matches!(fact.state, ContainerState::Running { .. })
             && id == container_id(pod, name, fact.attempt)
     };
+
     let id = containers::said(pod, lifecycle::PAUSE).filter(|_| containers::is(pod, containers::CONTAINER));
     id.is_some_and(|id| facts.containers.iter().any(|fact| is_paused(id, fact)))
 }
@@ -241,14 +242,17 @@ fn stop(pod: Option<&Object>, facts: &Facts, grace_seconds: i64) -> Option<Step>
         let found = facts.containers.iter().find(|container| container.name == name);
         found.is_some_and(|container| matches!(container.state, ContainerState::Running { .. }))
     };
+
     let init = pod.into_iter().flat_map(|pod| Pod::of(pod).spec().init_containers());
     let sidecars: Vec<&str> = init.filter(|init| is_sidecar(*init)).map(|init| init.name()).collect();
     let all = facts.containers.iter().map(|container| &container.name);
     let mut containers: Vec<String> =
         all.filter(|name| is_up(name) && !sidecars.contains(&name.as_str())).cloned().collect();
+
     if containers.is_empty() {
         containers.extend(sidecars.into_iter().rfind(|name| is_up(name)).map(String::from));
     }
+
     (!containers.is_empty()).then_some(Step::Stop { containers, grace_seconds })
 }
 
@@ -322,6 +326,7 @@ fn over(pod: &Object, facts: &Facts) -> bool {
     let last_code = |container: Container<'_>, policy: RestartPolicy<'_>| {
         facts.containers.iter().find(|fact| fact.name == container.name())?.last_code(policy)
     };
+
     spec.init_containers()
         .any(|init| last_code(init, init_policy(policy, init)).is_some_and(|code| code != 0))
         || !spec.containers().is_empty() && spec.containers().all(|main| last_code(main, policy).is_some())
@@ -330,6 +335,7 @@ fn over(pod: &Object, facts: &Facts) -> bool {
 fn run(pod: &Object, facts: &Facts) -> Step {
     let spec = Pod::of(pod).spec();
     let policy = spec.restart_policy();
+
     // Once a main container has started, the others do not wait for a restarting sidecar.
     let main_started =
         spec.containers().any(|main| facts.containers.iter().any(|fact| fact.name == main.name()));
@@ -348,6 +354,7 @@ fn run(pod: &Object, facts: &Facts) -> Step {
             Considered::Later(until) => return Step::Wait { until: earliest.into_iter().chain(until).min() },
         }
     }
+
     for container in spec.containers() {
         match consider(pod, container.name(), policy, facts) {
             Considered::Do(step) => return step,
@@ -356,12 +363,14 @@ fn run(pod: &Object, facts: &Facts) -> Step {
             Considered::Done => {}
         }
     }
+
     // Ephemeral containers run once, regardless of the others.
     for container in spec.ephemeral_containers() {
         if let Considered::Do(step) = consider(pod, container.name(), RestartPolicy::Never, facts) {
             return step;
         }
     }
+
     Step::Wait { until: earliest }
 }
 
@@ -374,6 +383,7 @@ pub fn backing_off<'a>(pod: &'a Object, facts: &'a Facts) -> impl Iterator<Item 
         let policy = init.map_or(policy, |init| init_policy(policy, init));
         !is_terminal(pod) && matches!(consider(pod, &fact.name, policy, facts), Considered::Later(Some(_)))
     };
+
     facts.containers.iter().filter(waits).map(|fact| (fact.name.as_str(), fact.attempt))
 }
 
@@ -405,6 +415,7 @@ fn consider(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &Facts) 
         }
         return start(first_attempt(pod, name));
     };
+
     match found.state {
         // A start replaces the partial attempt too, and keeps the container's files.
         ContainerState::Stale if containers::is(pod, containers::CONTAINER) => start(found.attempt),
@@ -419,6 +430,7 @@ fn consider(pod: &Object, name: &str, policy: RestartPolicy<'_>, facts: &Facts) 
         ContainerState::Exited { code, started, finished } if restarts(policy, code) => {
             let wait = if containers::is(pod, containers::CONTAINER) { short_back_off } else { back_off };
             let due = finished + wait(found.streak, finished - started);
+
             // The container cannot have exited in the future, so the clock was set back.
             if facts.now >= due || finished > facts.now + CLOCK_STEP_MS {
                 start(found.attempt + 1)

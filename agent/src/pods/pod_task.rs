@@ -356,8 +356,10 @@ impl PodTask {
         if pod.is_some_and(|pod| !control::fencing::is_force_deleted(pod)) {
             return self.wait_for_change(RETRY_MAX).await;
         }
+
         info!(pod = %self.title(), "killing a frozen pod that has been replaced");
         self.starts.cancel_all();
+
         if let Err(error) = self.act(&Step::Remove, pod).await {
             self.record_failure(None, &error).await;
             self.back_off().await;
@@ -372,13 +374,16 @@ impl PodTask {
             self.probed = None;
             return;
         };
+
         if self.probed.as_deref() != Some(pod.uid()) {
             self.probes = Probes::of(pod);
             self.probed = Some(pod.uid().to_string());
         }
+
         let mut inputs = vec![Input::Running(running(pod, state))];
         inputs.extend(self.stops.probe_inputs());
         inputs.append(&mut self.results);
+
         while let Ok(ended) = self.ended_probes.try_recv() {
             inputs.push(ended);
         }
@@ -432,6 +437,7 @@ impl PodTask {
         let wait = until.map_or(Duration::from_secs(3600), |until| {
             Duration::from_millis(u64::try_from(until - now).unwrap_or(0))
         });
+
         let check = self.checking.as_ref().and_then(health::Checking::due);
         let probe = self
             .probes
@@ -441,12 +447,14 @@ impl PodTask {
             .chain(self.starts.next_retry_ms())
             .min()
             .map(|due| Duration::from_millis(due.saturating_sub(clock::millis())));
+
         let wait = probe.map_or(wait, |probe| probe.min(wait));
         self.wait_for_change(if self.needs_retry { wait.min(RETRY_MAX) } else { wait }).await;
     }
 
     async fn wait_for_change(&mut self, at_most: Duration) {
         self.subscribe();
+
         tokio::select! {
             // Changes come first, because the next pass would consume them without retrying the failed starts.
             biased;
@@ -518,22 +526,27 @@ impl PodTask {
         let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
         let view = self.cluster.store.view();
         let Some(entry) = view.get(target.key().as_bytes()) else { return self.settle().await };
+
         let current = decode_object(entry).map_err(failed)?;
         if current.uid() != pod.uid() {
             return self.settle().await;
         }
+
         if current.finalizers() == [control::job_tracking::FINALIZER] {
             // Its Job is about to count it.
             return self.settle().await;
         }
+
         if !current.finalizers().is_empty() {
             // The removal of the last finalizer wakes this task.
             return Err(failed(format!("waiting for finalizers {}", current.finalizers().join(", "))));
         }
+
         let plan = TransactionBuilder::new()
             .expect_revision(&target.key(), entry.mod_revision().0)
             .delete(&target.key());
         self.cluster.store.transact(plan.build(), None).await.map_err(failed)?;
+
         self.settle().await
     }
 

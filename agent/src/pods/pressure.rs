@@ -51,10 +51,12 @@ pub(super) async fn run(cluster: Arc<Cluster>, runtime: Arc<Runtime>, shared: Ar
             before = None;
             continue;
         }
+
         let pods = candidates(&cluster.store, &runtime, before.as_ref()).await;
         if before.replace(pods.iter().map(|pod| (pod.uid.clone(), pod.used)).collect()).is_none() {
             continue;
         }
+
         if let Some(Candidate { uid, used, requested, .. }) = victim(pods, reserve, free) {
             let message = format!(
                 "The node's disk is almost full. The pod uses {used} bytes of ephemeral-storage, and requests {requested}."
@@ -74,12 +76,15 @@ async fn candidates(
         let key = keys::object(Pod::KIND, &state.spec.namespace, &state.spec.name);
         let pod: Option<Object> = store.view().get(key.as_bytes()).and_then(|e| decode_object(e).ok());
         let Some(pod) = pod.filter(|pod| pod.uid() == state.spec.uid.as_str()) else { continue };
+
         if state.released {
             continue;
         }
+
         let usage = runtime.storage_usage(&state.spec.uid, limits::disk_volumes(&pod)).await;
         let used = usage.volumes + usage.containers.iter().map(|container| container.layer).sum::<u64>();
         let earlier = before.and_then(|before| before.get(&state.spec.uid));
+
         let priority = Pod::of(&pod).spec().priority().unwrap_or(0);
         let keeps_files = containers::is(&pod, containers::CONTAINER);
         found.push(Candidate {
@@ -93,6 +98,7 @@ async fn candidates(
             uid: state.spec.uid,
         });
     }
+
     found
 }
 
@@ -103,12 +109,15 @@ fn victim(mut pods: Vec<Candidate>, reserve: u64, free: u64) -> Option<Candidate
     if pods.iter().any(|pod| pod.is_leaving) {
         return None;
     }
+
     // An idle pod is not evicted because of a larger one whose files cannot be freed.
     let kept = pods.iter().filter(|pod| !pod.is_evictable || pod.keeps_files).map(|pod| pod.used).max();
     pods.retain(|pod| pod.is_evictable && (pod.is_growing || Some(pod.used) > kept));
+
     if pods.iter().map(|pod| pod.used).sum::<u64>() + free < reserve {
         return None;
     }
+
     let excess = |pod: &Candidate| i128::from(pod.used) - i128::from(pod.requested);
     pods.into_iter().min_by_key(|pod| (excess(pod) <= 0, pod.priority, Reverse(excess(pod))))
 }
@@ -152,6 +161,7 @@ mod tests {
         {
             assert_eq!(first(vec![pod(largest, 0, 500, 0), pod("quiet", -1, 200, 0)]), evicted);
         }
+
         assert_eq!(first(vec![pod("container", 0, 500, 0), pod("growing", 0, 200, 0)]), "growing");
         assert_eq!(first(vec![pod("container", 0, 100, 0), pod("larger", 0, 200, 0)]), "larger");
     }

@@ -139,6 +139,7 @@ impl Probes {
                 timings.insert((container.name().to_string(), kind), timing(kind.of(container)));
             }
         }
+
         Probes { timings, containers: BTreeMap::new() }
     }
 
@@ -179,6 +180,7 @@ impl Probes {
             }
             Input::Ended { which, outcome } => self.ended(now, which, outcome),
         };
+
         self.begin_due(now, &mut effects);
         effects
     }
@@ -187,10 +189,12 @@ impl Probes {
         self.containers.retain(|name, tracked| {
             running.iter().any(|now| now.container == *name && now.attempt == tracked.attempt)
         });
+
         for Running { container, attempt, was_started, was_ready } in running {
             if self.containers.contains_key(&container) {
                 continue;
             }
+
             let has = |kind| self.timings.contains_key(&(container.clone(), kind));
             let mut tracked = Tracked {
                 attempt,
@@ -198,15 +202,18 @@ impl Probes {
                 ready: was_ready || !has(Kind::Readiness),
                 tracks: BTreeMap::new(),
             };
+
             for kind in KINDS {
                 let Some(timing) = self.timings.get(&(container.clone(), kind)) else { continue };
                 // The other probes start once the container counts as started.
                 let waits = (kind == Kind::Startup) == tracked.started;
+
                 // A previous agent's result is valid for one period: this one may still be setting up its network.
                 let first = if was_ready { timing.period_ms } else { timing.delay_ms };
                 let due = (!waits).then_some(now + first);
                 tracked.tracks.insert(kind, Track { due, ..Track::default() });
             }
+
             self.containers.insert(container, tracked);
         }
     }
@@ -221,8 +228,10 @@ impl Probes {
         if tracked.attempt != which.attempt {
             return Vec::new();
         }
+
         let Some(track) = tracked.tracks.get_mut(&which.kind) else { return Vec::new() };
         track.due = Some(now + timing.period_ms);
+
         match outcome {
             Ok(success) => {
                 let mut effects = Vec::new();
@@ -243,19 +252,23 @@ impl Probes {
             Err(message) => {
                 track.failed = track.failed.saturating_add(1);
                 track.succeeded = 0;
+
                 let failed = track.failed;
                 let enough = track.failed >= timing.failures;
+
                 let mut effects = Vec::new();
                 if failed == 1 || track.reason != message {
                     track.reason.clone_from(&message);
                     effects.push(Effect::Unhealthy { which: which.clone(), message });
                 }
+
                 if enough && which.kind == Kind::Readiness {
                     tracked.ready = false;
                 } else if enough {
                     track.failed = 0;
                     effects.push(Effect::Restart { which });
                 }
+
                 effects
             }
         }
@@ -355,11 +368,14 @@ mod tests {
         assert_eq!(probes.next(), Some(6_000));
         assert_eq!(probes.handle(6_000, up(0, false)), begins(Kind::Readiness));
         assert_eq!(probes.next(), None, "one at a time");
+
         probes.handle(6_100, ended(Kind::Readiness, true));
         assert!(!probes.ready("a"));
         assert_eq!(probes.handle(16_100, up(0, false)), begins(Kind::Readiness));
+
         probes.handle(16_200, ended(Kind::Readiness, true));
         assert!(probes.ready("a"));
+
         let reported = probes.handle(26_200, ended(Kind::Readiness, false));
         assert!(matches!(reported[..], [Effect::Unhealthy { .. }]), "{reported:?}");
         assert!(probes.ready("a"), "one failure is none");
@@ -372,6 +388,7 @@ mod tests {
         let mut probes = probes(json!({"livenessProbe": probe(json!({}))}));
         assert_eq!(probes.handle(0, up(0, false)), begins(Kind::Liveness));
         assert!(probes.ready("a"));
+
         probes.handle(1, ended(Kind::Liveness, false));
         probes.handle(2, ended(Kind::Liveness, true));
         probes.handle(3, ended(Kind::Liveness, false));
@@ -426,10 +443,12 @@ mod tests {
         let mut probes = probes(all);
         assert_eq!(probes.handle(0, up(0, false)), begins(Kind::Startup));
         assert!(!probes.started("a"));
+
         probes.handle(1, ended(Kind::Startup, false));
         let began = probes.handle(2, ended(Kind::Startup, true));
         assert_eq!(began, [begins(Kind::Readiness), begins(Kind::Liveness)].concat());
         assert!(probes.started("a") && !probes.ready("a"));
+
         probes.handle(3, ended(Kind::Readiness, true));
         assert!(probes.ready("a"));
         assert_eq!(
@@ -454,6 +473,7 @@ mod tests {
         probes.handle(0, up(0, false));
         let new = ProbeId { attempt: 1, ..which(Kind::Readiness) };
         assert_eq!(probes.handle(1, up(1, false)), [Effect::Probe(new)]);
+
         probes.handle(2, ended(Kind::Readiness, true));
         assert!(!probes.ready("a"));
         assert_eq!(probes.handle(3, Input::Running(vec![])), []);

@@ -83,6 +83,7 @@ async fn exec(runtime: &Runtime, target: &Target) -> Result<(), String> {
     if code == 0 {
         return Ok(());
     }
+
     let [out, err] = output.await;
     Err(format!("the command exited with code {code}: {}", format!("{} {}", out.trim(), err.trim()).trim()))
 }
@@ -97,6 +98,7 @@ pub async fn command(
     let session = runtime.exec(uid, name, ExecSpec { args, ..ExecSpec::default() }).await;
     let mut session = session.map_err(|error| error.to_string())?;
     let out = Reader::of(session.stdout);
+
     let err = Reader::of(session.stderr);
     let code = session.end.wait().await.map_err(|error| error.to_string())?;
     Ok((code, async {
@@ -134,9 +136,11 @@ async fn beginning(mut pipe: impl AsyncRead + Unpin) -> Vec<u8> {
         if count == 0 {
             break;
         }
+
         let remaining = OUTPUT_MAX - kept.len();
         kept.extend_from_slice(&buffer[..count.min(remaining)]);
     }
+
     kept
 }
 

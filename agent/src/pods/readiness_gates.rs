@@ -27,6 +27,7 @@ pub fn inherited(pod: &Object) -> impl Iterator<Item = Value> {
     let find = |name: &str| Pod::of(pod).status().conditions().find(|found| found.type_() == name);
     let ready = find("Ready").filter(|ready| ready.status() == True && ready.observed_generation() == 0);
     let gates = Pod::of(pod).spec().readiness_gates().map(|gate| gate.condition_type());
+
     gates.filter(move |gate| find(gate).is_none()).filter_map(move |gate| {
         let since = ready?.last_transition_time().json();
         Some(json!({"type": gate, "status": "True", "reason": "ReadyBeforeUpgrade", "lastTransitionTime": since}))

@@ -55,6 +55,7 @@ pub fn of_env_from(source: EnvFromSource<'_>) -> Option<Reference<'_>> {
 pub fn of_variable(source: EnvVarSource<'_>) -> Option<(Reference<'_>, &str)> {
     let map = source.config_map_key_ref();
     let secret = source.secret_key_ref();
+
     if map.exists() {
         return Some((DataKind::ConfigMap.named(map.name(), map.optional()), map.key()));
     }
@@ -70,9 +71,11 @@ pub fn sources(volume: Volume<'_>) -> impl Iterator<Item = VolumeProjection<'_>>
 pub fn of_files(source: VolumeProjection<'_>) -> Option<(Reference<'_>, List<'_, KeyToPath<'_>>)> {
     let map = source.config_map();
     let secret = source.secret();
+
     if map.exists() {
         return Some((DataKind::ConfigMap.named(map.name(), map.optional()), map.items()));
     }
+
     // A volume has `secretName` where a projection has `name`.
     let name = non_empty(SecretVolumeSource::new(secret.json()).secret_name()).unwrap_or(secret.name());
     secret.exists().then(|| (DataKind::Secret.named(name, secret.optional()), secret.items()))

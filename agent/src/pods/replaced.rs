@@ -35,6 +35,7 @@ impl Replaced {
             pod.edit_meta().deletion_timestamp().set(&duration::rfc3339(end));
             pod.edit_meta().deletion_grace_period_seconds().set(grace);
         }
+
         self.lock().entry(uid.clone()).or_insert(pod);
     }
 
@@ -75,6 +76,7 @@ mod tests {
         let uid = PodUid::new("old").unwrap();
         replaced.add(&uid, pod("old", "db-0", "data"), Timestamp::UNIX_EPOCH);
         assert_eq!(replaced.get(&uid).unwrap().text("/metadata/deletionTimestamp"), "1970-01-01T00:01:00Z");
+
         assert!(replaced.blocks(&pod("new", "db-0", "other")) && replaced.blocks(&pod("new", "web", "data")));
         assert!(
             !replaced.blocks(&pod("new", "web", "other")) && !replaced.blocks(&pod("old", "db-0", "data"))

@@ -69,38 +69,46 @@ pub fn container(
     spec.attempt = attempt;
     spec.image_name = non_empty(container.image()).map(String::from);
     spec.env = environment(pod, container, context)?;
+
     // An empty list leaves the image's value in effect.
     let expand = |words: List<'_, &str>| {
         (!words.is_empty()).then(|| words.map(|word| expanded(word, &spec.env)).collect::<Vec<String>>())
     };
     spec.command = expand(container.command());
     spec.args = expand(container.args());
+
     spec.working_dir = non_empty(container.working_dir()).map(String::from);
     spec.mounts = mounts(pod, container, &spec.env, context)?;
     spec.volume_group = volume_group(pod);
+
     let target = non_empty(EphemeralContainer::new(container.json()).target_container_name());
     spec.beside = target.and_then(|target| ContainerName::new(target).ok());
     spec.stdin = container.stdin();
     spec.stdin_once = container.stdin_once();
+
     spec.tty = container.tty();
     spec.message_path = container.termination_message_path().map(String::from);
     spec.message_from_log =
         container.termination_message_policy() == TerminationMessagePolicy::FallbackToLogsOnError;
     spec.resources = resources(container.resources());
+
     let class = Pod::of(pod).status().qos_class();
     spec.resources.oom_score_adj = Some(oom_score_adj(class, container.resources(), context.memory_bytes));
     spec.resources.oom_kills_all = !is_from_docker(pod);
     spec.security = security(Pod::of(pod).spec().security_context(), container.security_context());
     spec.security.apparmor = apparmor::profile(pod, container)?;
+
     if let Some(user) = containers::user(pod) {
         spec.security.user = Some(user.into());
     }
+
     spec.keeps_files = containers::is(pod, containers::CONTAINER);
     spec.syncs_files = spec.keeps_files && !containers::is(pod, containers::REMOVE);
     spec.awaits_viewer = containers::is(pod, containers::ATTACHED) && attempt == containers::run(pod);
     spec.filled = filled(pod, container);
     spec.tmpfs = tmpfs(pod, container)?;
     process::apply(pod, container, &mut spec)?;
+
     Ok(spec)
 }
 
@@ -125,6 +133,7 @@ pub fn stopped_container(pod: &Object) -> Result<ContainerSpec, SpecError> {
         memory_bytes: 0,
         cpus: 0,
     };
+
     let mut spec = container(pod, first_container(pod), 0, Digest::of(b""), &context)?;
     spec.mounts.retain(|mount| !matches!(mount.source, MountSource::Files { .. }));
     Ok(spec)
@@ -145,6 +154,7 @@ fn tmpfs(pod: &Object, container: Container<'_>) -> Result<BTreeMap<String, Tmpf
             _ => return Err(SpecError::Unsupported { what: format!("the tmpfs option {option}") }),
         }
     }
+
     Ok(all)
 }
 

@@ -66,6 +66,7 @@ pub struct Observed<'a> {
 pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
     let spec = Pod::of(pod).spec();
     let old = Pod::of(pod).status();
+
     let policy = spec.restart_policy();
     let init = spec.init_containers().map(|spec| {
         let mut status = container(pod, spec, init_policy(policy, spec), Reason::PodInitializing, seen);
@@ -74,8 +75,10 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
             let ready = has_succeeded(&status);
             Reported::edit_json(&mut status).ready().set(ready);
         }
+
         status
     });
+
     let init: Vec<Value> = init.collect();
     let main = spec.containers().map(|spec| container(pod, spec, policy, Reason::ContainerCreating, seen));
     let mut main: Vec<Value> = main.collect();
@@ -85,6 +88,7 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
         true => Reported::new(status).started() != Some(true),
         false => !has_succeeded(status),
     });
+
     let incomplete: Vec<&str> = incomplete.map(|(spec, _)| spec.name()).collect();
     let initialized = incomplete.is_empty();
     if !initialized && failure_reason(pod).is_none() {
@@ -94,14 +98,17 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
                 .set_json(json!({"waiting": {"reason": Reason::PodInitializing}}));
         }
     }
+
     let ephemeral = spec.ephemeral_containers().map(|spec| {
         let spec = Container::new(spec.json());
         let mut status = container(pod, spec, RestartPolicy::Never, Reason::ContainerCreating, seen);
         Reported::edit_json(&mut status).ready().set(false);
         status
     });
+
     let ephemeral: Vec<Value> = ephemeral.collect();
     let phase = if has_ended(pod) { old.phase() } else { phase(Pod::of(pod), &init, &main) };
+
     let sidecars = spec.init_containers().zip(&init).filter(|(spec, _)| is_sidecar(*spec));
     let mut serving = main.iter().chain(sidecars.map(|(_, status)| status));
     let ready = phase != PodPhase::Failed && serving.all(|status| Reported::new(status).ready());
@@ -110,25 +117,30 @@ pub fn of(pod: &Object, seen: &Observed<'_>) -> Value {
         "startTime": duration::rfc3339(seen.now), "containerStatuses": main, "observedGeneration": pod.generation(),
         "conditions": conditions(pod, phase, &incomplete, ready, seen),
     });
+
     let mut edit = PodStatus::edit_json(&mut status);
     let is_wrong = |started| seen.is_clock_trusted && wrong_clock::is_implausible(started, seen.now);
     if !old.start_time().timestamp().is_some_and(is_wrong) {
         edit.start_time().set_if_present(non_empty(old.start_time().as_str()));
     }
+
     edit.qos_class().set_if_present(old.qos_class());
     edit.reason().set_or_omit(old.reason());
     edit.message().set_or_omit(old.message());
     edit.nominated_node_name().set_or_omit(old.nominated_node_name());
+
     if !init.is_empty() {
         edit.init_container_statuses().set_json(init);
     }
     if !ephemeral.is_empty() {
         edit.ephemeral_container_statuses().set_json(ephemeral);
     }
+
     if let Some(ip) = &seen.pod_ip {
         edit.pod_ip().set(ip);
         edit.pod_ips().set_json(json!([{"ip": ip}]));
     }
+
     status
 }
 
@@ -165,9 +177,11 @@ pub fn is_replaced(pod: &Object, state: &ContainerState) -> bool {
     if state.attempt < containers::run(pod) {
         return true;
     }
+
     let is_own = |spec: &Container<'_>| spec.name() == state.name.as_str();
     let init = Pod::of(pod).spec().init_containers().find(is_own);
     let Some(spec) = init.or_else(|| Pod::of(pod).spec().containers().find(is_own)) else { return false };
+
     let has_failed = matches!(&state.status, ContainerStatus::Exited(exit) if exit.code != 0);
     let is_over = of_attempt(pod, state).is_some_and(|status| status.state().terminated().exists());
     image(pod, state).is_some_and(|image| spec.image() != image)
@@ -191,12 +205,14 @@ fn container(
         (None, Some(waiting)) => json!({"waiting": waiting}),
         (None, None) => json!({"waiting": {"reason": reason}}),
     };
+
     // Between two attempts and after a reboot, the runtime has no record: the reported count and ID stay valid.
     let restart_count = found.map_or(old.restart_count(), |state| state.attempt.into());
     let mut status = json!({
         "name": name, "image": spec.image(), "imageID": "", "ready": false, "started": false,
         "restartCount": restart_count, "state": waiting(idle), "lastState": {},
     });
+
     let mut edit = Reported::edit_json(&mut status);
     if let Some(earlier) = seen.earlier.get(name) {
         edit.last_state().set_json(terminated(earlier));
@@ -204,20 +220,25 @@ fn container(
         // A previous agent may have reported how the previous attempt ended.
         edit.last_state().set_if_present(old.last_state());
     }
+
     let Some(state) = found else {
         edit.image_id()
             .set_if_present(containers::image(pod).filter(|_| first_container(pod).name() == name));
         edit.container_id().set_or_omit(old.container_id());
+
         if failure_reason(pod) == Some(lost::REASON)
             && let Some(state) = without_record(old, seen.now)
         {
             edit.state().set_json(state);
         }
+
         return status;
     };
+
     edit.image_id().set(&state.image.to_string());
     edit.container_id().set(&container_id(pod, state));
     edit.image().set_if_present(image(pod, state));
+
     let replaced = is_replaced(pod, state);
     match &state.status {
         ContainerStatus::Creating => {}
@@ -239,6 +260,7 @@ fn container(
         }
         ContainerStatus::Exited(exit) => edit.state().set_json(terminated(exit)),
     }
+
     status
 }
 
@@ -259,6 +281,7 @@ fn terminated(exit: &Exit) -> Value {
     let mut edit = api::typed::ContainerState::edit_json(&mut state);
     edit.terminated().signal().set_if_present(exit.signal.map(i64::from));
     edit.terminated().message().set_or_omit(&exit.message);
+
     state
 }
 
@@ -293,6 +316,7 @@ fn phase(pod: Pod<'_>, init: &[Value], main: &[Value]) -> PodPhase<'static> {
     {
         return PodPhase::Failed;
     }
+
     let is_running = |status: &Value| Reported::new(status).state().running().exists();
     // The pod ends when its sidecars have stopped too, but their exit codes are ignored.
     if !main.is_empty()
@@ -301,12 +325,14 @@ fn phase(pod: Pod<'_>, init: &[Value], main: &[Value]) -> PodPhase<'static> {
     {
         return if main.iter().all(has_succeeded) { PodPhase::Succeeded } else { PodPhase::Failed };
     }
+
     let begun = |status: &Value| {
         is_running(status)
             || exit_code(status).is_some()
             || Reported::new(status).restart_count() > 0
             || Reported::new(status).last_state().terminated().exists()
     };
+
     let was_running = pod.status().phase() == PodPhase::Running;
     let is_up = main.iter().any(begun) && (was_running || main.iter().all(begun));
     if is_up { PodPhase::Running } else { PodPhase::Pending }
@@ -326,12 +352,14 @@ fn conditions(
         PodPhase::Failed => "PodFailed",
         _ => "ContainersNotReady",
     };
+
     let wanted = [
         ("PodReadyToStartContainers", seen.pod_ip.is_some(), ""),
         ("Initialized", initialized || phase == PodPhase::Succeeded, "ContainersNotInitialized"),
         ("Ready", ready && initialized, why),
         ("ContainersReady", ready, why),
     ];
+
     let mut list: Vec<Value> =
         wanted.iter().map(|(name, holds, reason)| condition(old, name, *holds, reason, seen.now)).collect();
     if let Some(own) =
@@ -340,12 +368,15 @@ fn conditions(
         let message = format!("containers with incomplete status: [{}]", incomplete.join(" "));
         PodCondition::edit_json(own).message().set(&message);
     }
+
     // Conditions of other writers, such as the scheduler, are kept.
     let others = old.conditions().filter(|other| wanted.iter().all(|(name, ..)| other.type_() != *name));
     list.extend(others.map(Value::from));
+
     if !old.conditions().any(|condition| condition.type_() == "PodScheduled") {
         list.push(condition(old, "PodScheduled", true, "", seen.now));
     }
+
     list.extend(readiness_gates::inherited(pod));
     let unmet = readiness_gates::unmet(pod, &list).filter(|_| ready && initialized);
     if let Some(own) = list.iter_mut().find(|found| PodCondition::new(found).type_() == "Ready") {
@@ -355,6 +386,7 @@ fn conditions(
         }
         readiness_gates::mark_applied(pod, own);
     }
+
     docker_style::update(&mut list, pod, seen);
     list
 }
@@ -367,6 +399,7 @@ fn condition(old: PodStatus<'_>, name: &str, holds: bool, reason: &str, now: Tim
         before.map_or_else(|| json!(duration::rfc3339(now)), |before| before.last_transition_time().into());
     let mut condition = json!({"type": name, "status": status.as_str(), "lastTransitionTime": since});
     PodCondition::edit_json(&mut condition).reason().set_or_omit(if holds { "" } else { reason });
+
     condition
 }
 
@@ -394,6 +427,7 @@ mod tests {
                 status,
             })
             .collect();
+
         let waiting = BTreeMap::new();
         let earlier = BTreeMap::new();
         let probes = Probes::default();
@@ -449,6 +483,7 @@ mod tests {
                 now: "2027-01-01T00:00:00Z".parse().unwrap(),
                 is_clock_trusted,
             };
+
             of(&pod, &seen)["startTime"].clone()
         };
 
@@ -478,9 +513,11 @@ mod tests {
             let image = Digest::of(b"x");
             [ContainerState { name, attempt: 0, image, image_name: None, status }]
         };
+
         // Terminated externally before any status was reported.
         pod.0["status"] = json!({"phase": "Failed", "reason": "DeadlineExceeded"});
         assert!(!shows_all_terminated(&pod, &containers(running())));
+
         pod.0["status"] = seen_with(&pod, Some(exited(137)));
         assert_eq!(pod.text("/status/reason"), "DeadlineExceeded");
         assert!(shows_all_terminated(&pod, &containers(exited(137))) && shows_all_terminated(&pod, &[]));
@@ -491,6 +528,7 @@ mod tests {
         let mut pod = pod("Always");
         pod.0["spec"]["initContainers"] = json!([{"name": "i", "image": "x"}]);
         pod.0["status"] = json!({"phase": "Failed", "reason": "DeadlineExceeded"});
+
         let status = seen_with(&pod, None);
         for list in ["initContainerStatuses", "containerStatuses"] {
             assert_eq!(
@@ -499,6 +537,7 @@ mod tests {
                 "{list}"
             );
         }
+
         let running = seen_with(&pod, Some(running()));
         for status in [status, running] {
             let conditions = status["conditions"].as_array().unwrap();
@@ -515,6 +554,7 @@ mod tests {
         let status = &seen_with(&pod, None)["containerStatuses"][0];
         assert_eq!((&status["restartCount"], &status["containerID"]), (&json!(3), &json!("skein://u/a/3")));
         assert_eq!(status["ready"], false);
+
         // A previous agent reported how the first attempt ended.
         let before = json!({"terminated": {"exitCode": 3}});
         pod.0["status"]["containerStatuses"][0] =
@@ -530,22 +570,27 @@ mod tests {
             let image = Digest::of(b"x");
             ContainerState { name, attempt: 0, image, image_name: image_name.map(String::from), status }
         };
+
         let by_older_agent = seen_with(&pod, Some(running()));
         assert!(
             !is_replaced(&pod, &state(None, running())) && !is_replaced(&pod, &state(Some("x"), running()))
         );
+
         pod.0["spec"]["containers"][0]["image"] = json!("y");
         assert!(!is_replaced(&pod, &state(None, running())), "nobody knows what it has");
+
         pod.0["status"] = by_older_agent;
         for name in [None, Some("x")] {
             assert!(
                 is_replaced(&pod, &state(name, running())) && is_replaced(&pod, &state(name, exited(143)))
             );
         }
+
         assert!(!is_replaced(&pod, &state(Some("y"), running())));
         let stopped = &seen_with(&pod, Some(exited(143)))["containerStatuses"][0];
         assert_eq!(stopped["image"], "x");
         assert_eq!(stopped["state"]["waiting"]["reason"], "ContainerCreating");
+
         pod.0["status"]["containerStatuses"][0]["state"] = json!({"terminated": {"exitCode": 0}});
         assert!(!is_replaced(&pod, &state(Some("x"), exited(0))), "it had ended before");
     }
@@ -562,6 +607,7 @@ mod tests {
     fn a_pod_is_ready_only_while_its_gates_are_true() {
         let mut pod = pod("Always");
         pod.0["spec"]["readinessGates"] = json!([{"conditionType": "a.test/b"}]);
+
         let unmet = "False ReadinessGatesNotReady";
         for (gate, expected) in
             [(None, unmet), (Some("False"), unmet), (Some("True"), "True "), (None, unmet)]
@@ -578,8 +624,10 @@ mod tests {
     fn a_pod_that_was_ready_before_gates_had_an_effect_stays_ready() {
         let mut pod = pod("Always");
         assert_eq!(readiness(&mut pod), "True ");
+
         pod.0["spec"]["readinessGates"] = json!([{"conditionType": "a.test/b"}]);
         assert_eq!(readiness(&mut pod), "True ");
+
         pod.0["status"] = seen_with(&pod, Some(exited(1)));
         assert_eq!(readiness(&mut pod), "True ", "also after a restart");
     }
@@ -599,6 +647,7 @@ mod tests {
         let container = &status["containerStatuses"][0];
         assert_eq!(container["state"]["waiting"]["reason"], "CrashLoopBackOff");
         assert_eq!(container["lastState"]["terminated"]["exitCode"], 3);
+
         let ContainerStatus::Exited(exit) = exited(137) else { unreachable!() };
         let lost = ContainerStatus::Exited(Exit { reason: ExitReason::ShimLost, ..exit });
         let status = seen_with(&pod("Always"), Some(lost));

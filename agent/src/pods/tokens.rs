@@ -112,6 +112,7 @@ impl PodTokens {
             .unwrap_or_default();
         let (sender, state) = watch::channel(State { held: saved.clone(), ..State::default() });
         let task = clock::spawn(keep_fresh(host.objects.keys.clone(), pod, sender, wake));
+
         PodTokens { state, path, saved, task }
     }
 
@@ -163,6 +164,7 @@ fn wanted(pod: &Object, account: Option<&Object>) -> BTreeSet<Wanted> {
     let volumes = Pod::of(pod).spec().volumes();
     let volumes = volumes.filter(|volume| !(is_declined && service_accounts::is_automounted(*volume)));
     let sources = volumes.flat_map(|volume| volume.projected().sources());
+
     sources.map(|source| source.service_account_token()).filter(|one| one.exists()).map(Wanted::of).collect()
 }
 
@@ -182,22 +184,27 @@ async fn keep_fresh(
         let Some(pod) = current.filter(|pod| !has_ended(pod)) else {
             // A recovery from quorum loss can bring the pod back.
             sender.send_modify(|state| state.is_settled = true);
+
             if pods.changed().await.is_err() {
                 return;
             }
             continue;
         };
+
         if wanted(&pod, None).is_empty() {
             return;
         }
+
         let key = keys::object(ServiceAccount::KIND, pod.namespace(), service_accounts::name_of(&pod));
         changes.set_keys([key.clone()]);
+
         let view = changes.view();
         let mut state = sender.borrow().clone();
         let account = view.get(key.as_bytes()).and_then(shared_object);
         let has_all = refresh(&keyring, &view, &pod, account.as_deref(), &mut state).await;
         let is_overdue = clock::millis() - began >= START_WAIT_MS;
         state.is_settled |= has_all || is_overdue;
+
         if is_overdue && state.failure != reported && !pod.is_deleting() {
             reported.clone_from(&state.failure);
             if let Some(why) = &reported {
@@ -205,16 +212,19 @@ async fn keep_fresh(
                 Report::warning(Pod::KIND, &pod, "TokenUnavailable", &message).send_later(&keyring.cluster);
             }
         }
+
         delay = match state.failure {
             Some(_) if is_overdue => (delay * 2).min(MAX_DELAY),
             _ => MIN_DELAY,
         };
+
         let now_s = clock::agreed().as_second();
         let wait = match state.failure {
             Some(_) => delay,
             None if state.held.iter().all(|held| held.has_fresh_claims(now_s)) => MAX_DELAY,
             None => WRONG_CLOCK_DELAY,
         };
+
         if sender.send_replace(state).held != sender.borrow().held {
             wake.notify_one();
         }
@@ -235,6 +245,7 @@ async fn refresh(
     let account_uid = account.map_or("", Object::uid);
     let all = wanted(pod, account);
     state.failure = None;
+
     // A token that the pod already has is kept fresh in any case.
     let needed: BTreeSet<Wanted> =
         state.held.iter().map(|held| held.wanted.clone()).chain(all.clone()).collect();
@@ -243,6 +254,7 @@ async fn refresh(
         if state.held.iter().any(|held| held.wanted == wanted && held.is_fresh(account_uid, now_s)) {
             continue;
         }
+
         let spec = TokenSpec {
             namespace: pod.namespace().into(),
             account: service_accounts::name_of(pod).into(),
@@ -250,6 +262,7 @@ async fn refresh(
             lifetime_s: wanted.lifetime_s,
             bound_to: Some((BoundKind::Pod, Reference { name: pod.name().into(), uid: pod.uid().into() })),
         };
+
         match issue::issue(keyring, view, &spec).await {
             Ok(token) => {
                 state.held.retain(|held| held.wanted != wanted);
@@ -261,6 +274,7 @@ async fn refresh(
             }
         }
     }
+
     all.iter().all(|wanted| state.held.iter().any(|held| held.wanted == *wanted))
 }
 
@@ -288,6 +302,7 @@ mod tests {
     #[test]
     fn a_token_that_was_signed_by_a_wrong_clock_is_refreshed() {
         const NOW_S: i64 = 1_800_000_000;
+
         let is_fresh = |signed_s: i64, lifetime_s: i64, warn_after_s: Option<i64>| {
             let subject =
                 json!({"namespace": "a", "serviceaccount": {"name": "b"}, "warnafter": warn_after_s});
@@ -308,6 +323,7 @@ mod tests {
                 && is_fresh(NOW_S + 30, 3600, None)
                 && is_fresh(NOW_S - 2879, 3600, None)
         );
+
         assert!(!is_fresh(0, 3600, None), "signed in 1970");
         assert!(!is_fresh(NOW_S - 2880, 3600, None), "about to expire");
         assert!(!is_fresh(NOW_S + 86_400, 3600, None), "not valid yet");
@@ -319,6 +335,7 @@ mod tests {
         let metadata = |second: u32| json!({"creationTimestamp": format!("2026-01-01T00:00:0{second}Z")});
         let mut pod = Object(json!({"metadata": metadata(1), "spec": {"containers": [{"name": "c"}]}}));
         service_accounts::admit(&mut pod, None, 0);
+
         for (created, automounts, count) in [(2, true, 1), (2, false, 0), (0, false, 1)] {
             let account = json!({"metadata": metadata(created), "automountServiceAccountToken": automounts});
             assert_eq!(wanted(&pod, Some(&Object(account))).len(), count);

@@ -37,6 +37,7 @@ pub fn mounts(
     let mounts = container.volume_mounts().map(|mount| {
         let name = mount.name();
         let volume = find(pod, name).ok_or_else(|| SpecError::Invalid(format!("volume {name} not found")))?;
+
         let sub_path = non_empty(mount.sub_path_expr()).map(|path| expanded(path, env));
         if let Some(path) =
             sub_path.as_ref().filter(|path| path.starts_with('/') || path.split('/').any(|part| part == ".."))
@@ -46,6 +47,7 @@ pub fn mounts(
                 "the subPathExpr of volume {name} expands to {path:?}, {why}"
             )));
         }
+
         let root = if mount.mount_path().starts_with('/') { "" } else { "/" };
         let source = source(volume, pod, context)?;
         Ok(Mount {
@@ -62,6 +64,7 @@ pub fn mounts(
             },
         })
     });
+
     mounts.collect()
 }
 
@@ -73,6 +76,7 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
     let name = VolumeName::new(volume.name()).map_err(|error| SpecError::Invalid(error.to_string()))?;
     let empty = volume.empty_dir();
     let host = volume.host_path();
+
     if empty.exists() {
         let memory = match empty.medium() {
             StorageMedium::Memory => true,
@@ -81,9 +85,11 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
                 return Err(SpecError::Unsupported { what: format!("an emptyDir of medium {medium}") });
             }
         };
+
         let size_bytes = empty.size_limit().quantity().and_then(|size| u64::try_from(size.units()).ok());
         return Ok(MountSource::EmptyDir { name, memory, size_bytes });
     }
+
     if host.exists() {
         let kind = match host.type_() {
             HostPathType::Unset | HostPathType::Other("") => HostPathKind::Any,
@@ -98,11 +104,14 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
                 return Err(SpecError::Unsupported { what: format!("hostPath type {other}") });
             }
         };
+
         return Ok(MountSource::HostPath { path: host.path().into(), kind });
     }
+
     if volume.nfs().exists() {
         return Ok(MountSource::Nfs { name, export: export(volume.json()).map_err(SpecError::Invalid)? });
     }
+
     let files = match files(volume, pod, context) {
         // Most containers never read the token that they did not ask for. It appears once it is issued.
         Err(SpecError::Token(_)) if service_accounts::is_automounted(volume) => {
@@ -110,6 +119,7 @@ fn source(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Result<
         }
         found => found,
     };
+
     let files = files?.ok_or_else(|| unsupported("a volume of type", volume.json()))?;
     Ok(MountSource::Files { name, files, memory: holds_secrets(volume) })
 }
@@ -128,6 +138,7 @@ fn export(volume: &Value) -> Result<NfsExport, String> {
     let server = volume.nfs().server();
     let path = volume.nfs().path();
     nfs::check_path(path).map_err(|why| format!("the NFS path {path:?} {why}"))?;
+
     Ok(NfsExport {
         server: nfs::server(server).map_err(|why| format!("the NFS server {server:?} {why}"))?.into(),
         path: path.into(),
@@ -156,8 +167,10 @@ pub fn files(volume: Volume<'_>, pod: &Object, context: &PodContext<'_>) -> Resu
             let files = project(source, mode, pod, context)?;
             all.extend(files.ok_or_else(|| unsupported("a projected", source.json()))?);
         }
+
         return Ok(Some(all));
     }
+
     let own = volume.config_map().default_mode().or(volume.secret().default_mode());
     let mode = mode(own.or(volume.downward_api().default_mode()), DEFAULT_MODE);
     project(VolumeProjection::new(volume.json()), mode, pod, context)
@@ -180,8 +193,10 @@ fn project(
             }
             DataKind::Secret => (context.secret)(reference.name).map(|found| secret_data(&found)),
         };
+
         return select(reference, or_missing(data, reference)?, items, default_mode).map(Some);
     }
+
     let projection = source.service_account_token();
     if projection.exists() {
         let token = (context.token)(projection).map_err(SpecError::Token)?;
@@ -190,6 +205,7 @@ fn project(
         };
         return Ok(Some(token.map(file).into_iter().collect()));
     }
+
     // No trust bundles exist, so an optional one is empty.
     if source.cluster_trust_bundle().optional() == Some(true) {
         return Ok(Some(Files::new()));
@@ -197,12 +213,14 @@ fn project(
     if !source.downward_api().exists() {
         return Ok(None);
     }
+
     let files = source.downward_api().items().map(|item| {
         let value = own_value(pod, None, item.field_ref(), item.resource_field_ref(), context)?;
         let file =
             VolumeFile { bytes: value.unwrap_or_default().into(), mode: mode(item.mode(), default_mode) };
         Ok((item.path().to_string(), file))
     });
+
     files.collect::<Result<Files, SpecError>>().map(Some)
 }
 
@@ -245,6 +263,7 @@ fn select(
             .map(|(key, bytes)| (key, VolumeFile { bytes, mode: default_mode }))
             .collect());
     }
+
     let mut files = Files::new();
     for item in items {
         if let Some(bytes) = data.get(item.key()).cloned() {
@@ -255,6 +274,7 @@ fn select(
             return Err(SpecError::NoKey { kind, name, key: item.key().into() });
         }
     }
+
     Ok(files)
 }
 
@@ -307,6 +327,7 @@ mod tests {
         let wanted =
             Files::from([("conf.d/k.conf".into(), file("v", 0o550)), ("l".into(), file("w", 0o400))]);
         assert_eq!(found, Ok(Some(wanted)));
+
         let missing = files_of(json!({"configMap": {"name": "c", "items": [{"key": "x", "path": "x"}]}}));
         assert_eq!(missing, Err(SpecError::NoKey { kind: "configmap", name: "c".into(), key: "x".into() }));
     }
@@ -320,6 +341,7 @@ mod tests {
             context(|context| mounts(&pod, Container::new(&mount), &[], context)).map(|mounts| mounts.len())
         };
         assert_eq!((mount_of(""), mount_of("Memory")), (Ok(1), Ok(1)));
+
         let message = mount_of("HugePages-2Mi").unwrap_err().to_string();
         assert_eq!(message, "an emptyDir of medium HugePages-2Mi is not supported in this release");
     }
@@ -332,6 +354,7 @@ mod tests {
         let container = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
         let found = context(|context| mounts(&pod, Container::new(&container), &[], context)).unwrap();
         let MountSource::Nfs { export, .. } = &found[0].source else { panic!("{found:?}") };
+
         assert_eq!(
             (export.to_string(), export.options.join(",")),
             ("nas:/a".into(), "soft,vers=3,ro".into())
@@ -356,6 +379,7 @@ mod tests {
             context(|context| source(Volume::new(&volume), &Object(json!({})), context))
         };
         assert_eq!(source_of("own"), Err(SpecError::Token("no voter".into())));
+
         let automounted = source_of("kube-api-access-x");
         assert!(
             matches!(automounted, Ok(MountSource::Files { files, memory: true, .. }) if files.len() == 2)
@@ -367,9 +391,11 @@ mod tests {
         let secret = |name: &str, optional: bool| json!({"secretName": name, "optional": optional});
         let plain = files_of(json!({"secret": secret("s", false)}));
         assert_eq!(plain, Ok(Some(Files::from([("p".into(), file("hunter2", 0o644))]))));
+
         let missing = files_of(json!({"secret": secret("t", false)})).unwrap_err();
         assert_eq!(missing.to_string(), "secret \"t\" not found");
         assert_eq!(files_of(json!({"secret": secret("t", true)})), Ok(Some(Files::new())));
+
         let projected =
             json!({"projected": {"sources": [{"secret": {"name": "s"}}, {"configMap": {"name": "c"}}]}});
         assert_eq!(files_of(projected.clone()).unwrap().unwrap().len(), 3);

@@ -27,6 +27,7 @@ pub async fn announce(cluster: &Cluster) {
     if cluster.identity.epoch == 0 {
         return std::future::pending().await;
     }
+
     let epoch = cluster.identity.epoch;
     let mut confirmed = BTreeSet::from([cluster.me()]);
     loop {
@@ -42,6 +43,7 @@ pub async fn announce(cluster: &Cluster) {
                 confirmed.insert(id);
             }
         }
+
         tokio::time::sleep(INTERVAL).await;
     }
 }
@@ -54,13 +56,16 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
             epoch = number(epoch),
             "a different recovery created an epoch with the same number without this node: ignoring it"
         );
+
         return Response::Refused(
             "this node belongs to a different recovery with the same epoch number".into(),
         );
     }
+
     if epoch <= own {
         return Response::InEpoch(own);
     }
+
     let Ok(members) = serde_json::from_str::<Vec<Member>>(members) else {
         return Response::Refused("the member list cannot be read".into());
     };
@@ -71,9 +76,11 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
         );
         return Response::Refused("this node is not on the new epoch's member list".into());
     }
+
     if recovery.leaving_epoch.swap(true, std::sync::atomic::Ordering::SeqCst) {
         return Response::Done;
     }
+
     let recovery = recovery.clone();
     crate::clock::spawn(async move {
         // Checked concurrently, because the new epoch soon declares a missing node dead.
@@ -87,12 +94,14 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
             recovery.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
             return;
         }
+
         if let Err(why) = decision {
             warn!(epoch = number(epoch), "not joining the new cluster epoch: {why}");
             *recovery.refused_epoch.lock() = Some(why);
             recovery.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
             return;
         }
+
         // Without space for the new store the agent could not start. Staying keeps its pods and their
         // network.
         if let Err(error) = Stores::in_data_dir(&recovery.cluster.config.data).check_space_for_another() {
@@ -100,6 +109,7 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
             recovery.leaving_epoch.store(false, std::sync::atomic::Ordering::SeqCst);
             return;
         }
+
         info!(epoch = number(epoch), "joining the new cluster epoch");
         match order::save(&recovery.cluster.config.data, &Order::Follow { epoch, members }) {
             Ok(()) => restart_soon(|| {}),
@@ -109,6 +119,7 @@ pub async fn on_announcement(recovery: &Arc<Recovery>, from: NodeId, epoch: u64,
             }
         }
     });
+
     Response::Done
 }
 
@@ -120,6 +131,7 @@ async fn check_epoch_is_over(recovery: &Recovery, from: NodeId) -> Result<(), St
                 .into(),
         );
     };
+
     let theirs: Survivor = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
     let own = survey::own_report_with(recovery, false).await.ok_or("the store has stopped")?;
     match decide_follow(&own, &survey::voters(&recovery.cluster.store.view()), &theirs.recoveries) {

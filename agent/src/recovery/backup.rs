@@ -56,6 +56,7 @@ impl Schedule {
         if !(1..=1_000).contains(&new.keep) {
             return Err(format!("cannot keep {} snapshots: use a number from 1 to 1000", new.keep));
         }
+
         Ok(new)
     }
 
@@ -70,12 +71,14 @@ fn seconds(text: &str) -> Result<u64, String> {
     let wrong = || format!("invalid interval \"{text}\": use a value such as 30m, 6h, 1d or off");
     let unit = text.chars().last().ok_or_else(wrong)?;
     let number: u64 = text[..text.len() - unit.len_utf8()].parse().map_err(|_| wrong())?;
+
     let factor = match unit {
         'm' => 60,
         'h' => 3_600,
         'd' => 86_400,
         _ => return Err(wrong()),
     };
+
     number.checked_mul(factor).filter(|seconds| *seconds > 0).ok_or_else(wrong)
 }
 
@@ -89,12 +92,14 @@ pub async fn make(cluster: &Cluster, view: View) -> Result<Backup, tokio::task::
 pub async fn run(cluster: Arc<Cluster>) {
     let backups = BackupDirectory::of(&cluster);
     backups.remove_partial();
+
     loop {
         let view = cluster.store.view();
         let schedule = Schedule::of(&view);
         let now = clock::agreed().as_second();
         let initialized = is_initialized(&view);
         let is_ours = initialized && view.members().is_voter(cluster.me());
+
         // A linearizable read, so that a node that was off for days does not save stale state under today's
         // date. Without a quorum, nothing has changed.
         let newest = cluster.store.linearizable();
@@ -105,6 +110,7 @@ pub async fn run(cluster: Arc<Cluster>) {
             (true, false) => CHECK_INTERVAL,
             (true, true) => RETRY_DELAY,
         };
+
         tokio::time::sleep(pause).await;
     }
 }
@@ -154,20 +160,24 @@ impl BackupDirectory {
         if schedule.every_s == 0 || !due(&self.list(), schedule, now) {
             return true;
         }
+
         let Some(view) = newest.await else {
             warn!(
                 "the scheduled snapshot is postponed: this node's state may be outdated, because there is no quorum or it is still catching up"
             );
             return false;
         };
+
         let created = self.add(id, view, now).await;
         match &created {
             Ok(path) => info!(path = %path.display(), "snapshot saved"),
             Err(error) => warn!(%error, "cannot save the scheduled snapshot"),
         }
+
         for old in surplus(self.list(), schedule.keep, now) {
             let _ = std::fs::remove_file(self.path(old));
         }
+
         created.is_ok()
     }
 
@@ -185,15 +195,19 @@ impl BackupDirectory {
         let backups = self.clone();
         let work = move || {
             identity::make_private_directory(&backups.directory).map_err(|error| error.to_string())?;
+
             // Skips the encoding if the disk lacks space even for a backup the size of the last one.
             let last = backups.list().last().and_then(|at| std::fs::metadata(backups.path(*at)).ok());
             check_space(&backups.directory, last.map_or(0, |last| last.len()))?;
+
             let backup = Backup::new(&view, id);
             check_space(&backups.directory, backup.length())?;
+
             let path = backups.path(now);
             identity::write_chunks_durably(&path, backup).map_err(|error| error.to_string())?;
             Ok(path)
         };
+
         clock::blocking(work).await.map_err(|error| error.to_string())?
     }
 }
@@ -206,6 +220,7 @@ fn check_space(directory: &Path, bytes: u64) -> Result<(), String> {
     if free >= needed {
         return Ok(());
     }
+
     Err(format!(
         "{} has {free} bytes free, but a snapshot needs {needed} (twice its size): free up space, or keep fewer snapshots ('skein snapshot schedule --keep')",
         directory.display()
@@ -245,6 +260,7 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("skein-backups-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&directory);
         let backups = BackupDirectory { directory: directory.clone(), suffix: format!(".01010101{SUFFIX}") };
+
         let id = raft_store::ClusterId([1; 16]);
         let view = crate::testing::view(&[("k".into(), vec![1])]);
         let schedule = Schedule { every_s: 100, keep: 2 };
@@ -253,8 +269,10 @@ mod tests {
                 .create_if_due(Schedule { every_s: 0, ..schedule }, id, async { Some(view.clone()) }, 1_000)
                 .await
         );
+
         assert!(!backups.create_if_due(schedule, id, async { None }, 1_000).await);
         assert!(!directory.exists(), "backups are disabled, or the current state is unknown");
+
         let others = [format!("7.02020202{SUFFIX}"), "notes.txt".into()];
         for (now, kept) in [
             (1_000, vec![1_000]),
@@ -269,9 +287,11 @@ mod tests {
                 std::fs::write(directory.join(name), "x").unwrap();
             }
         }
+
         assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 4, "two backups and two unrelated files");
         let bytes = std::fs::read(backups.path(1_450)).unwrap();
         assert!(rescue::Rescued::from_backup(&bytes).is_ok(), "they are backups");
+
         std::fs::remove_dir_all(directory).unwrap();
     }
 
@@ -292,9 +312,11 @@ mod tests {
         assert_eq!(changed(json!({"keep": 2})), Ok(Schedule { every_s: 60, keep: 2 }));
         assert_eq!(read("6h"), Ok(Schedule { every_s: 21_600, keep: 3 }));
         assert_eq!(read("off"), Ok(Schedule { every_s: 0, keep: 3 }));
+
         for wrong in ["", "6", "h", "6 h", "-1h", "0m", "99999999999999999999d", "6é"] {
             assert!(read(wrong).is_err(), "{wrong}");
         }
+
         assert!(changed(json!({"every": "1h", "keep": 0})).is_err());
     }
 }

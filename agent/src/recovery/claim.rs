@@ -53,11 +53,13 @@ impl RecoveryClaim {
         if let Some(current) = claimant.as_ref().filter(|current| !instead_of.contains(&current.epoch)) {
             return Err(AlreadyClaimed(current.name.clone()));
         }
+
         // A full disk must not block the recovery. The claim then lasts only until the agent restarts.
         if let Err(error) = identity::write_durably(&self.path, &serde_json::to_vec(next).unwrap_or_default())
         {
             warn!(%error, awaited = %next.name, "cannot record which node is to start the new cluster epoch");
         }
+
         *claimant = Some(next.clone());
         Ok(())
     }
@@ -107,18 +109,23 @@ mod tests {
     fn only_one_claim_is_accepted_and_it_survives_a_restart() {
         let data = std::env::temp_dir().join(format!("skein-turn-{}", std::process::id()));
         fs::create_dir_all(data.join("member")).unwrap();
+
         let load = |name: &str, epoch: u64| RecoveryClaim::load(&data, name, epoch);
         let of = |name: &str, epoch: u64| Claimant { name: name.into(), epoch: epoch << 32 };
         let claim = load("c", 0);
         claim.take(&of("a", 1), &[]).unwrap();
         assert!(matches!(claim.take(&of("b", 1), &[]), Err(AlreadyClaimed(name)) if name == "a"));
+
         let claim = load("c", 0);
         assert_eq!(claim.claimant(), Some(of("a", 1)));
+
         claim.take(&of("b", 1), &[1 << 32]).unwrap();
         assert_eq!(load("b", 0).claimant(), None, "the claimant has restarted, so its attempt is over");
         assert_eq!(load("c", 1 << 32).claimant(), None, "the claimed epoch has started");
+
         claim.release();
         assert_eq!(load("c", 0).claimant(), None);
+
         fs::remove_dir_all(&data).unwrap();
     }
 }

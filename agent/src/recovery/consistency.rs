@@ -41,9 +41,11 @@ async fn gather(cluster: &Cluster) -> BTreeMap<NodeId, Marks> {
             all.insert(id, marks);
         }
     }
+
     if let Some(status) = cluster.store.status().await {
         all.insert(cluster.me(), status.marks);
     }
+
     all
 }
 
@@ -58,6 +60,7 @@ pub async fn own(store: &Store) -> Response {
 async fn report(cluster: &Cluster, Difference { node, index }: Difference) {
     let name = cluster.roster.get(node).map_or_else(|| node.to_string(), |member| member.name);
     error!(machine = %name, index, "{}", message(&name, index));
+
     let Some(kind) = Kind::by_name("Node") else { return };
     let view = cluster.store.view();
     let Some(object) =
@@ -65,6 +68,7 @@ async fn report(cluster: &Cluster, Difference { node, index }: Difference) {
     else {
         return;
     };
+
     Report::warning(kind, &object, "StateDiffers", &message(&name, index)).send(cluster).await;
 }
 

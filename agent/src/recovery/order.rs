@@ -87,6 +87,7 @@ pub fn save(data: &Path, order: &Order) -> Result<(), OrderError> {
 pub fn execute(data: &Path, identity: &mut Identity) -> Result<(), OrderError> {
     let path = order_path(data);
     let Ok(text) = std::fs::read(&path) else { return Ok(()) };
+
     let stores = Stores::in_data_dir(data);
     let order = serde_json::from_slice::<Order>(&text);
     let is_parsed = order.is_ok();
@@ -94,6 +95,7 @@ pub fn execute(data: &Path, identity: &mut Identity) -> Result<(), OrderError> {
         Ok(order) => follow_order(data, &stores, identity, &order),
         Err(cause) => Err(IdentityError::Damaged { path: path.clone(), cause }.into()),
     };
+
     match done {
         Ok(()) => {
             let _ = std::fs::remove_file(&path);
@@ -104,15 +106,19 @@ pub fn execute(data: &Path, identity: &mut Identity) -> Result<(), OrderError> {
         }
         Err(cause) => {
             error!(%cause, "cannot start the new cluster epoch; this node stays in the old one");
+
             // Removed first, to free space on a full disk.
             let _ = std::fs::remove_dir_all(stores.next());
+
             let failure = format!("{}: {cause}", api::duration::rfc3339(clock::wall()));
             if let Err(error) = identity::write_durably(&failed_path(data), failure.as_bytes()) {
                 error!(%error, "cannot save the failure: 'skein cluster recover' will not report it");
             }
+
             let _ = std::fs::remove_file(&path);
         }
     }
+
     Ok(())
 }
 
@@ -130,19 +136,23 @@ fn follow_order(
         {
             build_next_store(stores, identity, order, *epoch, lost)?;
         }
+
         let kept = stores.move_aside(&format!("epoch-{}", number(identity.epoch)))?;
         if let Order::Follow { members, .. } = order {
             identity.known = members.clone();
             // The node starts with an empty store and waits for a snapshot.
             remove(&data.join("member").join(identity::STORE_SEEN))?;
         }
+
         Identity { epoch: order.epoch(), ..identity.clone() }.save(data)?;
         identity.epoch = order.epoch();
         info!(epoch = number(order.epoch()), ?kept, "entered a new cluster epoch; the old store is kept");
     }
+
     if leads && !stores.log().exists() {
         stores.take_next()?;
     }
+
     Ok(())
 }
 
@@ -156,10 +166,12 @@ fn build_next_store(
 ) -> Result<(), OrderError> {
     let next = stores.next();
     remove(&next)?;
+
     let old = Rescued::read(&mut FileDisk::open(&stores.log())?, &config(identity, identity.epoch))?;
     let changes = changes(&old.view(), identity, order, lost);
     identity::make_private_directory(&next)?;
     old.begin_anew(FileDisk::open(&next)?, config(identity, epoch), &changes)?;
+
     Ok(())
 }
 
@@ -177,15 +189,18 @@ fn changes(view: &View, identity: &Identity, order: &Order, lost: &[String]) -> 
         }
         plan = plan.delete(&crate::members::duplicate_members::key(&member.name));
     }
+
     for entry in view.prefix(TOKENS.as_bytes(), None) {
         plan = plan.delete(&String::from_utf8_lossy(entry.key()));
     }
+
     let audit = match order {
         Order::Lead { last, commit, at, .. } => {
             json!({"from": identity.member.name, "lost": lost, "lastTerm": last.0, "lastIndex": last.1, "commit": commit, "at": at})
         }
         Order::Follow { .. } => json!({}),
     };
+
     plan.put(&format!("{AUDIT}{}", number(order.epoch())), audit.to_string()).build()
 }
 

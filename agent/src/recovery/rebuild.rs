@@ -82,9 +82,11 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
     if others.is_empty() {
         return Err(RebuildError::Alone);
     }
+
     warn!(why, "this node's store cannot be trusted: asking to rejoin under a new identity");
     let key = new_key(&config.data)?;
     let stores = Stores::in_data_dir(&config.data);
+
     let found = stores.directory_id();
     let is_same_store = || stores.directory_id() == found;
     let welcome = match requester::ask(identity, &key, &others, why, is_same_store).await {
@@ -93,13 +95,16 @@ pub async fn rebuild(config: &Config, identity: &Identity, why: &str) -> Result<
         }
         answer => answer?,
     };
+
     let next = config.data.join(NEXT);
     let _ = fs::remove_dir_all(&next);
     welcome.save_in(&next)?;
+
     // The mark is moved aside with the store.
     mark_untrusted(&stores, why);
     finish(&config.data)?;
     info!(old = %me.node_id(), new = %welcome.member.node_id(), "rejoined the cluster under a new identity");
+
     Ok(welcome)
 }
 
@@ -109,6 +114,7 @@ fn new_key(data: &Path) -> Result<String, RebuildError> {
     if let Ok(key) = fs::read_to_string(&path) {
         return Ok(key);
     }
+
     let key = pki::new_key()?;
     identity::write_durably(&path, key.as_bytes())?;
     Ok(key)
@@ -119,30 +125,37 @@ fn new_key(data: &Path) -> Result<String, RebuildError> {
 pub fn finish(data: &Path) -> Result<(), RebuildError> {
     let next = data.join(NEXT);
     let member = data.join("member");
+
     if !next.join(identity::RECORD).exists() {
         let _ = fs::remove_dir_all(&next);
         return Ok(());
     }
+
     let aside = format!("set-aside-{}", clock::wall().as_second());
     if let Some(kept) = Stores::in_data_dir(data).move_aside(&aside)? {
         info!(kept = %kept.display(), "moved the old store aside");
     }
+
     for name in [identity::STORE_SEEN, identity::MEMBERS, KEY] {
         let _ = fs::remove_file(member.join(name));
     }
+
     // The record is written last. Until then, the next start repeats these steps.
     for name in identity::CREDENTIAL_FILES.into_iter().chain([identity::RECORD]) {
         if let Ok(bytes) = fs::read(next.join(name)) {
             identity::write_durably(&member.join(name), &bytes)?;
         }
     }
+
     fs::remove_file(next.join(identity::RECORD))
         .map_err(|cause| IdentityError::File { path: next.clone(), cause })?;
+
     // Without this sync, a power failure could restore the record, and the new store would be moved aside
     // after it has voted.
     fs::File::open(&next)
         .and_then(|directory| directory.sync_all())
         .map_err(|cause| IdentityError::File { path: next.clone(), cause })?;
+
     let _ = fs::remove_dir_all(&next);
     Ok(())
 }

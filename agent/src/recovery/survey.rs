@@ -43,10 +43,12 @@ pub async fn own(recovery: &Recovery) -> Option<Survivor> {
 pub async fn own_report_with(recovery: &Recovery, led: bool) -> Option<Survivor> {
     let cluster = &recovery.cluster;
     let status = cluster.store.status().await?;
+
     let awaits = recovery.claim.claimant();
     if led && awaits.as_ref().is_some_and(|claimant| claimant.name != cluster.name()) {
         recovery.claim.release();
     }
+
     Some(Survivor {
         name: cluster.name().into(),
         epoch: cluster.identity.epoch,
@@ -71,6 +73,7 @@ fn recoveries(view: &View) -> Vec<RecoveryRecord> {
             lost: serde_json::from_value(audit["lost"].clone()).ok()?,
         })
     };
+
     view.prefix(AUDIT.as_bytes(), None).filter_map(read).collect()
 }
 
@@ -83,6 +86,7 @@ pub fn voters(view: &View) -> Vec<Vec<String>> {
     };
     let raft = view.members();
     let sets = [&raft.voters, &raft.voters_outgoing].into_iter().filter(|set| !set.is_empty());
+
     sets.map(|set| set.iter().map(name).collect()).collect()
 }
 
@@ -126,6 +130,7 @@ pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, Sur
     let view = cluster.store.view();
     let listed = in_view(&view);
     let members: Vec<String> = listed.iter().map(|member| member.name.clone()).collect();
+
     let others = listed.iter().map(|member| member.node_id()).filter(|id| *id != cluster.me());
     let requests: Vec<_> = others
         .map(|id| {
@@ -133,6 +138,7 @@ pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, Sur
             clock::spawn(async move { mesh.request(id, Request::Survey).await })
         })
         .collect();
+
     let mut survivors = vec![own(recovery).await.ok_or(SurveyError::Stopped)?];
     for answer in requests {
         if let Ok(Ok(Response::Survey(text))) = answer.await
@@ -141,6 +147,7 @@ pub async fn survey(recovery: &Recovery, lost: &[String]) -> Result<Verdict, Sur
             survivors.push(survivor);
         }
     }
+
     let refusal = recovery.refused_epoch.lock().clone();
     match (plan(cluster.identity.epoch, &voters(&view), &members, &survivors, lost), refusal) {
         (Err(RecoverError::NewerEpoch(whose, epoch)), Some(why)) => {
@@ -164,19 +171,23 @@ pub async fn recover(recovery: &Recovery, lost: &[String], execute: bool) -> Res
     let verdict = survey(recovery, lost).await?;
     let mut answer = json!(verdict);
     answer["done"] = json!(execute);
+
     if !execute {
         return Ok(answer);
     }
+
     if verdict.best.name == cluster.name() {
         begin(recovery, &verdict).await?;
         return Ok(answer);
     }
+
     let best = cluster.roster.by_name(&verdict.best.name).map(|member| member.node_id());
     let order = Request::Recover { lost: lost.to_vec() };
     let response = match best {
         Some(best) => cluster.mesh.request_for(best, order, timing::RECOVERY_ORDER.get()).await,
         None => Ok(Response::Refused("the node is not a cluster member".into())),
     };
+
     match response {
         Ok(Response::Done) => Ok(answer),
         Ok(Response::Refused(why)) => Err(SurveyError::OrderRejected(verdict.best.name, why)),
@@ -206,6 +217,7 @@ async fn begin(recovery: &Recovery, verdict: &Verdict) -> Result<(), SurveyError
     let cluster = &recovery.cluster;
     let epoch = super::next_epoch(cluster.identity.epoch, clock::random_u64());
     Stores::in_data_dir(&cluster.config.data).check_space_for_another()?;
+
     // These claimants were declared lost, or their attempts failed.
     let claimants = verdict.survivors.iter().filter_map(|survivor| survivor.awaits.as_ref());
     let instead_of: Vec<u64> = claimants.map(|claimant| claimant.epoch).collect();
@@ -213,6 +225,7 @@ async fn begin(recovery: &Recovery, verdict: &Verdict) -> Result<(), SurveyError
     let guard = ClaimGuard::take(&recovery.claim, &own, &instead_of)?;
     claim_on_survivors(cluster, verdict, epoch, &instead_of).await?;
     tracing::warn!(lost = ?verdict.lost, unconfirmed = verdict.unconfirmed, "recovering the cluster from this node's log");
+
     let order = Order::Lead {
         epoch,
         lost: verdict.lost.clone(),
@@ -220,13 +233,16 @@ async fn begin(recovery: &Recovery, verdict: &Verdict) -> Result<(), SurveyError
         commit: verdict.best.commit,
         at: api::duration::rfc3339(clock::wall()),
     };
+
     if recovery.leaving_epoch.swap(true, Ordering::SeqCst) {
         return Err(SurveyError::AlreadyJoining);
     }
+
     if let Err(error) = order::save(&cluster.config.data, &order) {
         recovery.leaving_epoch.store(false, Ordering::SeqCst);
         return Err(error.into());
     }
+
     guard.keep();
     restart_soon(|| {});
     Ok(())
@@ -253,9 +269,11 @@ async fn claim_on_survivors(
                     None => Err("the node is not a cluster member".into()),
                 }
             });
+
             (name, answer)
         })
         .collect();
+
     for (name, answer) in requests {
         let why = match answer.await {
             Ok(Ok(Response::Done)) => continue,
@@ -263,8 +281,10 @@ async fn claim_on_survivors(
             Ok(Ok(_)) => "the node sent an invalid response".into(),
             Err(error) => error.to_string(),
         };
+
         return Err(SurveyError::Unconfirmed(name, own.into(), why));
     }
+
     Ok(())
 }
 
@@ -279,6 +299,7 @@ pub fn accept_claim(recovery: &Recovery, from: NodeId, epoch: u64, instead_of: &
     if recovery.leaving_epoch.load(Ordering::SeqCst) {
         return Response::Refused("the node is about to join a different new cluster epoch".into());
     }
+
     match recovery.claim.take(&Claimant { name: member.name, epoch }, instead_of) {
         Ok(()) => Response::Done,
         Err(error) => Response::Refused(error.to_string()),

@@ -51,6 +51,7 @@ impl Remote {
         if parts.iter().any(|part| matches!(part.as_str(), "" | "." | "..") || part.contains('/')) {
             return None;
         }
+
         let [group, version, rest @ ..] = parts.as_slice() else { return None };
         let is_watch = rest.len() > 1 && rest[0] == "watch";
         let (namespace, rest) = match &rest[usize::from(is_watch)..] {
@@ -59,6 +60,7 @@ impl Remote {
             }
             rest => (String::new(), rest),
         };
+
         let [resource, name, subresource] =
             [0, 1, 2].map(|index| rest.get(index).cloned().unwrap_or_default());
         Some(Remote {
@@ -117,6 +119,7 @@ pub async fn answer(
     let Some(service) = find(objects, &view, remote) else {
         return http::refuse(request, ApiError::NoSuchPath).await;
     };
+
     let peer = peer(&service, credential);
     let unavailable = |why: &dyn std::fmt::Display| {
         ApiError::Unavailable(format!("the server of APIService {} is unavailable: {why}", service.name()))
@@ -126,10 +129,12 @@ pub async fn answer(
         Ok(stream) => stream,
         Err(why) => return http::refuse(request, unavailable(&why)).await,
     };
+
     // Over HTTP/2, the URI has a scheme and an authority.
     *request.uri_mut() = request.uri().path_and_query().cloned().map(Into::into).unwrap_or_default();
     *request.version_mut() = Version::HTTP_11;
     set_user(request.headers_mut(), user)?;
+
     let host = HeaderValue::try_from(peer.place.authority()).map_err(|error| unavailable(&error))?;
     request.headers_mut().insert(HOST, host);
     relay(stream, request).await.map_err(|error| unavailable(&error))
@@ -140,6 +145,7 @@ async fn relay(stream: TlsStream<TcpStream>, mut request: Request<Incoming>) -> 
     let ours = request.headers().contains_key(UPGRADE).then(|| hyper::upgrade::on(&mut request));
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     spawn(connection.with_upgrades());
+
     let mut answer = sender.send_request(request).await?;
     if let (Some(ours), StatusCode::SWITCHING_PROTOCOLS) = (ours, answer.status()) {
         let theirs = hyper::upgrade::on(&mut answer);
@@ -153,6 +159,7 @@ async fn relay(stream: TlsStream<TcpStream>, mut request: Request<Incoming>) -> 
         answer.headers_mut().remove(CONNECTION);
         answer.headers_mut().remove(TRANSFER_ENCODING);
     }
+
     Ok(answer.map(|body| body.map_err(std::io::Error::other).boxed()))
 }
 
@@ -163,16 +170,20 @@ fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
         ["x-remote-", "impersonate-", "proxy-"].iter().any(|prefix| name.starts_with(prefix))
             || matches!(name.as_str(), "authorization" | "connection" | "keep-alive" | "te")
     };
+
     for name in headers.keys().filter(is_private).cloned().collect::<Vec<_>>() {
         headers.remove(name);
     }
+
     if headers.contains_key(UPGRADE) {
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     }
+
     let uid = Some(&user.uid).filter(|uid| !uid.is_empty());
     let mut fields = vec![("user".to_string(), &user.name)];
     fields.extend(uid.map(|uid| ("uid".into(), uid)));
     fields.extend(user.groups.iter().map(|group| ("group".into(), group)));
+
     for (key, values) in &user.extra {
         let escape = |byte: u8| match byte {
             b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' => char::from(byte).to_string(),
@@ -181,6 +192,7 @@ fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
         let name = format!("extra-{}", key.bytes().map(escape).collect::<String>());
         fields.extend(values.iter().map(|value| (name.clone(), value)));
     }
+
     for (name, value) in fields {
         // HTTP drops the spaces around a value, which would turn one name into another.
         let encoded = HeaderValue::from_bytes(value.as_bytes()).ok().filter(|_| value.trim() == value);
@@ -189,8 +201,10 @@ fn set_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
                 "the user's {name} {value:?} cannot be sent in an HTTP header"
             )));
         };
+
         headers.append(name, encoded);
     }
+
     Ok(())
 }
 
@@ -207,6 +221,7 @@ mod tests {
         assert_eq!(parts("/apis/a.test/v1").unwrap(), ",,,");
         assert_eq!(parts("/apis/a.test/v1/namespaces/n/things/t/status").unwrap(), "n,things,t,status");
         assert_eq!(parts("/apis/a.test/v1/watch/things").unwrap(), ",things,,");
+
         for path in
             ["/apis/a.test/v1/namespaces/n/../m/things", "/apis/a.test/v1//things", "/apis/a.test/v1/a%2Fb"]
         {

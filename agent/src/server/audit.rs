@@ -91,6 +91,7 @@ impl Entry {
             ("namespace", namespace),
             ("name", name),
         ];
+
         let fields = fields.into_iter().filter(|(_, value)| !value.is_empty());
         self.described = Some((short(verb).into(), fields.map(|(key, value)| (key, short(value))).collect()));
     }
@@ -101,11 +102,13 @@ impl Entry {
             // The rest belongs to the proxied server.
             return super::proxy::split(path).0.into();
         }
+
         let query = Query::parse(self.uri.query());
         let logged = PARAMETERS
             .iter()
             .chain(&["command"])
             .filter_map(|name| Some(format!("{name}={}", query.get(name)?)));
+
         // Of a command, only the program.
         let logged = logged.map(|pair| pair.split(' ').next().unwrap_or("").to_string());
         format!("{path}?{}", logged.collect::<Vec<_>>().join("&")).trim_end_matches('?').into()
@@ -114,6 +117,7 @@ impl Entry {
     fn event(&mut self) -> Value {
         let (verb, mut object) =
             self.described.take().unwrap_or_else(|| (short(self.method.as_str()).to_lowercase(), json!({})));
+
         let is_proxy = object["subresource"] == "proxy" || self.uri.path().contains("/proxy/");
         let mut event = json!({
             "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "auditID": clock::uuid(),
@@ -122,6 +126,7 @@ impl Entry {
             "user": self.user.as_ref().map_or(json!({}), User::info),
             "requestReceivedTimestamp": format!("{:.6}", self.received), "stageTimestamp": format!("{:.6}", clock::wall()),
         });
+
         let mut annotations = None;
         if let Some(notes) = self.caller.as_ref().map(|caller| caller.notes()) {
             for name in notes.created.iter() {
@@ -129,6 +134,7 @@ impl Entry {
             }
             annotations = (!notes.annotations.is_empty()).then(|| json!(notes.annotations));
         }
+
         let agent =
             self.user_agent.as_ref().map(|agent| json!(short(&String::from_utf8_lossy(agent.as_bytes()))));
         for (field, value) in [
@@ -146,6 +152,7 @@ impl Entry {
                 event[field] = value;
             }
         }
+
         event
     }
 }

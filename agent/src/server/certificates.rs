@@ -61,10 +61,12 @@ impl Authenticated {
                 tokio::time::sleep(Duration::from_secs(left_s.clamp(1, CLOCK_CHECK_S).unsigned_abs())).await;
             }
         };
+
         tokio::select! {
             () = expired => {}
             () = self.certificate.until_revoked(store) => {}
         }
+
         self.is_revoked.store(true, Relaxed);
     }
 }
@@ -75,11 +77,13 @@ impl Certificates {
         let read = |error: &dyn std::fmt::Display| PkiError::Read(error.to_string());
         let mut roots = RootCertStore::empty();
         roots.add(pki::certificate_der(ca_certificate)?).map_err(|error| read(&error))?;
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .allow_unauthenticated()
             .build()
             .map_err(|error| read(&error))?;
+
         Ok(Certificates(verifier))
     }
 
@@ -89,10 +93,12 @@ impl Certificates {
         let since = u64::try_from(now.as_second()).ok()?;
         let now = UnixTime::since_unix_epoch(Duration::from_secs(since));
         self.0.verify_client_cert(own, others, now).ok()?;
+
         let (name, groups) = pki::subject(own).ok()?;
         let (_, until_s) = pki::validity(own).ok()?;
         let user = User { name, groups, ..User::default() };
         let certificate = Certificate { fingerprint: pki::fingerprint(own), subject: user.clone() };
+
         Some(Authenticated { user, until_s, certificate, is_revoked: Arc::default() })
     }
 }

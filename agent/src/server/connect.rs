@@ -28,10 +28,12 @@ pub async fn check(
     if let Some(caller) = objects.caller.as_ref().filter(|_| objects.store.leader().is_some()) {
         caller.authorizer.catch_up().await;
     }
+
     let model = objects.model(resource.kind).await?;
     let namespace = resource.namespace.as_deref().unwrap_or("");
     let view = objects.store.view();
     let name = resource.name.as_deref().unwrap_or("");
+
     objects
         .admission(&model, operation, namespace, WriteOptions { dry_run, ..WriteOptions::default() })
         .check_options(&view, name, body)
@@ -55,15 +57,18 @@ fn options(resource: &Resource, uri: &Uri) -> Option<Value> {
         }
         _ => return None,
     };
+
     if matches!(subresource, "exec" | "attach") {
         for stream in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|stream| query.is_true(stream))
         {
             options[stream] = true.into();
         }
+
         for container in query.get("container") {
             options["container"] = container.into();
         }
     }
+
     options["apiVersion"] = "v1".into();
     options["kind"] = format!("{}{name}Options", resource.kind.kind).into();
     Some(options)

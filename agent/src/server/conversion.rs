@@ -30,8 +30,10 @@ pub async fn answer(
         // Lists and watches convert each object as they send it.
         return resources::answer(objects, resource, accept, request).await;
     }
+
     let asked = resource.kind;
     let write = Write::of(objects, &resource, &request);
+
     let resource = Resource { kind: newer, ..resource };
     let name = resource.name.as_deref();
     let method = request.method().clone();
@@ -53,6 +55,7 @@ pub async fn answer(
         }
         _ => return http::refuse(request, ApiError::MethodNotAllowed).await,
     };
+
     Ok(http::with_warnings(http::json(code, &older::aged(written.object.0)), &written.warnings))
 }
 
@@ -93,6 +96,7 @@ async fn change(
     let media = http::content_type(&request);
     let format =
         (request.method() == Method::PATCH).then(|| PatchFormat::from_media_type(&media)).transpose()?;
+
     let bytes = http::body(request).await?;
     let media = if format.is_some() { "application/json" } else { &media };
     let body = Document::from_body(media, &bytes)?;
@@ -103,12 +107,15 @@ async fn change(
             value = older::aged(current.0.clone());
             patch::apply(asked, name, format, &body.value, &mut value)?;
         }
+
         let value = older::renewed(asked, value, Some(&current.0))?;
         let document = body.with_value(value);
         let (object, found) = decoded(resource.kind, document, options.field_validation)?;
         warnings = found;
+
         Ok(object)
     };
+
     let object = objects.change(target(resource, name), options, make).await?;
     Ok(Written { object, warnings })
 }

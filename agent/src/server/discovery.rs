@@ -25,6 +25,7 @@ pub fn route(objects: &Objects, path: &str) -> Result<Route, ApiError> {
     if let Some(remote) = aggregation::route(objects, path) {
         return Ok(Route::Aggregated(remote));
     }
+
     path::parse(path, &|group, version, plural| {
         objects.catalog.resolve(&objects.store.view(), group, version, plural)
     })
@@ -48,6 +49,7 @@ async fn newest(objects: &Objects) -> View {
     let has_leader = objects.store.leader().is_some();
     let confirmed =
         async { if has_leader { objects.view(Freshness::Linearizable).await.ok() } else { None } };
+
     tokio::time::timeout(LEADER_TIMEOUT, confirmed)
         .await
         .ok()
@@ -79,6 +81,7 @@ pub async fn answer(objects: &Objects, credential: &Credential, route: Route, ac
         Route::OpenApi(path) => return open_api(path, all).await,
         _ => None,
     };
+
     document.map(|document| http::json(200, &document)).ok_or(ApiError::NoSuchPath)
 }
 
@@ -89,6 +92,7 @@ async fn open_api(path: String, all: Vec<Arc<Definition>>) -> Reply {
     if members.is_empty() {
         return openapi::v3(&path).map(|document| http::json(200, document)).ok_or(ApiError::NoSuchPath);
     }
+
     catalog::compute(move || {
         let custom = members.iter().filter_map(|(kind, entry)| Some((*kind, decode_object(entry).ok()?)));
         Ok(http::text(200, "application/json", openapi::v3_with(&path, custom)))

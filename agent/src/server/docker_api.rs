@@ -210,6 +210,7 @@ pub(crate) async fn answer(
             if !matches!(*request.method(), Method::GET | Method::HEAD) || path.ends_with("/archive") {
                 entry.describe(&Attributes::url(&request.method().as_str().to_lowercase(), &path));
             }
+
             entry.user = Some(user.clone());
             let caller = Arc::new(Caller::new(user, server.authorizer.clone()));
             let call =
@@ -217,14 +218,17 @@ pub(crate) async fn answer(
             let outcome = Box::pin(route(&call, &path, request)).await;
             entry.code =
                 Some(outcome.as_ref().map_or_else(|failure| failure.0, |answer| answer.status().as_u16()));
+
             outcome
         }
     };
+
     let mut answer =
         outcome.unwrap_or_else(|Failure(code, message)| http::json(code, &json!({"message": message})));
     for (name, value) in [("api-version", VERSION), ("ostype", "linux"), ("docker-experimental", "false")] {
         answer.headers_mut().insert(name, HeaderValue::from_static(value));
     }
+
     answer
 }
 
@@ -236,6 +240,7 @@ fn segments(path: &str) -> Outcome<Vec<String>> {
     else {
         return Ok(parts);
     };
+
     match version.strip_prefix("1.").and_then(|minor| minor.parse().ok()) {
         Some(minor) if VERSIONS.contains(&minor) => Ok(parts.split_off(1)),
         Some(minor) if minor < *VERSIONS.start() => Err(invalid(format!(

@@ -23,14 +23,17 @@ pub async fn answer(objects: &Objects, resource: &Resource, request: Request<Inc
     let eviction = Document::from_body(&media, &http::body(request).await?)?.value;
     let name = resource.name.as_deref().unwrap_or_default();
     let said = eviction["metadata"]["name"].as_str().unwrap_or_default();
+
     // Some clients omit the fields that the path already has.
     let is_other = eviction["kind"].as_str().is_some_and(|kind| kind != "Eviction");
     if is_other || (!said.is_empty() && said != name) {
         return Err(ApiError::BadRequest(format!("this path requires an Eviction for the pod \"{name}\"")));
     }
+
     let mut options = DeleteOptions::from_body(&eviction["deleteOptions"]);
     options.dry_run = is_dry_deletion(&query, &eviction["deleteOptions"])?;
     options.evicts = true;
+
     let mut body = Object(eviction.clone());
     body.set(&["apiVersion"], "policy/v1".into());
     body.set(&["kind"], "Eviction".into());
@@ -38,6 +41,7 @@ pub async fn answer(objects: &Objects, resource: &Resource, request: Request<Inc
     body.edit_meta().namespace().set(target(resource, name).namespace);
     connect::check(objects, resource, Operation::Create, body.0, options.dry_run).await?;
     objects.delete(target(resource, name), &options).await?;
+
     let status =
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     Ok(http::json(201, &status))

@@ -74,8 +74,10 @@ impl Accept {
                 ("application/json" | "application/*" | "*/*", None) => {}
                 _ => continue,
             }
+
             return accept;
         }
+
         accept.impossible = !text.contains("text/plain");
         accept
     }
@@ -190,6 +192,7 @@ pub fn with_warnings(mut answer: Answer, warnings: &[String]) -> Answer {
             answer.headers_mut().append(HeaderName::from_static("warning"), value);
         }
     }
+
     answer
 }
 
@@ -222,10 +225,12 @@ pub(super) async fn body_without(silence: Duration, request: Request<Incoming>) 
             }
         }
     }
+
     // A client that waits for 100 Continue will not send a body now.
     if !(waits && bytes.is_empty()) {
         drain(body).await;
     }
+
     Err(ApiError::TooLarge { limit: BODY_LIMIT })
 }
 
@@ -270,9 +275,11 @@ mod tests {
     fn the_first_form_that_can_be_served_wins() {
         let kubectl = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
         assert!(Accept::parse(kubectl).table);
+
         let describe = "application/vnd.kubernetes.protobuf,application/json";
         assert_eq!(Accept::parse(describe), Accept::default());
         assert!(Accept::parse("application/vnd.kubernetes.protobuf").impossible);
+
         let discovery = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
         assert!(Accept::parse(discovery).aggregated);
     }

@@ -19,6 +19,7 @@ pub fn take(headers: &mut HeaderMap) -> Result<Option<User>, ApiError> {
             headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
         let values: Vec<String> = values.collect();
         headers.remove(name);
+
         match (&name.as_str()[PREFIX.len()..], values.as_slice()) {
             ("user", [name]) => user.name.clone_from(name),
             ("uid", [uid]) => user.uid.clone_from(uid),
@@ -31,6 +32,7 @@ pub fn take(headers: &mut HeaderMap) -> Result<Option<User>, ApiError> {
             },
         }
     }
+
     match user.name.is_empty() {
         true if user == User::default() => Ok(None),
         true => Err(ApiError::BadRequest("impersonation needs a user name: add --as".into())),
@@ -47,6 +49,7 @@ pub fn permissions(user: &User) -> Vec<Attributes<'_>> {
     }];
     all.extend(user.groups.iter().map(|group| of("", "groups", group)));
     all.extend((!user.uid.is_empty()).then(|| of(AUTHENTICATION, "uids", &user.uid)));
+
     for (key, values) in &user.extra {
         all.extend(
             values
@@ -54,6 +57,7 @@ pub fn permissions(user: &User) -> Vec<Attributes<'_>> {
                 .map(|value| Attributes { subresource: key, ..of(AUTHENTICATION, "userextras", value) }),
         );
     }
+
     all
 }
 
@@ -62,6 +66,7 @@ pub fn completed(mut user: User) -> User {
     if let Some((namespace, name)) = user.as_service_account().filter(|_| user.groups.is_empty()) {
         user.groups = User::service_account(namespace, name).groups;
     }
+
     let is_anonymous = user.name == "system:anonymous" || user.is_in(UNAUTHENTICATED);
     user.with_group(if is_anonymous { UNAUTHENTICATED } else { AUTHENTICATED })
 }
@@ -85,6 +90,7 @@ mod tests {
             ("impersonate-uid", "7"),
             ("impersonate-extra-a%2fb", "c"),
         ];
+
         let user = taken(&headers).unwrap().unwrap();
         let needed = permissions(&user)
             .into_iter()
@@ -92,6 +98,7 @@ mod tests {
         let expected =
             ["serviceaccounts a bot", "groups  x", "groups  system:masters", "uids  7", "userextras/a/b  c"];
         assert_eq!(needed.collect::<Vec<_>>(), expected);
+
         let groups = completed(taken(&headers[..1]).unwrap().unwrap()).groups;
         assert_eq!(groups, ["system:serviceaccounts", "system:serviceaccounts:a", AUTHENTICATED]);
     }

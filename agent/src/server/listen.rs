@@ -183,6 +183,7 @@ pub fn https(
         tls(&certificates, credential, options.store.is_some()).map_err(|error| failed(&error))?,
     ));
     info!(address = listener.local_addr().ok().map(tracing::field::display), "HTTPS server is listening");
+
     let max_unauthenticated = Arc::new(Semaphore::new(options.max_unauthenticated));
     let clients = Clients::default();
     spawn(async move {
@@ -192,20 +193,25 @@ pub fn https(
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+
             let _ = stream.set_nodelay(true);
             enable_keep_alive(&stream);
+
             let unread = (options.store.is_none() && are_limited()).then_some(UNREAD);
             if let Some(unread) = unread {
                 let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &(unread.as_millis() as u32));
             }
+
             // Without shedding, a wait for a slot here would hold up clients that have a certificate.
             let slot = if are_limited() { clients.slot(&max_unauthenticated, peer.ip()).await } else { None };
             if are_limited() && slot.is_none() {
                 debug!(%peer, "too many unauthenticated connections");
                 continue;
             }
+
             let (stream, entry) = clients.track(stream, peer.ip());
             let mut session = Session { requests: stream.requests(), unread, ..Session::default() };
+
             let max_unauthenticated = max_unauthenticated.clone();
             let acceptor = acceptor.clone();
             let certificates = certificates.clone();
@@ -223,15 +229,19 @@ pub fn https(
                             connection.is_unconfirmed =
                                 proved.is_none() && options.credentials.leader().is_none();
                         }
+
                         let slot = slot.or_else(|| max_unauthenticated.try_acquire_owned().ok());
                         if proved.is_none() && slot.is_none() {
                             return debug!(%peer, "too many unauthenticated connections");
                         }
+
                         // A client with a certificate needs no slot after the handshake, and is never shed.
                         session.slot = proved.is_none().then_some(Box::new((slot, entry)));
+
                         let tls = stream.get_ref().1;
                         session.connection.peer = Some(peer.ip());
                         session.connection.has_certificate = tls.peer_certificates().is_some();
+
                         let is_store_stream = tls.alpn_protocol() == Some(protocol::ALPN);
                         let stream = Closable::until(stream, lapse(proved.clone(), options.credentials));
                         match options.store.filter(|_| is_store_stream) {
@@ -250,6 +260,7 @@ pub fn https(
             });
         }
     });
+
     Ok(())
 }
 
@@ -288,6 +299,7 @@ fn tls(
         .with_cert_resolver(Arc::new(credential.clone()));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     config.alpn_protocols.extend(with_store.then(|| protocol::ALPN.to_vec()));
+
     Ok(config)
 }
 
@@ -303,6 +315,7 @@ pub async fn claim(socket: &Path) -> Result<File, ListenError> {
             Err(TryLockError::Error(cause)) => return Err(failed(cause)),
         }
     }
+
     Err(ListenError::Another(socket.display().to_string()))
 }
 
@@ -312,16 +325,19 @@ pub fn unix(path: &Path, handler: Handler) -> Result<(), ListenError> {
     let _ = std::fs::remove_file(path);
     let listener = UnixListener::bind(path).map_err(failed)?;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(failed)?;
+
     spawn(async move {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+
             let root = stream.peer_cred().is_ok_and(|peer| peer.uid() == 0);
             spawn(serve(stream, move || root.then(User::root), handler.clone(), Session::default()));
         }
     });
+
     Ok(())
 }
 
@@ -344,6 +360,7 @@ async fn serve_proved<S>(
             std::future::pending::<()>().await;
         }
     };
+
     tokio::select! {
         () = serve(stream, move || proved.as_ref()?.current_user(), handler, session) => {}
         // The timeout needs no response: the client has had one, or has sent nothing.
@@ -361,6 +378,7 @@ where
     let is_known = user().is_some();
     let mut is_closing = false;
     let mut seen = 0;
+
     let counted = requests.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(connection.clone());
@@ -368,6 +386,7 @@ where
         let answer = handler(user(), request);
         async move { Ok::<_, Infallible>(in_flight.until_end_of(answer.await)) }
     });
+
     let mut builder = Builder::new(Streams { unread });
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE);
     builder
@@ -375,6 +394,7 @@ where
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+
     let mut connection =
         std::pin::pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     loop {

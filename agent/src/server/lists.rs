@@ -39,10 +39,12 @@ struct Writing {
 pub async fn answer(form: Form, reading: PageReader) -> Reply {
     let before = form.head(reading.model());
     let mut writing = Writing { form, reading, before };
+
     let (mut next_chunk, mut has_more) = writing.next_chunk().await?;
     if !has_more {
         return Ok(http::text(200, "application/json", next_chunk));
     }
+
     let (sender, body) = http::chunks(QUEUED_CHUNKS);
     spawn(async move {
         loop {
@@ -50,12 +52,14 @@ pub async fn answer(form: Form, reading: PageReader) -> Reply {
             if !has_more || !matches!(sent, Ok(Ok(()))) {
                 return;
             }
+
             (next_chunk, has_more) = match writing.next_chunk().await {
                 Ok(next) => next,
                 Err(error) => return debug!(%error, "a list response was interrupted"),
             };
         }
     });
+
     Ok(http::stream("application/json", body.boxed()))
 }
 
@@ -75,14 +79,17 @@ impl Writing {
                 has_more
             }
         };
+
         if !text.is_empty() && self.before != "," {
             text.splice(..1, std::mem::replace(&mut self.before, ",".into()).into_bytes());
         }
+
         if !has_more {
             let begin = if self.before == "," { "" } else { &self.before };
             let end = format!("{begin}],\"metadata\":{}}}\n", self.reading.metadata()?);
             text.extend(end.into_bytes());
         }
+
         Ok((text, has_more))
     }
 }
@@ -100,6 +107,7 @@ impl Form {
                 ("meta.k8s.io/v1".into(), "Table".into(), format!("\"columnDefinitions\":{columns},\"rows\""))
             }
         };
+
         format!("{{\"kind\":{},\"apiVersion\":\"{version}\",{items}:[", json!(name))
     }
 
@@ -142,6 +150,7 @@ mod tests {
                 (keys::object(kind, "default", &name), map.to_string().into_bytes())
             })
             .collect();
+
         let selection = Selection {
             model: Model::builtin(kind),
             namespace: None,
@@ -149,15 +158,18 @@ mod tests {
             fields: FieldSelector::parse(kind, "").unwrap(),
             opener: Default::default(),
         };
+
         let reading = PageReader::begin(crate::testing::view(&entries), selection, limit, token).unwrap();
         let before = form.head(reading.model());
         let mut writing = Writing { form, reading, before };
+
         let mut text = Vec::new();
         let mut longest = 0;
         loop {
             let (next_chunk, has_more) = writing.next_chunk().await.unwrap();
             longest = longest.max(next_chunk.len());
             text.extend(next_chunk);
+
             if !has_more {
                 return (serde_json::from_slice(&text).unwrap(), longest);
             }
@@ -168,12 +180,15 @@ mod tests {
     async fn a_long_list_is_sent_in_short_chunks_that_form_one_document() {
         let (list, longest) = written(4_000, Form::Whole, "", 0, None).await;
         assert_eq!((list["kind"].as_str(), list["apiVersion"].as_str()), (Some("ConfigMapList"), Some("v1")));
+
         let items = list["items"].as_array().unwrap();
         assert_eq!((items.len(), &items[3_999]["metadata"]["name"]), (4_000, &json!("m03999")));
         assert!(items[0]["kind"].is_null() && list["metadata"]["continue"].is_null());
         assert!(longest < 2 * CHUNK_BYTES, "{longest}");
+
         let table = || Form::Table { now: Timestamp::UNIX_EPOCH, include: tables::Include::None };
         assert_eq!(written(3, table(), "", 0, None).await.0["rows"].as_array().map(Vec::len), Some(3));
+
         // More objects are scanned than one chunk allows.
         assert_eq!(
             written(4_000, Form::Metadata, "n=3999", 0, None).await.0["items"].as_array().map(Vec::len),
@@ -186,6 +201,7 @@ mod tests {
     async fn pages_are_consecutive_and_report_the_remaining_count() {
         let (first, _) = written(300, Form::Whole, "", 200, None).await;
         assert_eq!(first["metadata"]["remainingItemCount"], 100);
+
         let token = first["metadata"]["continue"].as_str();
         let (last, _) = written(300, Form::Whole, "", 200, token).await;
         assert_eq!(

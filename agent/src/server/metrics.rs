@@ -43,8 +43,10 @@ pub async fn answer(
     if request.method() != Method::GET || query.is_true("watch") {
         return http::refuse(request, ApiError::MethodNotAllowed).await;
     }
+
     let kind = asked.kind;
     let source = Resource { kind: if kind.namespaced { Pod::KIND } else { Node::KIND }, ..asked };
+
     let mut sources = Vec::new();
     if let Some(name) = &source.name {
         sources.push(objects.get(resources::target(&source, name), Freshness::Any).await?);
@@ -52,11 +54,13 @@ pub async fn answer(
         let selection = resources::selection(objects, &source, &query).await?;
         sources = PageReader::begin(objects.view(Freshness::Any).await?, selection, 0, None)?.rest().await?;
     }
+
     let node_of = |object: &Object| {
         if kind.namespaced { Pod::of(object).spec().node_name().into() } else { object.name().into() }
     };
     let nodes = monitor.usage_of(sources.iter().map(node_of).collect::<Vec<String>>()).await;
     let mut items = sources.iter().filter_map(|object| item(kind, object, nodes.get(&node_of(object))?));
+
     let body = match source.name {
         Some(name) => items.next().ok_or(ApiError::NotFound { resource: kind.resource(), name })?.0,
         None => {
@@ -64,6 +68,7 @@ pub async fn answer(
             json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": {}, "items": items})
         }
     };
+
     Ok(http::json(200, &body))
 }
 
@@ -74,6 +79,7 @@ fn item(kind: &api::Kind, source: &Object, node: &NodeUsage) -> Option<Object> {
         "kind": kind.kind, "apiVersion": kind.api_version(), "timestamp": time, "window": format!("{}ms", node.window_ms),
         "metadata": {"name": source.name(), "labels": source.labels(), "creationTimestamp": time},
     }));
+
     if kind.namespaced {
         let containers = node.pods.get(source.uid())?.containers.iter();
         item.0["containers"] =
@@ -82,5 +88,6 @@ fn item(kind: &api::Kind, source: &Object, node: &NodeUsage) -> Option<Object> {
     } else {
         item.0["usage"] = usage(node.used);
     }
+
     Some(item)
 }

@@ -65,9 +65,11 @@ fn given(headers: &HeaderMap) -> Option<(String, String)> {
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;
     }
+
     let decoded = base64::engine::general_purpose::STANDARD.decode(rest.trim()).ok()?;
     let text = String::from_utf8(decoded).ok()?;
     let (name, password) = text.split_once(':')?;
+
     (!name.is_empty()).then(|| (name.into(), password.into()))
 }
 
@@ -85,6 +87,7 @@ impl Passwords {
     pub async fn user(&self, view: &View, headers: &HeaderMap) -> Result<Option<User>, BadCredentials> {
         let Some((name, password)) = given(headers) else { return Ok(None) };
         let stored = find(view, &name);
+
         let hash = stored.as_ref().map_or("", |user| user.text("/spec/passwordHash")).to_string();
         let key: [u8; 32] = Sha256::digest(format!("{name}\0{password}\0{hash}")).into();
         if !self.was_right(&key) {
@@ -96,13 +99,16 @@ impl Passwords {
                 })
                 .await
                 .unwrap_or(false);
+
             if !right {
                 return Err(BadCredentials);
             }
+
             let mut known = self.right.lock();
             known.retain(|_, until| *until > clock::millis());
             known.insert(key, clock::millis() + TRUSTED_MS);
         }
+
         Ok(Some(with_role(User::remote(&name, false), stored)))
     }
 
@@ -160,6 +166,7 @@ fn may(user: Option<&User>, repository: &str, record: Option<&Object>, right: Pe
         user.is_some_and(|user| names.iter().any(|name| name == user.name.as_str()))
     };
     let is_public = record.is_some_and(|record| record.0["spec"]["public"] == true);
+
     user.is_some_and(|user| owns(user, repository))
         || is_listed("/spec/writers")
         || (right == Permission::Read && (is_public || is_listed("/spec/readers")))
@@ -196,6 +203,7 @@ mod tests {
             let headers = HeaderMap::from_iter([(AUTHORIZATION, format!("Basic {basic}").parse().unwrap())]);
             Passwords::default().user(&view, &headers).await
         };
+
         let user = log_in(&hash("secret").unwrap(), "secret").await.unwrap().unwrap();
         assert!(owns(&user, "nginx") && !user.is_admin());
         assert_eq!(
@@ -229,6 +237,7 @@ mod tests {
                 && !can("bob", Permission::Write)
                 && !can("mallory", Permission::Read)
         );
+
         let public = Object(json!({"spec": {"public": true}}));
         assert!(may(None, "jane/app", Some(&public), Permission::Read));
         assert!(

@@ -77,9 +77,11 @@ fn resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -> Resu
         [plural] => (None, *plural),
         _ => (None, ""),
     };
+
     if let Some(kind) = reviews.find(|kind| kind.plural == plural && kind.namespaced == within.is_some()) {
         return Ok(Route::Review(kind, within.unwrap_or("").into()));
     }
+
     // `namespaces/NS/status` is a subresource of a namespace, `namespaces/NS/pods` a collection within it.
     let (namespace, rest) = match rest {
         ["namespaces", namespace, tail @ ..]
@@ -89,11 +91,13 @@ fn resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -> Resu
         }
         other => (None, other),
     };
+
     let (plural, tail) = rest.split_first().ok_or(ApiError::NoSuchPath)?;
     let kind = kinds(group, version, plural).ok_or(ApiError::NoSuchPath)?;
     if namespace.is_some() && !kind.namespaced {
         return Err(ApiError::NoSuchPath);
     }
+
     let (name, subresource) = match tail {
         [] => (None, None),
         [name] => (Some(*name), None),
@@ -102,9 +106,11 @@ fn resource(group: &str, version: &str, rest: &[&str], kinds: Kinds<'_>) -> Resu
         [name, "proxy", ..] if kind.subresources.contains(&"proxy") => (Some(*name), Some("proxy")),
         _ => return Err(ApiError::NoSuchPath),
     };
+
     if kind.namespaced && namespace.is_none() && name.is_some() {
         return Err(ApiError::NoSuchPath);
     }
+
     let route = if METRICS.contains(kind) { Route::Metrics } else { Route::Resource };
     Ok(route(Resource {
         kind,
@@ -144,6 +150,7 @@ pub(super) fn unescape(text: &str) -> String {
             }
         }
     }
+
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
@@ -213,6 +220,7 @@ mod tests {
         assert_eq!(named("/api/v1/namespaces/a"), "Namespace - a -");
         assert_eq!(named("/api/v1/namespaces/a/status"), "Namespace - a status");
         assert_eq!(named("/apis/apps/v1/namespaces/a/deployments/b/scale"), "Deployment a b scale");
+
         for bad in [
             "/api/v1/namespaces/a/nodes",
             "/api/v1/pods/b",

@@ -204,9 +204,11 @@ async fn answer(
             return ports::serve(&peers.runtime, &uid, port, send, receive).await;
         }
     };
+
     if let Err(error) = wire::write_frame(&mut send, &response).await {
         debug!(%from, %error, "cannot send the response to a mesh request");
     }
+
     let _ = send.finish();
 }
 
@@ -218,6 +220,7 @@ async fn propose(cluster: &Cluster, from: NodeId, bytes: &[u8]) -> Response {
     let Ok(command) = wire::decode::<Command>(bytes) else {
         return Response::Refused("invalid command".into());
     };
+
     // Only sessions and transactions may be forwarded. All other commands come from the leader itself.
     if !matches!(
         command,
@@ -225,11 +228,13 @@ async fn propose(cluster: &Cluster, from: NodeId, bytes: &[u8]) -> Response {
     ) {
         return Response::Refused("this command is not accepted from other nodes".into());
     }
+
     if let Command::Transact { transaction, .. } = &command
         && !may_forward(Some(&sender), transaction)
     {
         return Response::Refused("other nodes may not write this key".into());
     }
+
     let outcome = cluster.store.propose_here(command).await.unwrap_or(Outcome::Lost);
     Response::Outcome(wire::encode(&outcome))
 }
@@ -252,17 +257,21 @@ async fn forwarded(cluster: &Arc<Cluster>, from: NodeId, mut send: SendStream, m
             });
         }
     });
+
     let mut burst = Vec::new();
     let mut bytes = Vec::new();
     while outcomes.recv_many(&mut burst, 256).await > 0 {
         for settled in burst.drain(..) {
             wire::put_frame(&settled, &mut bytes);
         }
+
         if send.write_all(&bytes).await.is_err() {
             break;
         }
+
         bytes.clear();
     }
+
     reading.abort();
 }
 
@@ -281,6 +290,7 @@ async fn send_blob(images: &Images, digest: &str, mut send: SendStream) {
         let _ = wire::write_frame(&mut send, &Response::Refused("blob not found on this node".into())).await;
         return;
     };
+
     if wire::write_frame(&mut send, &Response::Blob { size }).await.is_ok() {
         images.send(&digest, file, &mut send).await;
         let _ = send.finish();
@@ -293,6 +303,7 @@ async fn keep_blob(images: &Images, digest: &str, size: u64, from: u64) -> Respo
     if images.store.renew(&digest) {
         return Response::Done;
     }
+
     match images.fetch(NodeId(from), &digest, size).await {
         Ok(()) => Response::Done,
         Err(error) => Response::Refused(error.to_string()),
@@ -310,15 +321,19 @@ fn may_forward(sender: Option<&Member>, transaction: &Transaction) -> bool {
         if key.0.starts_with(keyring::PREFIX.as_bytes()) {
             return false;
         }
+
         // Every join token must expire.
         if key.0.starts_with(roster::TOKENS.as_bytes()) && value.is_some() {
             return matches!(op, Op::PutFor { seconds, .. } if u64::from(*seconds) <= timing::TOKEN_LIFETIME.as_secs());
         }
+
         let Some(value) = value.filter(|_| key.0.starts_with(roster::PREFIX.as_bytes())) else {
             return true;
         };
+
         let record = serde_json::from_slice::<Member>(&value.0).ok();
         let (Some(sender), Some(record)) = (sender, record) else { return false };
+
         *key.0 == *roster::key(&sender.name).as_bytes()
             && Member {
                 seal_key: sender.seal_key.clone(),
@@ -356,11 +371,13 @@ mod tests {
     fn a_member_may_change_only_its_own_address_and_sealing_key() {
         let a = member("a", 1);
         let b = member("b", 2);
+
         let address = ([10, 0, 0, 9], 7443).into();
         let said = Member { seal_key: "cd".into(), versions: Some((1, 2)), address, ..a.clone() };
         assert!(may_forward(Some(&a), &put(&said, "a")));
         assert!(!may_forward(Some(&b), &put(&said, "a")));
         assert!(!may_forward(Some(&a), &put(&said, "b")));
+
         assert!(!may_forward(Some(&a), &put(&Member { key: "ef".into(), ..said.clone() }, "a")));
         assert!(!may_forward(None, &put(&said, "a")));
         assert!(!may_forward(Some(&a), &TransactionBuilder::new().put("m/a", b"rubbish").build()));
@@ -375,6 +392,7 @@ mod tests {
                 matches!(delivery_input(peer, Class::Bulk, ok), Input::SnapshotSent { peer: NodeId(7), ok: said } if said == ok)
             );
         }
+
         assert!(matches!(delivery_input(peer, Class::Raft, false), Input::Unreachable { peer: NodeId(7) }));
     }
 
@@ -384,6 +402,7 @@ mod tests {
         assert!(!may_forward(Some(&a), &TransactionBuilder::new().put(keyring::KEY, b"{}").build()));
         assert!(!may_forward(Some(&a), &TransactionBuilder::new().delete(keyring::KEY).build()));
         assert!(may_forward(Some(&a), &TransactionBuilder::new().put("o/x", b"{}").build()));
+
         let token = |time| TransactionBuilder::new().put_for("t/x", b"{}", time).build();
         assert!(may_forward(Some(&a), &token(timing::TOKEN_LIFETIME)));
         assert!(!may_forward(Some(&a), &token(2 * timing::TOKEN_LIFETIME)));

@@ -127,9 +127,11 @@ impl Asked {
             ("delete", None, _) => ("deletecollection", ""),
             (verb, name, _) => (verb, name.unwrap_or("")),
         };
+
         // A binding in a namespace also applies to the Namespace object.
         let own = resource.name.as_deref().filter(|_| resource.kind.id() == api::typed::Namespace::ID);
         let namespace = resource.namespace.as_deref().or(own).unwrap_or("");
+
         Attributes { subresource, ..Attributes::kind(verb, resource.kind).named(namespace, name) }
     }
 
@@ -140,6 +142,7 @@ impl Asked {
             ("delete", true) => "deletecollection",
             (verb, _) => verb,
         };
+
         let whole = Attributes::resource(verb, &remote.group, &remote.resource)
             .named(&remote.namespace, &remote.name);
         Attributes { subresource: &remote.subresource, ..whole }
@@ -152,6 +155,7 @@ impl Asked {
         let core =
             |verb, resource, namespace, name| Attributes::resource(verb, "", resource).named(namespace, name);
         let parts: Vec<&str> = rest.split('/').collect();
+
         vec![match (verb, parts.as_slice()) {
             ("get", ["registry"]) => Attributes::url(verb, "/skein/v1/registry"),
             ("get", ["cluster" | "history"]) => own(verb, "cluster/status"),
@@ -293,6 +297,7 @@ mod tests {
             let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
             let route = path::parse(path, &api::Kind::by_path).unwrap();
             let asked = Asked::new(&method.parse().unwrap(), path, Some(&route), &Query::parse(Some(query)));
+
             let found = asked.permissions(Some(&route))[0];
             assert_eq!(
                 format!("{} {} {} {}", found.verb, found.full_resource(), found.namespace, found.name),

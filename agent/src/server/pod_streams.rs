@@ -75,10 +75,12 @@ async fn find_in(
 ) -> Result<(Object, Place), ApiError> {
     let target = Target { kind: pods(), namespace, name };
     let pod = objects.get(target, freshness).await?;
+
     let node = pod.text("/spec/nodeName").to_string();
     if node.is_empty() {
         return Err(ApiError::BadRequest(format!("pod {name} does not have a host assigned")));
     }
+
     let place = Place { uid: pod.uid().into(), container: String::new(), node };
     Ok((pod, place))
 }
@@ -89,6 +91,7 @@ fn choose(pod: &Object, wanted: Option<&str>) -> Result<String, ApiError> {
         .flat_map(|list| pod.list(list))
         .filter_map(|c| c["name"].as_str())
         .collect();
+
     let main: Vec<&str> = pod.list("/spec/containers").iter().filter_map(|c| c["name"].as_str()).collect();
     match (wanted, main.as_slice()) {
         (Some(wanted), _) if names.contains(&wanted) => Ok(wanted.into()),

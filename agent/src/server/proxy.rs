@@ -46,6 +46,7 @@ impl Wanted<'_> {
             [scheme, name, port] => (scheme, name, port),
             _ => return None,
         };
+
         matches!(scheme, "" | "http" | "https").then_some(Wanted { tls: scheme == "https", name, port })
     }
 }
@@ -61,13 +62,16 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
         namespace: resource.namespace.as_deref().unwrap_or(""),
         name: wanted.name,
     };
+
     let object = objects.get(target, Freshness::Linearizable).await?;
     let (host, port) = place(&object, wanted.port)?;
+
     if let Some(location) = with_slash(&request) {
         let mut moved = http::plain(301, "");
         moved.headers_mut().insert(LOCATION, location);
         return Ok(moved);
     }
+
     let connecting = tokio::time::timeout(DIAL_TIMEOUT.get(), TcpStream::connect((host, port))).await;
     let unavailable = |error: &dyn std::fmt::Display| {
         ApiError::Unavailable(format!("error trying to reach {host}:{port} of {name}: {error}"))
@@ -78,6 +82,7 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
     } else {
         Box::new(stream)
     };
+
     let prefix = below(&mut request, host)?;
     let upgrades = request.headers().contains_key(UPGRADE);
     let ours = upgrades.then(|| hyper::upgrade::on(&mut request));
@@ -86,6 +91,7 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
     spawn(async move {
         let _ = connection.with_upgrades().await;
     });
+
     let mut answer = sender.send_request(request).await.map_err(|error| unavailable(&error))?;
     if let (Some(ours), StatusCode::SWITCHING_PROTOCOLS) = (ours, answer.status()) {
         let theirs = hyper::upgrade::on(&mut answer);
@@ -100,12 +106,14 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
         answer.headers_mut().remove(CONNECTION);
         answer.headers_mut().remove(TRANSFER_ENCODING);
     }
+
     // A redirect within the same server is rewritten to go through the proxy.
     let moved =
         answer.headers().get(LOCATION).and_then(|to| to.to_str().ok()).filter(|to| to.starts_with('/'));
     if let Some(Ok(moved)) = moved.map(|to| HeaderValue::from_str(&format!("{prefix}{to}"))) {
         answer.headers_mut().insert(LOCATION, moved);
     }
+
     let (mut head, mut body) = answer.into_parts();
     let is_page =
         head.headers.get(CONTENT_TYPE).is_some_and(|media| media.as_bytes().starts_with(b"text/html"));
@@ -114,21 +122,25 @@ pub async fn answer(objects: &Objects, resource: &Resource, mut request: Request
     if links.is_some() {
         head.headers.remove(CONTENT_LENGTH);
     }
+
     let (pieces, taken) = http::chunks(4);
     let break_off = taken.breaker();
     spawn(async move {
         while let Some(frame) = body.frame().await {
             let Ok(frame) = frame else { return break_off() };
             let Ok(bytes) = frame.into_data() else { continue };
+
             let bytes = links.as_mut().map_or(bytes.clone(), |links| links.rewrite(&bytes).into());
             if pieces.send(bytes).await.is_err() {
                 return;
             }
         }
+
         if let Some(links) = links {
             let _ = pieces.send(links.finish().into()).await;
         }
     });
+
     Ok(hyper::Response::from_parts(head, taken.boxed()))
 }
 
@@ -139,6 +151,7 @@ fn with_slash(request: &Request<Incoming>) -> Option<HeaderValue> {
     if !is_read || split(path).0 != path || request.headers().contains_key(UPGRADE) {
         return None;
     }
+
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     HeaderValue::from_str(&format!("{path}/{query}")).ok()
 }
@@ -152,19 +165,24 @@ fn below(request: &mut Request<Incoming>, host: &str) -> Result<String, ApiError
     let prefix = prefix.to_owned();
     *request.uri_mut() = uri;
     *request.version_mut() = Version::HTTP_11;
+
     let host = HeaderValue::from_str(host).map_err(|error| bad(&error))?;
     let headers = request.headers_mut();
     headers.insert(HOST, host);
+
     if !headers.contains_key(UPGRADE) {
         headers.remove(CONNECTION);
     }
+
     // The links of a compressed page could not be rewritten.
     if headers.get(ACCEPT).is_some_and(|media| media.as_bytes().starts_with(b"text/html")) {
         headers.remove(ACCEPT_ENCODING);
     }
+
     for own in ["authorization", "keep-alive", "te", "proxy-connection"] {
         headers.remove(HeaderName::from_static(own));
     }
+
     Ok(prefix)
 }
 
@@ -182,10 +200,12 @@ fn place<'a>(object: &'a Object, port: &str) -> Result<(&'a str, u16), ApiError>
     } else {
         Pod::of(object).spec().ports().map(|port| port.json()).collect()
     };
+
     let field = if is_service { "port" } else { "containerPort" };
     let named = ports.iter().find(|known| port.is_empty() || known["name"] == port);
     let number = named.and_then(|known| known[field].as_u64()).or_else(|| port.parse().ok());
     let number = number.and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0);
+
     let address = if is_service { object.text("/spec/clusterIP") } else { object.text("/status/podIP") };
     match number {
         _ if matches!(address, "" | "None") => {
@@ -210,6 +230,7 @@ mod tests {
         assert_eq!(wanted("a:web"), Some((false, "a", "web")));
         assert_eq!(wanted("https:a:443"), Some((true, "a", "443")));
         assert_eq!((wanted("ftp:a:1"), wanted("a:b:c:d")), (None, None));
+
         let prefix = "/api/v1/namespaces/n/pods/p/proxy";
         assert_eq!(split(&format!("{prefix}/a/b")), (prefix, "a/b"));
         assert_eq!((split(prefix), split(&format!("{prefix}/"))), ((prefix, ""), (prefix, "")));
@@ -222,6 +243,7 @@ mod tests {
         );
         let port = |text| place(&service, text).map(|(_, port)| port).ok();
         assert_eq!([port(""), port("b"), port("81"), port("c")], [Some(80), Some(81), Some(81), None]);
+
         let pod = Object(json!({"spec": {"containers": [{"name": "c"}]}, "status": {"podIP": "10.42.0.9"}}));
         assert_eq!(place(&pod, "8080").ok(), Some(("10.42.0.9", 8080)));
         assert_eq!(place(&pod, "").ok(), Some(("10.42.0.9", 80)));

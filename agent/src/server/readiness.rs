@@ -15,9 +15,11 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle, path: &str, query:
         None => http::plain(200, "ok"),
         Some(problem) => http::plain(503, &format!("not ready: {problem}\n")),
     };
+
     // Doctor compares clocks by this header, and hyper's own stands still after the clock was set back.
     let now = crate::clock::wall().strftime("%a, %d %b %Y %T GMT").to_string();
     answer.headers_mut().extend(now.parse().ok().map(|now| (DATE, now)));
+
     answer
 }
 

@@ -77,8 +77,10 @@ pub async fn run(registry: Arc<Registry>, credential: Credential) {
             }
             Err(_) => {}
         }
+
         tokio::time::sleep(RETRY).await;
     };
+
     let owned = registry.clone();
     let handler: Handler = Arc::new(move |user, request| Box::pin(answer(owned.clone(), user, request)));
     let ca = &registry.images.cluster.identity.ca_certificate;
@@ -94,6 +96,7 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
         drain(request).await;
         return refused("", &Fault::Unavailable(crate::members::removal::MESSAGE.into()));
     }
+
     let is_unconfirmed =
         request.extensions().get().is_some_and(|own: &listen::Connection| own.is_unconfirmed);
     let mut entry = Entry::begin(&registry.audit, &request);
@@ -102,9 +105,11 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
         Some(user) => Ok(Some(passwords::in_registry(&view, user))),
         None => registry.passwords.user(&view, request.headers()).await,
     };
+
     let path = request.uri().path().to_string();
     let is_head = request.method() == Method::HEAD;
     let is_read = request.method().is_safe();
+
     let done = match user {
         Ok(user) => {
             entry.user.clone_from(&user);
@@ -116,21 +121,25 @@ pub async fn answer(registry: Arc<Registry>, proved: Option<User>, request: Requ
             Err(Fault::Unauthorized)
         }
     };
+
     let done = match done {
         Err(Fault::Unauthorized) if is_unconfirmed => Err(Fault::Unavailable(listen::UNCONFIRMED.into())),
         done => done,
     };
     let mut answer = done.unwrap_or_else(|fault| refused(&path, &fault));
     entry.code = Some(answer.status().as_u16());
+
     let labels = [
         ("access", if is_read { "read" } else { "write" }.into()),
         ("code", answer.status().as_str().into()),
     ];
     crate::metrics::METRICS.registry_requests.get_or_create(&labels).inc();
+
     if is_head {
         // Over HTTP/2 a body would break the stream.
         *answer.body_mut() = http::full("");
     }
+
     answer.headers_mut().insert(VERSION, HeaderValue::from_static("registry/2.0"));
     answer
 }
@@ -142,6 +151,7 @@ async fn newest(images: &Images) -> View {
     if is_alone.load(Relaxed) && cluster.store.leader().is_none() {
         return cluster.store.view();
     }
+
     let view = images.objects.view(Freshness::Linearizable).await;
     is_alone.store(view.is_err(), Relaxed);
     view.unwrap_or_else(|_| cluster.store.view())
@@ -164,6 +174,7 @@ fn refused(path: &str, fault: &Fault) -> Answer {
         }
         _ => {}
     }
+
     answer
 }
 
@@ -173,6 +184,7 @@ async fn route(asked: &RegistryRequest<'_>, entry: &mut Entry, request: Request<
         entry.describe(&Attributes::resource("update", "skein.dev", resource).named("", name));
         return asked.skein_route(&rest, request).await;
     }
+
     let query = Query::parse(request.uri().query());
     let call = Call::parse(request.method(), &unescape(request.uri().path()), |name| query.get(name));
     let (call, allowed) = match call {
@@ -186,6 +198,7 @@ async fn route(asked: &RegistryRequest<'_>, entry: &mut Entry, request: Request<
             return Err(if asked.user.is_none() { Fault::Unauthorized } else { fault });
         }
     };
+
     // A push ends with its manifest, so uploads of layers are not logged.
     if let Call::Manifest { verb: verb @ (Verb::Put | Verb::Delete), repository, .. }
     | Call::Blob { verb: verb @ Verb::Delete, repository, .. } = &call
@@ -193,10 +206,12 @@ async fn route(asked: &RegistryRequest<'_>, entry: &mut Entry, request: Request<
         let verb = if matches!(verb, Verb::Put) { "push" } else { "delete" };
         entry.describe(&Attributes::resource(verb, "skein.dev", "repositories").named("", repository));
     }
+
     if let Err(fault) = allowed {
         drain(request).await;
         return Err(fault);
     }
+
     match call {
         Call::Ping => Ok(http::json(200, &json!({}))),
         Call::Repositories(page) => Ok(asked.repositories(&page)),
@@ -243,6 +258,7 @@ impl RegistryRequest<'_> {
             | Call::Finish { repository, .. }
             | Call::Cancel { repository, .. } => (repository, Permission::Write),
         };
+
         self.allows(repository, right)
     }
 
@@ -250,9 +266,11 @@ impl RegistryRequest<'_> {
         if passwords::allows(&self.view, self.user.as_ref(), repository, right) {
             return Ok(());
         }
+
         let Some(user) = &self.user else { return Err(Fault::Unauthorized) };
         let what = if right == Permission::Read { "read" } else { "write to" };
         let name = &user.name;
+
         Err(Fault::Denied(format!(
             "{name} may not {what} {repository}: {name}'s own repositories are under {name}/, and others must be shared with 'skein repository share'"
         )))
@@ -264,6 +282,7 @@ impl RegistryRequest<'_> {
             drain(request).await;
             return Err(Fault::Unauthorized);
         };
+
         let parts: Vec<&str> = rest.split('/').collect();
         let done = match (request.method(), parts.as_slice()) {
             (&Method::PUT, ["repositories", name @ ..]) => {
@@ -274,6 +293,7 @@ impl RegistryRequest<'_> {
             }
             _ => http::refuse(request, ApiError::NoSuchPath).await,
         };
+
         Ok(done.unwrap_or_else(|error| http::status(&error)))
     }
 
@@ -292,6 +312,7 @@ impl RegistryRequest<'_> {
             .ask(&self.view, |shelf| shelf.has(repository).then(|| shelf.tags(repository, page)));
         let (tags, has_more) = found.ok_or_else(|| Fault::NoRepository(repository.into()))?;
         let next = next_page(&format!("/v2/{repository}/tags/list"), page, &tags, has_more);
+
         Ok(paged(&json!({"name": repository, "tags": tags}), next))
     }
 
@@ -304,8 +325,10 @@ impl RegistryRequest<'_> {
                 ManifestName::Digest(digest) => digest.to_string(),
             },
         })?;
+
         let document = images::distribution::Document::parse(&bytes, "")?;
         let size = bytes.len();
+
         let mut answer = match verb {
             Verb::Head => empty(StatusCode::OK),
             _ => http::text(200, "", bytes),
@@ -314,6 +337,7 @@ impl RegistryRequest<'_> {
         headers.insert(CONTENT_TYPE, header(&document.media_type));
         headers.insert(CONTENT_LENGTH, size.into());
         headers.insert(DIGEST, header(&digest.to_string()));
+
         Ok(answer)
     }
 
@@ -324,13 +348,16 @@ impl RegistryRequest<'_> {
         let body = tokio::time::timeout(limit, body).await.map_err(|_| Fault::Size)?;
         let bytes = body.map_err(|_| Fault::TooLong(MANIFEST_MAX as u64))?.to_bytes();
         let (digest, subject) = self.images.take_manifest(repository, name, &kind, &bytes).await?;
+
         let mut answer = empty(StatusCode::CREATED);
         let headers = answer.headers_mut();
         headers.insert(LOCATION, header(&format!("/v2/{repository}/manifests/{digest}")));
         headers.insert(DIGEST, header(&digest.to_string()));
+
         if let Some(subject) = subject {
             headers.insert(HeaderName::from_static("oci-subject"), header(&subject.to_string()));
         }
+
         Ok(answer)
     }
 
@@ -343,13 +370,16 @@ impl RegistryRequest<'_> {
             let manifest = images.manifest(&self.view, repository, &name).await?;
             found.extend(manifest.and_then(|(_, bytes)| referrer(&bytes, wanted)));
         }
+
         let kind = "application/vnd.oci.image.index.v1+json";
         let mut answer = http::json(200, &json!({"schemaVersion": 2, "mediaType": kind, "manifests": found}));
         answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+
         if wanted.is_some() {
             let name = HeaderName::from_static("oci-filters-applied");
             answer.headers_mut().insert(name, HeaderValue::from_static("artifactType"));
         }
+
         Ok(answer)
     }
 }

@@ -32,6 +32,7 @@ pub async fn answer(
     if accept.impossible {
         return http::refuse(request, ApiError::NotAcceptable).await;
     }
+
     let query = Query::parse(request.uri().query());
     let method = request.method().clone();
     match (&resource.name, method) {
@@ -87,6 +88,7 @@ async fn stale_warning(objects: &Objects, query: &Query) -> Result<Option<String
         Freshness::AtLeast(_) if goes_on => return Ok(None),
         Freshness::AtLeast(_) | Freshness::Any => {}
     }
+
     // Right after a start, wait for the state: only then is it known whether a leader has confirmed it.
     objects.view(Freshness::Any).await?;
     Ok(objects.store.staleness_warning())
@@ -143,12 +145,14 @@ async fn collection(objects: &Objects, resource: &Resource, accept: Accept, quer
         view = newer
             .ok_or_else(|| ApiError::Unavailable("this node has not caught up yet; try again".into()))?;
     }
+
     let limit = query.number("limit")?.unwrap_or(0) as usize;
     let selection = selection(objects, resource, query).await?;
     let reading = match (exactly(query)?, query.get("continue").filter(|token| !token.is_empty())) {
         (Some(revision), None) => PageReader::begin_at(view, selection, limit, revision, None)?,
         (_, token) => PageReader::begin(view, selection, limit, token)?,
     };
+
     let form = if accept.table {
         Form::Table { now: clock::agreed(), include: include(query.get("includeObject")) }
     } else if accept.metadata_only {
@@ -156,6 +160,7 @@ async fn collection(objects: &Objects, resource: &Resource, accept: Accept, quer
     } else {
         Form::Whole
     };
+
     lists::answer(form, reading).await
 }
 
@@ -171,16 +176,20 @@ async fn get(objects: &Objects, resource: &Resource, name: &str, accept: Accept,
         text.push(b'\n');
         return Ok(http::text(200, "application/json", text));
     }
+
     let object = objects.present(resource.kind, &entry).await?;
     let model = objects.model(resource.kind).await?;
+
     if resource.subresource.as_deref() == Some("scale") {
         return Ok(http::json(200, &model.scale_of(&object)));
     }
+
     if accept.table {
         let row = model.row(&object, clock::agreed(), include(query.get("includeObject")));
         let metadata = json!({"resourceVersion": object.resource_version()});
         return Ok(http::json(200, &tables::table(model.columns(), vec![row], metadata)));
     }
+
     Ok(http::json(200, &if accept.metadata_only { partial(&object) } else { object.0 }))
 }
 
@@ -190,6 +199,7 @@ async fn create(objects: &Objects, resource: &Resource, request: Request<Incomin
     let media = http::content_type(&request);
     let body = Document::from_body(&media, &http::body(request).await?)?;
     let Write { objects, options, .. } = write?;
+
     let namespace = match (&resource.namespace, kind.namespaced) {
         (Some(namespace), true) => namespace.clone(),
         (None, true) => {
@@ -199,6 +209,7 @@ async fn create(objects: &Objects, resource: &Resource, request: Request<Incomin
         }
         _ => String::new(),
     };
+
     let written = objects.create(kind, &namespace, body, options).await?;
     Ok(written_answer(201, written))
 }
@@ -211,10 +222,12 @@ async fn update(objects: &Objects, resource: &Resource, name: &str, request: Req
     let media = http::content_type(&request);
     let write = Write::of(objects, resource, &request);
     let body = Document::from_body(&media, &http::body(request).await?)?;
+
     let write = write?;
     if write.options.part == Part::Scale {
         return scale(&write, resource, name, |_| Ok(body.value.clone())).await;
     }
+
     Ok(written_answer(200, write.objects.update(target(resource, name), body, write.options).await?))
 }
 
@@ -224,9 +237,11 @@ async fn patch(objects: &Objects, resource: &Resource, name: &str, request: Requ
         Ok(write) => write,
         Err(error) => return http::refuse(request, error).await,
     };
+
     let format = PatchFormat::from_media_type(&http::content_type(&request))?;
     let patch = Document::from_json(&http::body(request).await?)
         .map_err(|error| ApiError::BadRequest(format!("the patch is not valid JSON: {error}")))?;
+
     if write.options.part == Part::Scale {
         let kind = resource.kind;
         return scale(&write, resource, name, |current| {
@@ -236,6 +251,7 @@ async fn patch(objects: &Objects, resource: &Resource, name: &str, request: Requ
         })
         .await;
     }
+
     Ok(written_answer(200, write.objects.patch(target(resource, name), format, &patch, write.options).await?))
 }
 
@@ -245,9 +261,11 @@ async fn apply(write: &Write, resource: &Resource, name: &str, request: Request<
         check_type("autoscaling/v1", "Scale", &config.value)?;
         return scale(write, resource, name, |_| Ok(config.value.clone())).await;
     }
+
     check_type(&resource.kind.api_version(), resource.kind.kind, &config.value)?;
     let (written, is_new) =
         write.objects.apply(target(resource, name), config, write.force, write.options).await?;
+
     Ok(written_answer(if is_new { 201 } else { 200 }, written))
 }
 
@@ -264,6 +282,7 @@ async fn scale(
         if !found.mistyped.is_empty() {
             return Err(ApiError::BadRequest(format!("invalid Scale object: {}", found.mistyped.join(", "))));
         }
+
         let replicas = wanted.pointer("/spec/replicas").and_then(Value::as_i64);
         if replicas.is_some_and(|count| count < 0) && !resource.kind.is_custom() {
             let cause =
@@ -272,11 +291,13 @@ async fn scale(
             let group = "autoscaling".into();
             return Err(ApiError::Invalid { kind, group, name: name.into(), causes: vec![cause] });
         }
+
         let scaling = if options.is_apply {
             Scaling::Apply { replicas, force: *force }
         } else {
             Scaling::Update(replicas)
         };
+
         let mut new = objects.scaled(&model, current, scaling)?;
         match wanted.pointer("/metadata/resourceVersion").and_then(Value::as_str) {
             Some(revision) if !revision.is_empty() => {
@@ -286,8 +307,10 @@ async fn scale(
                 new.metadata_mut().remove("resourceVersion");
             }
         }
+
         Ok(new)
     });
+
     Ok(http::json(200, &model.scale_of(&written.await?)))
 }
 
@@ -295,6 +318,7 @@ async fn delete_options(query: &Query, request: Request<Incoming>) -> Result<Del
     let media = http::content_type(&request);
     let bytes = http::body(request).await?;
     let body = if bytes.is_empty() { Value::Null } else { Document::from_body(&media, &bytes)?.value };
+
     let mut options = DeleteOptions::from_body(&body);
     if let Some(seconds) = query.number("gracePeriodSeconds")? {
         options.grace_period_seconds = Some(seconds as i64);
@@ -302,6 +326,7 @@ async fn delete_options(query: &Query, request: Request<Incoming>) -> Result<Del
     if let Some(policy) = query.get("propagationPolicy") {
         options.propagation = Some(policy.into());
     }
+
     options.dry_run = write_options::is_dry_deletion(query, &body)?;
     match options.propagation.as_deref() {
         None | Some("Background" | "Foreground" | "Orphan") => Ok(options),
@@ -330,6 +355,7 @@ async fn delete_collection(
 ) -> Reply {
     let selection = selection(objects, resource, query).await?;
     let options = delete_options(query, request).await?;
+
     // Earlier releases served this verb for namespaces, where it could succeed only with a selector.
     let has_selector = ["labelSelector", "fieldSelector"]
         .iter()
@@ -337,8 +363,10 @@ async fn delete_collection(
     if !(has_selector || resource.kind.verbs.contains(&"deletecollection")) {
         return Err(ApiError::MethodNotAllowed);
     }
+
     let view = objects.view(Freshness::Linearizable).await?;
     let mut reading = PageReader::begin(view, selection, 0, None)?;
+
     let selected = reading.rest().await?;
     for object in &selected {
         let target = Target { kind: resource.kind, namespace: object.namespace(), name: object.name() };
@@ -347,9 +375,11 @@ async fn delete_collection(
             Err(error) => return Err(error),
         }
     }
+
     let model = reading.model();
     let item = |object| list::item(model.kind, api::older::in_version_of(model.kind, object));
     let items: Vec<Value> = selected.into_iter().map(item).collect();
+
     Ok(http::json(
         200,
         &json!({"kind": model.list_kind(), "apiVersion": model.kind.api_version(), "metadata": reading.metadata()?, "items": items}),

@@ -33,24 +33,30 @@ pub async fn answer(
     if request.method() != Method::POST {
         return http::refuse(request, ApiError::MethodNotAllowed).await;
     }
+
     let accepted = request.headers().get(hyper::header::ACCEPT).and_then(|value| value.to_str().ok());
     if accepted.is_some_and(|accepted| accepted.split(',').all(|form| form.contains("as=Table"))) {
         return http::refuse(request, ApiError::NotAcceptable).await;
     }
+
     let media = http::content_type(&request);
     let body = Document::from_body(&media, &http::body(request).await?)?;
+
     // A status that is sent along is overwritten.
     let (mut review, _) = objects::decoded(kind, body, FieldValidation::Ignore)?;
+
     let decide = || status(kind, namespace, &caller.authorizer.policy(), &caller.user, &review);
     let mut status = decide()?;
     if status["allowed"] == false || kind.id() == RULES_REVIEW {
         caller.authorizer.catch_up().await;
         status = decide()?;
     }
+
     review.set(&["status"], status);
     if kind.id() == SELF_REVIEW {
         review.set(&["metadata", "creationTimestamp"], json!(api::duration::rfc3339(crate::clock::wall())));
     }
+
     Ok(http::json(201, &review.0))
 }
 
@@ -68,16 +74,19 @@ fn status(
         name: String::new(),
         causes: vec![Cause::invalid(field, spec, why)],
     };
+
     match kind.id() {
         SELF_REVIEW => return Ok(json!({"userInfo": user.info()})),
         RULES_REVIEW => return Ok(rules(policy, user, review.text("/spec/namespace"))),
         _ => {}
     }
+
     let why = "exactly one of resourceAttributes and nonResourceAttributes is required";
     let wanted = attributes(spec).ok_or_else(|| invalid("spec.resourceAttributes", why))?;
     if kind.namespaced && (wanted.namespace != namespace || wanted.path.is_some()) {
         return Err(invalid("spec.resourceAttributes.namespace", "must be the namespace of the review"));
     }
+
     if kind.id() == SELF_ACCESS_REVIEW {
         return Ok(if user.is_admin() && !exists(&wanted) {
             json!({"allowed": false, "reason": "this cluster does not serve the resource or verb"})
@@ -85,11 +94,13 @@ fn status(
             access(policy, user, &wanted)
         });
     }
+
     let groups = review.list("/spec/groups").iter().filter_map(Value::as_str).map(String::from).collect();
     let other = User { name: review.text("/spec/user").into(), groups, ..User::default() };
     if other == User::default() {
         return Err(invalid("spec.user", "a user or a group is required"));
     }
+
     Ok(access(policy, &other, &wanted))
 }
 
@@ -127,11 +138,13 @@ fn access(policy: &Policy, user: &User, wanted: &Attributes<'_>) -> Value {
     if user.is_admin() {
         return json!({"allowed": true, "reason": "administrators have full access"});
     }
+
     let Some(binding) = policy.grant(user, wanted) else { return json!({"allowed": false}) };
     let name = match binding.namespace.as_str() {
         "" => format!("ClusterRoleBinding {:?}", binding.name),
         namespace => format!("RoleBinding \"{namespace}/{}\"", binding.name),
     };
+
     json!({"allowed": true, "reason": format!("allowed by {name} of {} {:?}", binding.role_kind.kind, binding.role_name)})
 }
 
@@ -142,6 +155,7 @@ fn rules(policy: &Policy, user: &User, namespace: &str) -> Value {
     } else {
         (of_role(namespace), of_role(""))
     };
+
     let resources: Vec<&Rule> = in_namespace.iter().filter(|rule| !rule.resources.is_empty()).collect();
     let urls: Vec<&Rule> = cluster_wide.iter().filter(|rule| !rule.urls.is_empty()).collect();
     json!({"resourceRules": resources, "nonResourceRules": urls, "incomplete": false})
@@ -168,6 +182,7 @@ mod tests {
         assert_eq!(may(on("create", "pods")), Ok(true));
         assert_eq!(may(on("impersonate", "users")), Ok(true));
         assert_eq!(may(on("create", "componentstatuses")), Ok(false));
+
         assert_eq!(may(json!({"nonResourceAttributes": {"verb": "get", "path": "/version"}})), Ok(true));
         assert_eq!(may(Value::Null), Err(422));
     }

@@ -50,6 +50,7 @@ pub async fn answer(
     let cluster = &server.cluster;
     let user = &caller.user;
     let query = Query::parse(request.uri().query());
+
     let parts: Vec<&str> = rest.split('/').collect();
     let context = |namespace| Context { objects: &server.objects, caller, namespace, scope: Scope::Cluster };
     match (request.method().clone(), parts.as_slice()) {
@@ -232,6 +233,7 @@ pub async fn answer(
                  snapshot save FILE')",
                 cluster.name()
             );
+
             http::refuse(request, ApiError::BadRequest(why)).await
         }
         _ => Err(ApiError::NoSuchPath),
@@ -266,6 +268,7 @@ pub async fn receive(path: &std::path::Path, request: Request<Incoming>) -> Resu
     let failed = |error: std::io::Error| ApiError::Internal(format!("{}: {error}", path.display()));
     let directory = path.parent().unwrap_or(path);
     tokio::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).await.map_err(failed)?;
+
     let mut file = tokio::fs::File::create(path).await.map_err(failed)?;
     let mut body = request.into_body();
     while let Some(frame) = body.frame().await {
@@ -275,5 +278,6 @@ pub async fn receive(path: &std::path::Path, request: Request<Incoming>) -> Resu
             file.write_all(bytes).await.map_err(failed)?;
         }
     }
+
     file.flush().await.map_err(failed)
 }

@@ -89,12 +89,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.send().await.map_err(ended)?;
                 continue;
             }
+
             if self.encode() {
                 continue;
             }
             if self.ended && self.in_flight.is_empty() && !left {
                 return Ok(());
             }
+
             tokio::select! {
                 // Buffered requests go before newly arriving ones.
                 () = std::future::ready(()), if left && self.may_begin() => {}
@@ -103,6 +105,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     self.ended = read.map_err(ended)? == 0;
                 }
             }
+
             left = self.take()?;
         }
     }
@@ -112,6 +115,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.sending.get_ref().is_empty() {
             std::mem::swap(self.sending.get_mut(), &mut self.output);
         }
+
         {
             let in_all = self.stall + Duration::from_secs_f64(self.sending.remaining() as f64 / self.slowest);
             let mut sending = std::pin::pin!(tokio::time::timeout(in_all, async {
@@ -125,6 +129,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     .await
                     .map_err(|_| io::ErrorKind::TimedOut)?
             }));
+
             loop {
                 tokio::select! {
                     biased;
@@ -136,10 +141,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
             }
         }
+
         self.sending.set_position(0);
         let sent = self.sending.get_mut();
         sent.clear();
         sent.shrink_to(KEPT);
+
         Ok(())
     }
 }
@@ -182,6 +189,7 @@ impl<S> Connection<S> {
             };
             protocol::put_frame(&Reply { id, answer }, &mut self.output);
         }
+
         self.has_output()
     }
 
@@ -192,16 +200,20 @@ impl<S> Connection<S> {
             if self.output.len() >= OUTPUT_BYTES || !self.may_begin() {
                 break true;
             }
+
             let Some((question, length)) = protocol::take_frame::<Question>(&self.input[used..])? else {
                 break false;
             };
+
             used += length;
             self.begin(question, length);
         };
+
         self.input.drain(..used);
         if self.input.is_empty() {
             self.input.shrink_to(KEPT);
         }
+
         Ok(more && !self.input.is_empty())
     }
 
@@ -211,12 +223,15 @@ impl<S> Connection<S> {
                 format!("keys on a store stream must start with \"{}\"", String::from_utf8_lossy(KEYS));
             return protocol::put_frame(&Reply { id, answer: Answer::Refused(text) }, &mut self.output);
         }
+
         // Local reads are answered at once.
         if let (Some(Read::Local), Some(view)) = (read_of(&ask), self.store.local_now()) {
             return protocol::put_frame(&Reply { id, answer: look(&view, &ask) }, &mut self.output);
         }
+
         let store = self.store.clone();
         self.weight += weight;
+
         self.in_flight.push(Box::pin(async move {
             let found = match ask {
                 Ask::Transact(transaction) => Found::Answer(transact(&store, transaction).await),
@@ -275,6 +290,7 @@ async fn read(store: &Store, ask: Ask) -> Found {
         Some(Read::Local) => store.local().await,
         _ => store.linearizable().await,
     };
+
     match view {
         Some(_) => Found::Look(ask),
         None => Found::Answer(Answer::NoLeader(
@@ -295,6 +311,7 @@ fn look(view: &View, ask: &Ask) -> Answer {
             let mut found = view.range(&start.0, &end.0).peekable();
             let mut entries = Vec::new();
             let mut bytes = 0;
+
             // At least one entry, or a paging client would never finish.
             while entries.len() < most
                 && let Some(entry) =
@@ -303,6 +320,7 @@ fn look(view: &View, ask: &Ask) -> Answer {
                 bytes += size(entry);
                 entries.push(entry.clone());
             }
+
             let more = found.next().is_some();
             Answer::Entries { revision, entries, more }
         }

@@ -39,9 +39,11 @@ pub async fn authenticate(
 ) -> Result<User, ApiError> {
     let header = headers.remove(AUTHORIZATION);
     let subprotocol = take_subprotocol(headers);
+
     if let Some(user) = presented {
         return Ok(user);
     }
+
     let token = header.as_ref().and_then(bearer).or(subprotocol.as_deref()).ok_or(ApiError::Unauthorized)?;
     match tokens.verify(token).await {
         Ok(verified) if verified.is_for(ISSUER) => Ok(verified.user.clone()),
@@ -68,6 +70,7 @@ pub fn is_in_subprotocol(headers: &HeaderMap) -> bool {
 fn take_subprotocol(headers: &mut HeaderMap) -> Option<String> {
     let encoded = subprotocols(headers).find_map(|name| name.strip_prefix(SUBPROTOCOL))?;
     let token = URL_SAFE_NO_PAD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+
     let others: Vec<&str> = subprotocols(headers).filter(|name| !name.starts_with(SUBPROTOCOL)).collect();
     match HeaderValue::from_str(&others.join(", ")).ok().filter(|others| !others.is_empty()) {
         Some(others) => headers.insert(SEC_WEBSOCKET_PROTOCOL, others),
@@ -90,6 +93,7 @@ pub async fn request(objects: &Objects, resource: &Resource, request: Request<In
     let options = super::write_options::Write::of(objects, resource, &request)?.options;
     let (mut body, warnings) = read(&TOKEN_REQUEST, options.field_validation, request).await?;
     let spec = token_spec(resource, &body)?;
+
     super::connect::check(
         objects,
         resource,
@@ -98,14 +102,18 @@ pub async fn request(objects: &Objects, resource: &Resource, request: Request<In
         options.dry_run,
     )
     .await?;
+
     let view = objects.view(Freshness::Linearizable).await?;
     let now = clock::agreed();
+
     // Nothing is stored, so a dry run is no different.
     let token = issue::issue(&objects.keys, &view, &spec).await?;
+
     let claims = Claims::unverified(&token);
     if let (Some(caller), Some(id)) = (&objects.caller, claims.as_ref().and_then(Claims::credential_id)) {
         caller.notes().annotations.insert("authentication.kubernetes.io/issued-credential-id".into(), id);
     }
+
     let mut edit = TokenRequest::edit(&mut body);
     edit.metadata().name().set(&spec.account);
     edit.metadata().namespace().set(&spec.namespace);
@@ -113,8 +121,10 @@ pub async fn request(objects: &Objects, resource: &Resource, request: Request<In
     edit.metadata().creation_timestamp().set(&duration::rfc3339(now));
     edit.spec().audiences().set_json(spec.audiences);
     edit.spec().expiration_seconds().set(spec.lifetime_s);
+
     // Kubernetes shows an absent reference as null.
     edit.spec().bound_object_ref().json_mut();
+
     let expires = duration::rfc3339(now + SignedDuration::from_secs(spec.lifetime_s));
     body.set(&["status"], json!({"token": token, "expirationTimestamp": expires}));
     Ok(http::with_warnings(http::json(201, &body.0), &warnings))
@@ -127,6 +137,7 @@ fn token_spec(resource: &Resource, body: &Object) -> Result<TokenSpec, ApiError>
         let why = "the name and namespace of a TokenRequest must be those of its service account";
         return Err(ApiError::BadRequest(why.into()));
     }
+
     let spec = TokenRequest::of(body).spec();
     Ok(TokenSpec {
         namespace: target.namespace.into(),
@@ -160,16 +171,19 @@ pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) ->
     if request.method() != Method::POST {
         return http::refuse(request, ApiError::MethodNotAllowed).await;
     }
+
     let (mut review, _) = read(kind, FieldValidation::Ignore, request).await?;
     let spec = TokenReview::of(&review).spec();
     if spec.token().is_empty() {
         return Err(ApiError::BadRequest("a TokenReview requires spec.token".into()));
     }
+
     let accepted = tokens.verify(spec.token()).await.and_then(|verified| {
         let mut audiences = or_api(spec.audiences());
         audiences.retain(|audience| verified.is_for(audience));
         (!audiences.is_empty()).then_some((verified, audiences)).ok_or(Rejection::Audience)
     });
+
     let status = match accepted {
         Ok((verified, audiences)) => {
             let user = verified.user.clone().with_group(AUTHENTICATED).info();
@@ -178,6 +192,7 @@ pub async fn review(tokens: &Tokens, kind: &Kind, request: Request<Incoming>) ->
         Err(error @ Rejection::Unconfirmed) => return Err(ApiError::Unavailable(error.to_string())),
         Err(error) => json!({"user": {}, "error": error.to_string()}),
     };
+
     review.set(&["status"], status);
     Ok(http::json(201, &review.0))
 }
@@ -208,6 +223,7 @@ mod tests {
         for value in [format!("v5.channel.k8s.io, {SUBPROTOCOL}YS5i"), "v4.channel.k8s.io".into()] {
             headers.append(SEC_WEBSOCKET_PROTOCOL, value.parse().unwrap());
         }
+
         assert!(is_in_subprotocol(&headers));
         assert_eq!(take_subprotocol(&mut headers).as_deref(), Some("a.b"));
         assert_eq!(subprotocols(&headers).collect::<Vec<_>>(), ["v5.channel.k8s.io", "v4.channel.k8s.io"]);

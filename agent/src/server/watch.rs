@@ -55,9 +55,11 @@ pub async fn answer(objects: &Objects, selection: Selection, accept: Accept, que
         // A watch of the future waits for it.
         Some(_) => objects.store.view(),
     };
+
     // Absent and 0 both select the default timeout.
     let seconds = query.number("timeoutSeconds")?.filter(|seconds| *seconds > 0);
     let length = seconds.map_or(timing::WATCH_TIMEOUT, |seconds| Duration::from_secs(seconds.min(86_400)));
+
     let watch = Watch {
         selection,
         accept,
@@ -66,14 +68,17 @@ pub async fn answer(objects: &Objects, selection: Selection, accept: Accept, que
         bookmarks: query.is_true("allowWatchBookmarks"),
         objects: Some(objects.clone()),
     };
+
     let start = if initial || matches!(from, None | Some(0)) { None } else { from.map(Revision) };
     let (sender, body) = http::chunks(CHUNKS);
     let out = Out { sender, end: deadline(length) };
+
     let mut views = objects.store.subscribe().prefix(watch.selection.prefix());
     let kind = watch.selection.model.kind;
     if kind.is_custom() {
         views = views.key(definitions::key(kind.group, kind.plural));
     }
+
     spawn(run(views, watch, view.revision(), start, initial, out));
     Ok(http::stream("application/json", body.boxed()))
 }
@@ -91,6 +96,7 @@ impl Out {
             tokio::task::yield_now().await;
             return Ok(());
         }
+
         match timeout_at(self.end, self.sender.send(chunk.into())).await {
             Ok(Ok(())) => Ok(()),
             _ => Err(Gone::Client),
@@ -111,12 +117,14 @@ async fn run(
         Some(_) => Ok(()),
         None => watch.send_current(&mut views, now, initial, &mut out).await,
     };
+
     // A client with an incomplete initial list must not resume from its revision.
     let has_all = listed.is_ok();
     let ended = match listed {
         Ok(()) => watch.follow(&mut views, &mut seen, &mut out).await,
         gone => gone,
     };
+
     if let Err(Gone::History(floor)) = ended {
         let mut last = if watch.bookmarks && has_all { watch.bookmark(seen, false) } else { Vec::new() };
         last.extend(line("ERROR", ApiError::Expired { asked: seen.0, floor: floor.0 }.to_status()));
@@ -185,10 +193,12 @@ impl Watch {
             let view = views.view();
             let (added, next) = self.page(&view, at, from.as_deref())?;
             drop(view);
+
             let mut chunk = self.events(added).await?;
             if next.is_none() && initial {
                 chunk.extend(self.bookmark(at, true));
             }
+
             out.send(chunk).await?;
             match next {
                 Some(next) => from = Some(next),
@@ -209,18 +219,23 @@ impl Watch {
         loop {
             let view = views.view();
             self.renew_keys(&view).await;
+
             let is_served = self.renew_model(&view).await;
             let (changes, upto) = self.pull(&view, *seen)?;
             let is_all = upto >= view.revision();
+
             // Holding the view while waiting for the client would pin all of its data.
             drop(view);
+
             let chunk = self.events(changes).await?;
             let has_events = !chunk.is_empty();
             out.send(chunk).await?;
             *seen = upto;
+
             if is_all && !is_served {
                 return Ok(());
             }
+
             if deadline(Duration::ZERO) >= bookmark.min(out.end) {
                 if self.bookmarks {
                     out.send(self.bookmark(*seen, false)).await?;
@@ -228,16 +243,21 @@ impl Watch {
                 if bookmark >= out.end {
                     return Ok(());
                 }
+
                 bookmark = deadline(timing::BOOKMARK);
             }
+
             if !is_all {
                 continue;
             }
+
             static PACING: Mutex<Pacing> = Mutex::new(Pacing::new());
+
             let sent = || PACING.lock().sent(clock::millis());
             if let Some(pause @ 1..) = has_events.then(sent) {
                 tokio::time::sleep(Duration::from_millis(pause)).await;
             }
+
             tokio::select! {
                 changed = timeout_at(bookmark.min(out.end), views.changed()) => if let Ok(Err(_)) = changed {
                     return Ok(());
@@ -264,6 +284,7 @@ impl Watch {
         let Ok(newer) = objects.model(self.selection.model.kind).await else { return false };
         self.with_definitions |= newer.columns() != self.selection.model.columns();
         self.selection.model = newer;
+
         true
     }
 
@@ -281,9 +302,11 @@ impl Watch {
             if bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT {
                 return Ok((added, Some(entry.key().to_vec())));
             }
+
             bytes += entry.value().len();
             added.push(Change { revision: entry.mod_revision(), before: None, after: Some(entry.clone()) });
         }
+
         Ok((added, None))
     }
 
@@ -297,12 +320,14 @@ impl Watch {
             if change.revision > upto && (bytes >= CHUNK_BYTES || scanned >= SCAN_LIMIT) {
                 return Ok((changes, upto));
             }
+
             upto = change.revision;
             if change.key().starts_with(prefix.as_bytes()) {
                 bytes += size(change);
                 changes.push(change.clone());
             }
         }
+
         Ok((changes, after.max(view.revision())))
     }
 
@@ -310,6 +335,7 @@ impl Watch {
         if let Some(chunk) = self.verbatim_events(&changes) {
             return Ok(chunk);
         }
+
         let read = |entry: Option<Entry>| self.selection.read(&entry?).ok()?;
         let decode = |Change { revision, before, after }| {
             [read(before).map(|object| object.with_resource_version(revision.0)), read(after)]
@@ -320,6 +346,7 @@ impl Watch {
             .convert(changes.iter_mut().flatten().flatten().collect())
             .await
             .map_err(Gone::Failed)?;
+
         let mut chunk = Vec::new();
         for change in changes {
             let selected = change.map(|object| object.filter(|object| self.selection.matches(object)));
@@ -327,6 +354,7 @@ impl Watch {
                 chunk.extend(line(name, self.shown(object)));
             }
         }
+
         Ok(chunk)
     }
 
@@ -335,6 +363,7 @@ impl Watch {
         if self.accept.table || self.accept.metadata_only || !self.selection.is_verbatim() {
             return None;
         }
+
         let mut chunk = Vec::with_capacity(changes.iter().map(|change| size(change) + 64).sum());
         for change in changes {
             let [before, after] = [&change.before, &change.after]
@@ -347,6 +376,7 @@ impl Watch {
                 }
             }
         }
+
         Some(chunk)
     }
 
@@ -358,9 +388,11 @@ impl Watch {
         if !self.accept.table {
             return api::older::in_version_of(model.kind, object).0;
         }
+
         let definitions =
             if std::mem::take(&mut self.with_definitions) { model.columns() } else { json!([]) };
         let metadata = json!({"resourceVersion": object.resource_version()});
+
         tables::table(definitions, vec![model.row(&object, clock::agreed(), self.include)], metadata)
     }
 
@@ -373,6 +405,7 @@ impl Watch {
         if self.accept.table {
             return line("BOOKMARK", tables::table(json!([]), Vec::new(), metadata));
         }
+
         let object =
             Object(json!({"kind": kind.kind, "apiVersion": kind.api_version(), "metadata": metadata}));
         line("BOOKMARK", if self.accept.metadata_only { partial(&object) } else { object.0 })

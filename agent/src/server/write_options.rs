@@ -27,13 +27,16 @@ impl Write {
         let query = Query::parse(request.uri().query());
         let is_patch = request.method() == Method::PATCH;
         let is_apply = is_patch && http::content_type(request) == managed::MEDIA_TYPE;
+
         let mut causes = Vec::new();
         let force = query.all("force").next();
         if is_patch && !is_apply && force.is_some() {
             causes.push(Cause::forbidden("force", "may not be specified for non-apply patch"));
         }
+
         let named = query.get("fieldManager");
         causes.extend(check_manager(named, is_apply));
+
         let dry_run = is_dry_run(query.all("dryRun").filter(|value| !value.is_empty()), &mut causes);
         let field_validation = match query.get("fieldValidation").unwrap_or("Warn") {
             "Warn" => FieldValidation::Warn,
@@ -48,11 +51,13 @@ impl Write {
                 FieldValidation::Strict
             }
         };
+
         let kind = match *request.method() {
             Method::POST => "CreateOptions",
             Method::PUT => "UpdateOptions",
             _ => "PatchOptions",
         };
+
         refuse(kind, causes)?;
         let part = match resource.subresource.as_deref() {
             Some("status") => Part::Status,
@@ -60,6 +65,7 @@ impl Write {
             Some("ephemeralcontainers") => Part::EphemeralContainers,
             _ => Part::Main,
         };
+
         let agent = request.headers().get(USER_AGENT).map_or(&[][..], |value| value.as_bytes());
         let manager = named.map_or_else(|| manager_of(&String::from_utf8_lossy(agent)), String::from);
         Ok(Write {
@@ -118,6 +124,7 @@ fn manager_of(agent: &str) -> String {
         }
         name.push(letter);
     }
+
     if name.is_empty() { "unknown".into() } else { name }
 }
 

@@ -58,10 +58,12 @@ fn generate(config: &Config, name: Option<String>, network: ClusterNetwork) -> R
     let (address, local_address) = members::advertised::addresses(config, config.own_address()?);
     let mut id = [0u8; 16];
     clock::fill_random(&mut id);
+
     let cluster_id = pki::hex(&id);
     let seal_key = keyring::own_key(&config.data)?;
     let authority = Authority::create(&cluster_id[..8])?;
     let key = pki::new_key()?;
+
     let signing_request = pki::signing_request(&key)?;
     let request = JoinRequest {
         secret: String::new(),
@@ -70,8 +72,10 @@ fn generate(config: &Config, name: Option<String>, network: ClusterNetwork) -> R
         api_port: config.api_port,
         signing_request,
     };
+
     let certificate =
         signing::sign_node(&authority, &request, &network, Vec::new(), config.certificate_lifetime)?;
+
     let hash = pki::key_hash(&pki::certificate_der(&certificate)?)?;
     let member = Member {
         name,
@@ -84,6 +88,7 @@ fn generate(config: &Config, name: Option<String>, network: ClusterNetwork) -> R
         seal_key: pki::hex(&seal_key.public()),
         versions: roster::own_versions(),
     };
+
     let identity = Identity {
         cluster: cluster_id,
         epoch: 0,
@@ -95,6 +100,7 @@ fn generate(config: &Config, name: Option<String>, network: ClusterNetwork) -> R
         ca_certificate: authority.certificate.clone(),
         known: vec![member],
     };
+
     let mut secrets = Secrets::new(authority.key.clone(), keyring::fresh());
     secrets.ensure_token_key();
     Ok(NewCluster { identity, secrets, seal_key, recovery_key: SealKey::from_bytes(keyring::fresh()) })
@@ -109,11 +115,13 @@ pub(super) async fn init(
     if encrypt {
         check_encryption(config, &network).await.map_err(RunError::CannotEncrypt)?;
     }
+
     let warnings = host_network::check(network, Origin::Flags).await?;
     let new = generate(config, name, network)?;
     identity::begin_creation(&config.data, &new.identity.cluster)?;
     new.identity.save(&config.data)?;
     new.seal(config)?;
+
     let server = start(config, new.identity, OpenMode::First).await?;
     let cluster = &server.cluster;
     let initialize = async {
@@ -121,10 +129,12 @@ pub(super) async fn init(
         if encrypt {
             write_encryption(cluster).await?;
         }
+
         let answer = creation_response(cluster, &new.recovery_key).await?;
         identity::finish_creation(&config.data)?;
         Ok(answer)
     };
+
     let answer = initialize.await.map_err(|error| RunError::AfterStart(Box::new(error)))?;
     Ok((server, SetupResponse { warnings, ..answer }))
 }
@@ -136,6 +146,7 @@ async fn check_encryption(config: &Config, network: &ClusterNetwork) -> Result<(
             "WireGuard's port {port} is the mesh or VXLAN port: omit --encrypt, then run 'skein cluster encryption on --port PORT'"
         ));
     }
+
     encryption::check_machine(&ports).await
 }
 
@@ -183,6 +194,7 @@ pub(super) async fn restore_cluster(
             "the cluster encrypts pod traffic, but {why}. Until then, pods here cannot reach other nodes; or run 'skein cluster encryption off'"
         ));
     }
+
     let mut new = generate(config, name, backup.network())?;
     let mut changes = TransactionBuilder::new();
     if let Keys::Repository(fetched) = keys {
@@ -192,17 +204,21 @@ pub(super) async fn restore_cluster(
         changes =
             fetched.changes(&backup.view(), &new.secrets, &new.identity.cluster, &new.identity.member.name);
     }
+
     let restored = backup.restore(&config.data, &new.identity, changes.build())?;
     if let Keys::Recovery(Some(key)) = keys {
         let ring = restored.ring.as_ref().ok_or(keyring::OpenError::Absent)?;
         let old = ring.open_by_recovery(&restored.cluster, key)?;
         new.secrets.import_data_keys(&old, keyring::fresh());
     }
+
     new.seal(config)?;
+
     // Saved last, so that an interrupted restore can be repeated. That includes one whose recovery key was
     // never returned.
     identity::begin_creation(&config.data, &new.identity.cluster)?;
     new.identity.save(&config.data)?;
+
     let server = start(config, new.identity, OpenMode::Existing).await?;
     let cluster = &server.cluster;
     let initialize = async {
@@ -214,15 +230,18 @@ pub(super) async fn restore_cluster(
             Err(RunError::NoLeader)
         }
     };
+
     let mut answer = initialize.await.map_err(|error| RunError::AfterStart(Box::new(error)))?;
     // The backup's holder lists describe the old cluster. The leader corrects whatever this misses.
     let _ =
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), repair::correct_holders(&server.images)).await;
+
     answer.images = Some(ImageHealth::of(&cluster.store.view(), &cluster.suspects()));
     answer.secrets_kept = Some(!matches!(keys, Keys::Recovery(None)));
     answer.warnings = warnings;
     answer.from = restored.cluster;
     answer.objects = Some(restored.objects);
+
     Ok((server, answer))
 }
 
@@ -231,11 +250,13 @@ async fn creation_response(cluster: &Cluster, recovery_key: &SealKey) -> Result<
     if !signing::wait_for_keyring(&cluster.store).await {
         return Err(RunError::InvalidResponse("the keyring was not written to the store".into()));
     }
+
     crate::access::credentials::begin(&cluster.store).await;
     let token = members::join::create_token(cluster, false)
         .await
         .map_err(|error| RunError::InvalidResponse(error.to_string()))?;
     let recovery_key = keyring::recovery_text(recovery_key).to_string();
+
     Ok(SetupResponse { token: token.to_string(), recovery_key, ..membership(cluster) })
 }
 
@@ -244,6 +265,7 @@ async fn write_first_objects(cluster: &Cluster) -> Result<(), RunError> {
     if !cluster.store.wait_for_leader(std::time::Duration::from_secs(10)).await {
         return Err(RunError::NoLeader);
     }
+
     let mut transaction =
         members::join::joining(&cluster.identity.member, cluster.network(), &cluster.store.view());
     let settings = TransactionBuilder::new()
@@ -252,6 +274,7 @@ async fn write_first_objects(cluster: &Cluster) -> Result<(), RunError> {
         .put(rebalance::SETTING, json!(rebalance::DEFAULT).to_string());
     transaction.ops.extend(settings.build().ops);
     cluster.store.transact(transaction, None).await.map_err(RunError::First)?;
+
     let kind = Namespace::KIND;
     for name in crate::objects::namespace::DEFAULTS {
         let mut object = Object(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}));
@@ -260,6 +283,7 @@ async fn write_first_objects(cluster: &Cluster) -> Result<(), RunError> {
         let plan = TransactionBuilder::new().put(&keys::object(kind, "", name), object.to_vec());
         cluster.store.transact(plan.build(), None).await.map_err(RunError::First)?;
     }
+
     info!(at = %duration::rfc3339(clock::wall()), "cluster created");
     Ok(())
 }

@@ -25,23 +25,28 @@ pub(super) async fn wait_for_end(config: &Config) {
         if drill.kind == DrillKind::Isolate {
             return netfabric::arp::set_silent(true);
         }
+
         warn!(kind = %drill.kind, remaining_s = drill.remaining_seconds, "the agent is stopped for a drill; 'skein chaos stop' ends it early");
         if drill.kind == DrillKind::Kill
             && let Err(error) = kill_pods(config).await
         {
             error!(%error, "cannot kill all pods for the drill");
         }
+
         let deadline = async {
             while local::running(&config.run).is_some() {
                 tokio::time::sleep(timing::DRILL_CHECK).await;
             }
         };
+
         tokio::select! {
             () = deadline => {}
             Ok(()) = receive_stop_token(&own) => {}
         }
+
         info!("the drill has ended");
     }
+
     if let Err(error) = local::end(&config.run) {
         warn!(%error, "cannot remove the rules of a drill");
     }
@@ -54,9 +59,11 @@ async fn kill_pods(config: &Config) -> Result<(), Box<dyn Error>> {
     found.sort_by_key(|process| !process.is_shim);
     found.iter().for_each(processes::PodProcess::kill);
     reset::kill_all(&uids, |process| process.is_shim).await?;
+
     // The runtime kills what is left of a pod without a shim, also if it is frozen, and records the exits.
     let (runtime, _events) = wiring::open_runtime(config).await?;
     reset::kill_all(&uids, |_| true).await?;
+
     Ok(runtime.set_deadlines(BTreeMap::new()).await?)
 }
 

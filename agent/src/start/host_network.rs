@@ -36,12 +36,15 @@ pub async fn check(network: ClusterNetwork, origin: Origin) -> Result<Vec<String
         blocking(move || std::io::Result::Ok((HostNetwork::read()?, overlap::is_vxlan_port_taken(port)?)));
     let (host, is_port_taken) = read.await.map_err(std::io::Error::other)??;
     let warnings = check_ranges(&host, network, origin)?;
+
     if is_port_taken {
         return Err(HostNetworkError::PortTaken { port, origin });
     }
+
     for warning in warnings.iter() {
         tracing::warn!("{warning}");
     }
+
     Ok(warnings)
 }
 
@@ -59,6 +62,7 @@ fn check_ranges(
     {
         let range = proposed[index];
         let earlier = refused.len();
+
         for found in host.overlaps(range) {
             let text = format!("the {name} range {range} overlaps {found}");
             match found {
@@ -68,15 +72,18 @@ fn check_ranges(
                 )),
             }
         }
+
         if refused.len() > earlier {
             let free = host.free_range(range.length(), proposed[1 - index]);
             proposed[index] = free.unwrap_or(range);
             flags = flags.zip(free).map(|(flags, free)| format!("{flags} {flag} {free}"));
         }
     }
+
     if refused.is_empty() {
         return Ok(warnings);
     }
+
     let remedy = match (origin, flags) {
         (Origin::Flags, Some(flags)) => {
             format!("run 'skein init' with{flags}, or another range that no node uses")
@@ -89,6 +96,7 @@ fn check_ranges(
             })
         ),
     };
+
     Err(HostNetworkError::Overlap { overlaps: refused.join(", and "), remedy })
 }
 

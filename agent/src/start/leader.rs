@@ -48,6 +48,7 @@ pub async fn run(
                 _ = leadership.wait_for(|now| now.epoch != Some(epoch)) => {}
             }
         }
+
         if leadership.wait_for(|now| now.epoch.is_some()).await.is_err() {
             return;
         }

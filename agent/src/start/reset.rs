@@ -65,11 +65,14 @@ pub async fn preview(config: &Config) -> Result<Vec<String>, ResetError> {
 pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetError> {
     let _lock = lock_out_agent(config).await?;
     check_directories(config)?;
+
     for warning in leaving::check(&config.data, true).await.iter() {
         warn(warning);
     }
+
     remove_pods(config, warn).await?;
     Fabric::reset(FabricConfig::default()).await?;
+
     // Unknown entries are kept. So are backups and the data of PersistentVolumes, which the node finds again
     // if it rejoins.
     let directories = [
@@ -86,20 +89,25 @@ pub async fn reset(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetErro
         crate::backups::restic::DIRECTORY,
         "audit",
     ];
+
     for directory in directories {
         remove(&config.data.join(directory))?;
     }
+
     for log in ["access.log", "access.log.1"] {
         let _ = std::fs::remove_file(config.data.join(log));
     }
+
     // A link that cannot be removed leads nowhere.
     let _ = crate::server::docker_api::socket::link(config, false);
+
     // The removal must not descend into an NFS server's files.
     let nfs = config.run.join("nfs");
     let mounted = runtime::mount_points_below(&nfs).map_err(|cause| ResetError::File { path: nfs, cause })?;
     if let Some(path) = mounted.into_iter().next() {
         return Err(ResetError::Mounted { path });
     }
+
     remove(&config.run)?;
     Ok(())
 }
@@ -110,6 +118,7 @@ fn check_directories(config: &Config) -> Result<(), ResetError> {
     if log.is_dir() && matches!(FileDisk::open(&log), Err(FileDiskError::InUse { .. })) {
         return Err(ResetError::AgentRuns);
     }
+
     match processes::other_directories(&config.data, &config.run) {
         Some(processes::Directories { data, run }) => Err(ResetError::OtherDirectories { data, run }),
         None => Ok(()),
@@ -126,20 +135,24 @@ async fn remove_pods(config: &Config, warn: impl Fn(&str)) -> Result<(), ResetEr
             "containers run below cgroup {parent}, not below {given} (--cgroup-parent): stopping them there"
         ));
     }
+
     // The runtime knows one parent. Containers have several if the agent's flag was changed while they ran.
     kill_all(&uids, |process| process.cgroup_parent != parent && !process.is_shim).await?;
+
     let settings = runtime::Config {
         data: config.data.clone(),
         run: config.run.clone(),
         cgroup_parent: parent,
         ..runtime::Config::default()
     };
+
     let (runtime, _events) = Runtime::open(settings).await?;
     for pod in runtime.pods().await {
         let uid = pod.spec.uid;
         let removed = runtime.remove_pod(&uid).await;
         removed.map_err(|error| ResetError::Pod { uid: uid.as_str().into(), why: error.to_string() })?;
     }
+
     runtime.remove_cgroup_parent();
     kill_all(&uids, |_| true).await
 }
@@ -158,6 +171,7 @@ pub(super) async fn kill_all(
         if clock::millis() > deadline {
             return Err(ResetError::StillRunning { pids: found.iter().map(|process| process.pid).collect() });
         }
+
         found.iter().for_each(PodProcess::kill);
         tokio::time::sleep(timing::RETRY_PAUSE).await;
     }
@@ -169,6 +183,7 @@ async fn lock_out_agent(config: &Config) -> Result<Option<File>, ResetError> {
     if !config.run.is_dir() {
         return Ok(None);
     }
+
     match listen::claim(&config.socket()).await {
         Ok(claim) => Ok(Some(claim)),
         Err(ListenError::Another(_)) => Err(ResetError::AgentRuns),
@@ -197,12 +212,15 @@ mod tests {
         let run = std::env::temp_dir().join(format!("skein-reset-{}", std::process::id()));
         let config = Config { run: run.clone(), ..Config::default() };
         assert!(lock_out_agent(&config).await.unwrap().is_none(), "nothing was ever started here");
+
         std::fs::create_dir(&config.run).unwrap();
         let agent = listen::claim(&config.socket()).await.unwrap();
         let refused = lock_out_agent(&config).await.unwrap_err();
         assert!(refused.to_string().contains("stop the agent first"), "{refused}");
+
         drop(agent);
         assert!(lock_out_agent(&config).await.unwrap().is_some());
+
         std::fs::remove_dir_all(run).unwrap();
     }
 }

@@ -82,11 +82,13 @@ impl Backup {
         let view = self.state.view();
         let mut changes = changes(&view, &identity.member, &self.cluster);
         changes.ops.extend(further.ops);
+
         let config = ReplicaConfig::new(identity.member.node_id(), identity.store_id(0), clock::random_u64());
         let stores = Stores::in_data_dir(data);
         stores.make()?;
         self.state.begin_anew(FileDisk::open(&stores.log())?, config, &changes)?;
         identity::write_durably(&data.join("member").join(identity::STORE_SEEN), b"")?;
+
         let objects = view.prefix(b"o/", None).count();
         Ok(Restored { cluster: self.cluster, objects, ring: Ring::in_view(&view) })
     }
@@ -138,11 +140,13 @@ mod tests {
         };
         let mut old = join::new_node(&member(3), &ClusterNetwork::default());
         old.0["spec"]["unschedulable"] = true.into();
+
         let [_, _, key] = join::keys_of("host1", 3);
         let view = crate::testing::view(&[(key.clone(), old.to_vec()), ("a/block/3".into(), vec![])]);
         let ops = changes(&view, &member(0), "x").ops;
         let last = |key: &str| ops.iter().rfind(|op| &*op.key().0 == key.as_bytes()).unwrap();
         let Op::Put { value, .. } = last(&key) else { panic!("its Node was deleted") };
+
         let node: serde_json::Value = serde_json::from_slice(&value.0).unwrap();
         assert_eq!(node["spec"], json!({"podCIDR": "10.42.0.0/24", "podCIDRs": ["10.42.0.0/24"]}));
         assert!(matches!(last("a/block/3"), Op::Delete { .. }));

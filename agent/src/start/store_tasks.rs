@@ -21,6 +21,7 @@ pub(super) async fn greet(store: Store, mesh: Mesh, known: Vec<Member>) {
     for id in others {
         mesh.greet(id, Class::Control);
     }
+
     // The voters are known once the log on disk has been applied.
     let votes = |view: &raft_store::View| view.members().voters.contains(&me);
     let mut views = store.views();
@@ -28,8 +29,10 @@ pub(super) async fn greet(store: Store, mesh: Mesh, known: Vec<Member>) {
     else {
         return;
     };
+
     let voters = view.members().voters.clone();
     drop(view);
+
     for id in voters.into_iter().filter(|id| *id != me) {
         mesh.greet(id, Class::Raft);
     }
@@ -40,6 +43,7 @@ pub(super) async fn greet(store: Store, mesh: Mesh, known: Vec<Member>) {
 pub(super) async fn keep_connections(store: Store, mesh: Mesh) {
     let _ = store.views().wait_for(|view| view.version() >= features::ON_DEMAND).await;
     mesh.connect_on_demand();
+
     loop {
         tokio::time::sleep(timing::MESH_KEEP_OPEN).await;
         let voters = store.view().members().voters.clone();
@@ -69,6 +73,7 @@ pub(super) async fn keep_session(store: Store, path: std::path::PathBuf) {
         tracing::debug!(%error, "cannot open a store session yet");
         tokio::time::sleep(timing::SESSION_PAUSE).await;
     }
+
     if let Ok(session) = store.begin_session(None).await
         && let Err(error) = identity::write_durably(&path, session.0.to_string().as_bytes())
     {
@@ -87,6 +92,7 @@ pub(super) fn follow_members(store: Store, roster: Roster, mesh: Mesh, data: std
     spawn(async move {
         // Until the log on disk has been applied, the saved member list is newer.
         let _ = store.startup_view().await;
+
         let mut last: Vec<Member> = Vec::new();
         loop {
             let members = in_view(&changes.view());
@@ -97,11 +103,13 @@ pub(super) fn follow_members(store: Store, roster: Roster, mesh: Mesh, data: std
                         "this node has been removed from the cluster: run 'skein node reset' before you join again"
                     );
                 }
+
                 roster.replace(members.clone());
                 mesh.disconnect_non_members();
                 identity::save_members(&data, &members);
                 last = members;
             }
+
             if changes.changed().await.is_err() {
                 return;
             }

@@ -71,11 +71,13 @@ pub(super) async fn start(
     let boot = identity::next_boot(&config.data)?;
     let roster = Roster::default();
     roster.replace(identity.known.clone());
+
     let (incoming_sender, incoming) = mpsc::channel(4096);
     let seal_key = keyring::own_key(&config.data)?;
     let credential = Credential::new(&identity)?;
     let mesh = Mesh::start(&identity, &credential, roster.clone(), incoming_sender)?;
     mesh.set_agreement(keyring::keeper::agreement(seal_key.clone()));
+
     let store = match open_store(config, &identity, open_mode, &mesh, boot) {
         Ok(store) => store,
         Err(error) => {
@@ -83,13 +85,16 @@ pub(super) async fn start(
             return Err(error);
         }
     };
+
     spawn(keep_session(store.clone(), Stores::in_data_dir(&config.data).session()));
     follow_members(store.clone(), roster.clone(), mesh.clone(), config.data.clone());
     spawn(keep_connections(store.clone(), mesh.clone()));
     spawn(members::timeout_factor::follow(store.clone(), config.data.clone()));
+
     let core = Membership::new(me.node_id(), boot, clock::random_u64());
     let (gossip, suspects) = gossip::start(core, mesh.clone(), roster.clone());
     clock::compare(|comparison, _| *comparison = Comparison::new(me.node_id(), config.built));
+
     let clock_suspicion = watch::Sender::new(None);
     let cluster = Arc::new(Cluster {
         config: config.clone(),
@@ -100,12 +105,14 @@ pub(super) async fn start(
         suspects,
         clock_suspicion,
     });
+
     let Cluster { config, store, roster, suspects, .. } = &*cluster;
 
     let pings = Arc::new(Pings::new(*cluster.network()));
     let lifecycle = Lifecycle::default();
     let paths = network::paths::start(&cluster, &pings);
     crate::webhooks::avoid_nodes(roster.clone(), paths.avoided.clone());
+
     let sources = Sources {
         me,
         settings: network::Settings {
@@ -121,6 +128,7 @@ pub(super) async fn start(
         tunnels: network::encryption::start(&cluster),
         pods: attached(&runtime, &addresses, config).await,
     };
+
     let keyring = KeyAccess { cluster: cluster.clone(), seal_key };
     let repositories = Arc::new(crate::server::passwords::Passwords::default());
     let objects = Objects {
@@ -131,6 +139,7 @@ pub(super) async fn start(
         caller: None,
         manager: None,
     };
+
     let host = Arc::new(PodHost {
         cluster: cluster.clone(),
         images: Arc::new(Images::new(cluster.clone(), objects.clone(), runtime.images().clone())),
@@ -141,11 +150,13 @@ pub(super) async fn start(
         fencing: Arc::default(),
         lifecycle,
     });
+
     let monitor = Arc::new(Monitor::new(cluster.clone(), host.runtime.clone(), credential.clone()));
     let (jobs, orders) = backups::jobs::queue();
     let backups = Arc::new(Backups::new(host.images.clone(), host.runtime.clone(), jobs));
     let server = Arc::new(api_server(&host, &keyring, &monitor, &pings, &credential, &backups));
     server.mover.set_fill(backups::restores::fill(backups.clone()));
+
     let peers = PeerServer {
         cluster: cluster.clone(),
         keyring: keyring.clone(),
@@ -166,6 +177,7 @@ pub(super) async fn start(
     spawn(feed_candidates::run(store.clone(), roster.clone(), cluster.me(), suspects.clone()));
     spawn(peer_requests::dispatch(Arc::new(peers), incoming));
     serve_clients(&server, &credential, api)?;
+
     spawn(leader::run(
         keyring.clone(),
         pings,
@@ -174,6 +186,7 @@ pub(super) async fn start(
         credential.clone(),
         backups.clone(),
     ));
+
     spawn(crate::monitor::history::report_quorum_losses(cluster.clone()));
     spawn(controllers::run(cluster.clone(), host.objects.clone()));
     spawn(token_secrets::run(host.objects.clone()));
@@ -182,15 +195,18 @@ pub(super) async fn start(
     spawn(duplicate_members::run(cluster.clone()));
     spawn(address::run(cluster.clone(), credential.clone()));
     spawn(members::removal::run(cluster.clone(), host.lifecycle.clone()));
+
     spawn(node::moves::run(server.mover.clone()));
     spawn(drills::target::run(server.drills.clone()));
     spawn(server.events.clone().record(store.clone()));
+
     spawn(backup::run(cluster.clone()));
     spawn(backups::jobs::run(backups.clone(), orders));
     spawn(backups::pending::run(backups));
     spawn(keyring::keeper::publish(keyring.clone()));
     spawn(members::renewal::run(keyring, credential));
     start_node(host, paths, events);
+
     Ok(server)
 }
 
@@ -205,11 +221,13 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
         ingress: ingress.clone(),
         lifecycle: lifecycle.clone(),
     };
+
     spawn(node::run(status, node::disks::watch(images.clone(), runtime.clone())));
     spawn(node::deleted_logs::run(cluster.clone(), runtime.clone()));
     spawn(node::fencing::run(cluster.clone(), runtime.clone(), fencing.clone()));
     spawn(pods::run(host.clone(), events));
     spawn(volumes::run(cluster.clone(), objects.clone()));
+
     spawn(network::substitute::run(cluster.clone(), ingress.clone()));
     spawn(dns::run(cluster.clone(), fabric.clone()));
     spawn(node::ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone()));
@@ -227,12 +245,14 @@ fn api_server(
 ) -> ApiServer {
     let PodHost { cluster, objects, images, runtime, fabric, addresses, lifecycle, .. } = host;
     let access = PodAccess { cluster: cluster.clone(), objects: objects.clone(), runtime: runtime.clone() };
+
     let builder = Builder {
         images: images.clone(),
         runtime: runtime.clone(),
         fabric: fabric.clone(),
         addresses: addresses.clone(),
     };
+
     ApiServer {
         cluster: cluster.clone(),
         objects: objects.clone(),
@@ -264,11 +284,13 @@ fn serve_clients(
 ) -> Result<(), RunError> {
     let ApiServer { cluster, images, passwords, lifecycle, audit, .. } = &**server;
     spawn(server::docker_api::socket::remount(server.clone()));
+
     let (server, streams) = (server.clone(), server.clone());
     let handler: Handler =
         Arc::new(move |user, request| Box::pin(server::answer(server.clone(), user, request)));
     let options = ListenerOptions::of_api(handler, streams);
     listen::https(listener, &cluster.identity.ca_certificate, credential, options)?;
+
     if cluster.config.is_registry {
         let registry = Registry {
             images: images.clone(),
@@ -278,6 +300,7 @@ fn serve_clients(
         };
         spawn(server::registry::run(Arc::new(registry), credential.clone()));
     }
+
     Ok(())
 }
 
@@ -290,24 +313,31 @@ fn open_store(
 ) -> Result<Store, RunError> {
     let stores = Stores::in_data_dir(&config.data);
     stores.make()?;
+
     let me = identity.member.node_id();
     let replica = ReplicaConfig::new(me, identity.store_id(identity.epoch), clock::random_u64());
+
     if let Some(why) = rebuild::marked_untrusted(&stores) {
         return Err(store::StoreError::Untrusted(why).into());
     }
+
     let alone = identity.known.iter().all(|member| member.node_id() == me);
     if let Some((there, last)) = identity::store_is_older(&config.data).filter(|_| !alone) {
         return Err(store::StoreError::Older { there, last, mark: stores.boot() }.into());
     }
+
     let log = stores.log();
     let distrusted = Box::new(move |why: &str| rebuild::mark_untrusted(&stores, why));
     let running = store::start(&log, replica, open_mode, raft_sender(mesh.clone()), distrusted, mesh)?;
+
     // Recorded with the identity, because a member that has lost its store must not vote under its old ID.
     identity::record_store_opened(&config.data, boot, me)?;
+
     let store = Store::new(me, running, mesh.clone());
     let sink = store.clone();
     mesh.set_raft_sink(Box::new(move |from, bytes| sink.input(Input::Message { from, bytes })));
     spawn(greet(store.clone(), mesh.clone(), identity.known.clone()));
+
     Ok(store)
 }
 
@@ -319,6 +349,7 @@ pub(super) async fn open_runtime(config: &Config) -> Result<(Runtime, runtime::E
         log_retention: runtime::LogRetention { age: config.keep_deleted_logs, ..Default::default() },
         ..runtime::Config::default()
     };
+
     Ok(Runtime::open(settings).await?)
 }
 
@@ -330,5 +361,6 @@ async fn attached(runtime: &Runtime, addresses: &Addresses, config: &Config) -> 
         let netns = config.run.join("netns").join(uid);
         network::local_pods(&pod.spec, &addresses.leases(uid), &netns)
     });
+
     local.collect()
 }

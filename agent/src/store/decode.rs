@@ -49,9 +49,11 @@ struct Slots {
 impl DecodeCache {
     fn get(&self, entry: &Entry, decode: impl FnOnce() -> Option<Arc<Object>>) -> Option<Arc<Object>> {
         static SECRETS: LazyLock<String> = LazyLock::new(|| keys::prefix(Secret::KIND, None));
+
         if size(entry) > CACHE_BYTES / 2 || entry.key().starts_with(SECRETS.as_bytes()) {
             return decode();
         }
+
         let slot = self.0.lock().slot(entry);
         // Only readers of the same entry wait for this decode.
         slot.get_or_init(decode).clone()
@@ -65,12 +67,14 @@ impl Slots {
             // A transaction can write one key twice at the same revision.
             return if cached.value() == entry.value() { slot.clone() } else { Slot::default() };
         }
+
         self.bytes += size(entry);
         while self.bytes > CACHE_BYTES
             && let Some(oldest) = self.oldest_first.pop_front()
         {
             self.bytes -= self.by_id.remove(&oldest).map_or(0, |(entry, _)| size(&entry));
         }
+
         self.oldest_first.push_back(id.clone());
         self.by_id.entry(id).or_insert((entry.clone(), Slot::default())).1.clone()
     }
@@ -99,6 +103,7 @@ mod tests {
             });
             assert_eq!(object.as_deref(), decode_object(entry).ok().as_ref());
         }
+
         count
     }
 

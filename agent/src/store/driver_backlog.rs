@@ -48,6 +48,7 @@ mod tests {
         for _ in 0..count {
             backlog.add(&change, 1_000);
         }
+
         backlog
     }
 

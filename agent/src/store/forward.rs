@@ -55,9 +55,11 @@ impl Forward {
             },
             _ => queued,
         };
+
         let (sender, receiver) = mpsc::unbounded_channel();
         let _ = sender.send(queued);
         *stream = Some((leader, sender));
+
         let _guard = self.workers.enter();
         spawn(run(self.mesh.clone(), leader.0, receiver));
     }
@@ -79,6 +81,7 @@ async fn run(mesh: Mesh, leader: NodeId, mut queued: mpsc::UnboundedReceiver<Que
 async fn relay(mut send: SendStream, receive: RecvStream, mut queued: mpsc::UnboundedReceiver<Queued>) {
     let (settled, mut outcomes) = mpsc::unbounded_channel();
     let reading = spawn(read(receive, settled));
+
     let mut waiting: HashMap<u64, oneshot::Sender<Attempt>> = HashMap::new();
     let mut next = 0;
     let mut burst = Vec::new();
@@ -109,6 +112,7 @@ async fn relay(mut send: SendStream, receive: RecvStream, mut queued: mpsc::Unbo
             }
         }
     }
+
     reading.abort();
 }
 

@@ -52,6 +52,7 @@ pub fn blocking_voters(
     let accepts_writes = |id: &NodeId| responds(id) && !full.contains(id);
     let is_blocked = |set: &&[NodeId]| !is_majority(set, &accepts_writes) && is_majority(set, &responds);
     let voters = sets.into_iter().filter(is_blocked).flatten().copied();
+
     voters.filter(|id| full.contains(id) && responds(id)).collect()
 }
 
@@ -105,12 +106,14 @@ mod tests {
     #[test]
     fn full_voters_block_writes_once_the_others_are_not_a_majority() {
         const NONE: [u64; 0] = [];
+
         let ids = |list: &[u64]| -> Vec<NodeId> { list.iter().copied().map(NodeId).collect() };
         let stuck_without = |voters: &[u64], outgoing: &[u64], full: &[u64], unreachable: &[u64]| {
             let set = |list: &[u64]| ids(list).into_iter().collect();
             let found = blocking_voters([&ids(voters), &ids(outgoing)], &set(full), &set(unreachable));
             found.into_iter().map(|id| id.0).collect::<Vec<_>>()
         };
+
         let stuck =
             |voters: &[u64], outgoing: &[u64], full: &[u64]| stuck_without(voters, outgoing, full, &[]);
         assert_eq!(
@@ -118,11 +121,13 @@ mod tests {
             [2],
             "with one voter dead, one full disk is enough"
         );
+
         assert_eq!(
             stuck_without(&[1, 2, 3], &[], &[1], &[2, 3]),
             NONE,
             "free space alone would not restore the quorum"
         );
+
         assert_eq!(stuck(&[1, 2, 3], &[], &[2, 9]), NONE);
         assert_eq!(stuck(&[1, 2, 3], &[], &[2, 3, 9]), [2, 3], "9 does not vote");
         assert_eq!(stuck(&[1, 2, 3, 4, 5], &[], &[2, 3]), NONE);

@@ -53,6 +53,7 @@ impl<T: PartialEq> ObjectCache<T> {
             if self.found.get(&key) == now.as_ref() {
                 continue;
             }
+
             let before = match now {
                 Some(now) => self.found.insert(key.clone(), now),
                 None => self.found.remove(&key),

@@ -27,6 +27,7 @@ impl PrefixChanges {
             }
             None => true,
         };
+
         self.seen = Some(view.revision());
         touched
     }

@@ -41,16 +41,19 @@ impl ReadBatches {
     {
         let (reply, answer) = oneshot::channel();
         let mut waiting = self.waiting.lock();
+
         // Without a leader no round finishes, so readers that have given up must not accumulate.
         if waiting.reads.len() == waiting.reads.capacity() {
             waiting.reads.retain(|read| !read.is_closed());
         }
+
         waiting.reads.push(reply);
         if !waiting.in_flight {
             waiting.in_flight = true;
             let _guard = self.workers.enter();
             spawn(serve(self.clone(), request));
         }
+
         answer
     }
 
@@ -58,9 +61,11 @@ impl ReadBatches {
     fn take(&self) -> Vec<oneshot::Sender<View>> {
         let mut waiting = self.waiting.lock();
         let mut reads = std::mem::take(&mut waiting.reads);
+
         // Drops readers that have given up.
         reads.retain(|read| !read.is_closed());
         waiting.in_flight = !reads.is_empty();
+
         reads
     }
 }
@@ -71,6 +76,7 @@ async fn serve<F: Future<Output = Option<View>>>(rounds: Arc<ReadBatches>, reque
         if reads.is_empty() {
             return;
         }
+
         // No view means that the store has stopped, and the readers see their channel close.
         if let Some(view) = request().await {
             for read in reads {
@@ -106,17 +112,22 @@ mod tests {
         let later: Vec<_> = (0..500).map(|_| join(&rounds, &sender)).collect();
         tokio::task::yield_now().await;
         assert!(requests.try_recv().is_err(), "one round at a time");
+
         first_round.send(Some(crate::testing::view(&[]))).unwrap();
         first.await.unwrap();
+
         let second = requests.recv().await.unwrap();
         let mut later = later.into_iter();
         let mut given_up = later.next().unwrap();
         assert!(given_up.try_recv().is_err(), "a later read is not served by an earlier request");
+
         drop(given_up);
         second.send(Some(crate::testing::view(&[("k".into(), vec![1])]))).unwrap();
+
         for read in later {
             assert_eq!(read.await.unwrap().len(), 1);
         }
+
         let third = join(&rounds, &sender);
         requests.recv().await.unwrap().send(None).unwrap();
         assert!(third.await.is_err(), "the store has stopped");
@@ -128,6 +139,7 @@ mod tests {
         let new = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let workers = new();
         let other = new();
+
         let (sender, mut requests) = mpsc::unbounded_channel();
         let rounds = workers.block_on(async { ReadBatches::new() });
         let read = {

@@ -113,12 +113,14 @@ pub fn start(
         .map_err(|error| StoreError::Disk(format!("cannot start the store's disk thread: {error}")))?;
     let (view_sender, views) = watch::channel(replica.view());
     let (object_sender, objects) = watch::channel(replica.view());
+
     let (serving_sender, serving) = watch::channel(Serving::No);
     let (leader_sender, leadership) = watch::channel(Leadership::default());
     let (full_sender, disk_full) = watch::channel(false);
     let (hang_sender, disk_hangs) = watch::channel(false);
     let dispatcher = Dispatcher::new(&replica.view());
     let subscriptions = dispatcher.subscriptions(views.clone());
+
     let thread = Thread {
         replica,
         disk_jobs,
@@ -142,6 +144,7 @@ pub fn start(
         checked_revision,
         driver_backlog: DriverBacklog::default(),
     };
+
     mesh.spawn_replica(|timers| thread.run(receiver, timers));
     Ok(Running { requests, views, objects, subscriptions, serving, leadership, disk_full, disk_hangs })
 }
@@ -158,12 +161,14 @@ fn open_replica(
             _ => Replica::create_joining(disk()?, config.clone()),
         })
     };
+
     if open_mode == OpenMode::Existing {
         return Replica::open(disk()?, config).map_err(|error| match error {
             OpenError::Empty => StoreError::Missing(directory.to_owned()),
             error => error.into(),
         });
     }
+
     match create()? {
         // The node crashed after creating the store, but before recording that it had.
         Err(OpenError::NotEmpty { .. }) => match Replica::open(disk()?, config.clone()) {
@@ -216,12 +221,14 @@ impl Thread {
         let mut alarm = timers.after(Duration::ZERO);
         // A sole voter elects itself in its first round.
         self.round().await;
+
         loop {
             let now = clock::millis();
             let wait = Duration::from_millis(self.ticks.wait(now));
             let due = self.replica.due().map(|due| Duration::from_millis(due.0.saturating_sub(now)));
             let wait = due.map_or(wait, |due| wait.min(due));
             self.ticks.listen(now, wait.as_millis() as u64);
+
             if due.is_some_and(|due| due.is_zero()) && requests.is_empty() {
                 // No timer, because even the shortest takes a millisecond or two.
                 self.poll_connections(&requests).await;
@@ -232,18 +239,21 @@ impl Thread {
                     request = requests.recv() => Some(request),
                     () = &mut alarm => None,
                 };
+
                 match request {
                     Some(Some(ReplicaRequest::Stop) | None) => return,
                     Some(Some(request)) => {
                         if self.ticks.woke(clock::millis()) {
                             yield_twice().await;
                         }
+
                         self.count_silence();
                         self.handle_request(request);
                     }
                     None => self.poll_connections(&requests).await,
                 }
             }
+
             for _ in 1..ROUND_REQUESTS {
                 match requests.try_recv() {
                     Ok(ReplicaRequest::Stop) => return,
@@ -251,11 +261,13 @@ impl Thread {
                     Err(_) => break,
                 }
             }
+
             let now = clock::millis();
             let received_message = std::mem::take(&mut self.received_message);
             let passed = self.ticks.after(now, received_message, self.is_leader);
             self.tick(now, passed);
             self.round().await;
+
             // Send outgoing messages and read incoming ones before the next round.
             if !requests.is_empty() {
                 tokio::task::yield_now().await;
@@ -284,6 +296,7 @@ impl Thread {
         for _ in 0..count {
             self.replica.handle(Millis(now), Input::Tick);
         }
+
         // If too few voters can write, an outcome may never come. Callers past their deadline learn that
         // there is none yet.
         if count > 0 {
@@ -344,6 +357,7 @@ impl Thread {
         if current == Serving::All {
             return;
         }
+
         let status = self.replica.status();
         let applied = status.applied;
         let commit = status.commit;
@@ -365,6 +379,7 @@ impl Thread {
         let now = Millis(clock::millis());
         let id = self.next;
         self.next += 1;
+
         match request {
             ReplicaRequest::Input(input) => {
                 self.received_message |= matches!(input, Input::Message { .. });
@@ -424,6 +439,7 @@ impl Thread {
             Effect::RoleChanged { term, role, leader } => {
                 info!(term, ?role, leader = leader.map(|id| id.to_string()), "Raft role changed");
                 self.is_leader = role == Role::Leader;
+
                 // The epoch may have started earlier in the same round.
                 self.leadership.send_modify(|now| {
                     let epoch = now.epoch.filter(|epoch| role == Role::Leader && epoch.0 == term);
@@ -451,10 +467,12 @@ impl Thread {
                 self.driver_backlog.add(change, now);
             }
         }
+
         self.checked_revision = view.revision();
         let notified = self.objects.borrow();
         let moved = view.members() != notified.members() || view.epoch() != notified.epoch();
         drop(notified);
+
         if changed || moved || self.driver_backlog.is_overdue(now) {
             self.driver_backlog = DriverBacklog::default();
             self.objects.send_replace(view.clone());

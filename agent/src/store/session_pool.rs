@@ -53,9 +53,11 @@ impl Lane {
         if sequences.in_flight.first().is_some_and(|oldest| sequences.last + 1 >= oldest + WINDOW) {
             return None;
         }
+
         sequences.last += 1;
         let sequence = sequences.last;
         sequences.in_flight.insert(sequence);
+
         Some(sequence)
     }
 
@@ -99,6 +101,7 @@ impl SessionPool {
             ended: Notify::new(),
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
         };
+
         let random = clock::random_u64() & 0xffff_fffc;
         let first = SessionId(id_prefix(me) | random);
         SessionPool { first, next: AtomicUsize::new(0), lanes: std::array::from_fn(|_| lane()) }
@@ -113,6 +116,7 @@ impl SessionPool {
                 return Some(Slot { sequence, lane, id: self.id(at), _permit: permit });
             }
         }
+
         let free = self.lanes.iter().position(|lane| lane.in_flight.available_permits() > 0);
         let at = free.unwrap_or_else(|| self.next.fetch_add(1, Ordering::Relaxed) % LANES);
         let lane = &self.lanes[at];
@@ -120,6 +124,7 @@ impl SessionPool {
         loop {
             let mut ended = std::pin::pin!(lane.ended.notified());
             ended.as_mut().enable();
+
             if let Some(sequence) = lane.begin() {
                 return Some(Slot { sequence, lane, id: self.id(at), _permit: permit });
             }
@@ -166,14 +171,17 @@ mod tests {
         for _ in 0..LANES * MAX_IN_FLIGHT {
             slots.push(lanes.acquire().await.unwrap());
         }
+
         for id in sessions(lanes.first) {
             let of_one: Vec<u64> =
                 slots.iter().filter(|slot| slot.id == id).map(|slot| slot.sequence).collect();
             assert_eq!(of_one, (1..=MAX_IN_FLIGHT as u64).collect::<Vec<_>>());
         }
+
         // The pool is full, so the next request waits until one finishes.
         let mut waiting = Box::pin(lanes.acquire());
         assert!(is_still_pending(&mut waiting).await);
+
         slots.clear();
         assert!(waiting.await.is_some());
     }
@@ -185,13 +193,17 @@ mod tests {
         for _ in 0..LANES * MAX_IN_FLIGHT {
             slow.push(lanes.acquire().await.unwrap());
         }
+
         // The first request of each session stays in flight while the others finish.
         slow.retain(|slot| slot.sequence == 1);
+
         for _ in 0..LANES as u64 * (WINDOW - MAX_IN_FLIGHT as u64) {
             drop(lanes.acquire().await.unwrap());
         }
+
         let mut next = Box::pin(lanes.acquire());
         assert!(is_still_pending(&mut next).await, "the slow request's response would be evicted");
+
         drop(slow);
         assert_eq!(next.await.unwrap().sequence, WINDOW + 1);
     }
@@ -203,6 +215,7 @@ mod tests {
             assert!(!belongs_to_non_member(session, &[b, a]));
             assert!(belongs_to_non_member(session, &[b, c]));
         }
+
         assert!(
             !belongs_to_non_member(SessionId(0x1234_5678_9abc_def0), &[b]),
             "an ID from an earlier build"

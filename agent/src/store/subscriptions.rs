@@ -82,11 +82,13 @@ impl Dispatcher {
             }),
             _ => woken.extend(registry.wakers.keys()),
         }
+
         let (members, epoch, version) = &self.membership;
         if (members, *epoch, *version) != (view.members(), view.epoch(), view.version()) {
             self.membership = (view.members().clone(), view.epoch(), view.version());
             woken.extend(&registry.membership);
         }
+
         registry.wake(woken);
         drop(registry);
         self.tick(now);
@@ -118,6 +120,7 @@ impl Subscriptions {
             registry.wakers.insert(registry.next_id, waker);
             registry.next_id
         });
+
         Subscription { source: self.clone(), id: id.unwrap_or_default(), keys: BTreeSet::new(), woken }
     }
 
@@ -173,6 +176,7 @@ impl Subscription {
             for key in old.difference(&self.keys) {
                 registry.remove_key(key, self.id);
             }
+
             for key in self.keys.difference(&old) {
                 registry.keys.entry(key.clone().into_bytes()).or_default().insert(self.id);
                 self.woken.mark_changed();

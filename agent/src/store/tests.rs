@@ -12,15 +12,18 @@ async fn sessions_of_removed_members_are_closed() {
     let alone = testing::alone("store-sessions").await;
     let store = &alone.store;
     let own = store.0.me;
+
     let gone = NodeId(!store.0.me.0);
     let lanes = SessionPool::new(gone);
     let theirs =
         lanes.first_session(async |id| store.open_session(id, Deadline::from_now()).await).await.unwrap();
+
     assert_eq!(store.close_sessions_of_non_members(&store.view(), &[own, gone]).await, 0, "it is a member");
     assert_eq!(store.close_sessions_of_non_members(&store.view(), &[]).await, 0, "the members are not known");
     assert!(store.view().has_session(theirs));
     assert_eq!(store.close_sessions_of_non_members(&store.view(), &[own]).await, 1);
     assert!(!store.view().has_session(theirs));
+
     let write = TransactionBuilder::new().put("c/x", "1").build();
     store.transact(write, None).await.expect("this node's own session is still open");
 }
@@ -29,6 +32,7 @@ async fn sessions_of_removed_members_are_closed() {
 async fn the_startup_view_waits_for_the_first_state() {
     let alone = testing::alone("store-set-up").await;
     assert!(alone.store.startup_view().await.applied().0 > 0);
+
     let joining = testing::joining("store-set-up-joining");
     let set_up = joining.store.startup_view();
     let waited =
@@ -57,6 +61,7 @@ async fn a_woken_driver_sees_the_state_that_woke_it() {
     let objects = store.objects();
     let views = store.views();
     let woken = Arc::new(Woken { objects, views, found: Mutex::default() });
+
     let waker = Waker::from(woken.clone());
     let mut objects = store.objects();
     for at in 0..20 {
@@ -65,6 +70,7 @@ async fn a_woken_driver_sees_the_state_that_woke_it() {
         assert!(changed.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         store.transact(TransactionBuilder::new().put("c/x", at.to_string()).build(), None).await.unwrap();
     }
+
     let found = woken.found.lock().clone();
     assert!(found.len() >= 20 && !found.contains(&false), "{found:?}");
 }
@@ -80,12 +86,15 @@ async fn drivers_never_fall_behind_the_history_however_large_stream_values_are()
             .await
             .unwrap();
     }
+
     let written =
         alone.store.transact(TransactionBuilder::new().put("c/x", "1").build(), None).await.unwrap();
     alone.store.at_least(written).await.unwrap();
+
     let mut objects = alone.store.objects();
     let mut seen = objects.borrow_and_update().revision();
     let value = "v".repeat(500_000);
+
     let key = |at: u32| format!("stream/{at}");
     let mut woken = 0;
     for at in 0..150 {
@@ -94,6 +103,7 @@ async fn drivers_never_fall_behind_the_history_however_large_stream_values_are()
             .transact(TransactionBuilder::new().put(&key(at), &value).build(), None)
             .await
             .unwrap();
+
         alone.store.at_least(revision).await.unwrap();
         if objects.has_changed().unwrap() {
             let view = objects.borrow_and_update().clone();
@@ -102,6 +112,7 @@ async fn drivers_never_fall_behind_the_history_however_large_stream_values_are()
             woken = woken + 1;
         }
     }
+
     assert!(alone.store.view().floor() > Revision(0), "the history has been compacted");
     assert!(alone.store.view().changes(seen).is_ok());
     assert!(woken < 20, "stream keys woke the drivers {woken} times");

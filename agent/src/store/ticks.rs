@@ -63,6 +63,7 @@ impl Ticks {
         if self.stalled && received && !is_leader {
             self.last = now;
         }
+
         self.take_elapsed(now)
     }
 
@@ -107,6 +108,7 @@ mod tests {
         let mut ticks = idle_follower();
         assert!(!listened(&mut ticks, 0, 175, 190));
         assert_eq!(ticks.after(190, false, false), 7);
+
         let wait = ticks.wait(190);
         assert!(!listened(&mut ticks, 190, wait, 201));
         assert_eq!(ticks.after(201, false, false), 1);
@@ -134,6 +136,7 @@ mod tests {
         for received in [true, false] {
             let mut ticks = idle_follower();
             assert!(!listened(&mut ticks, 0, 175, 10));
+
             // The next round takes 150 ms, and a local request is pending when it ends.
             assert!(listened(&mut ticks, 160, 15, 160));
             assert_eq!(ticks.before(160), 0);
@@ -157,6 +160,7 @@ mod tests {
             assert!(!listened(&mut ticks, now - 175, 175, now));
             assert_eq!(ticks.after(now, false, false), BATCH_TICKS);
         }
+
         assert_eq!(ticks.wait(350), TICK_MS);
     }
 }

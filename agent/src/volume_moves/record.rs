@@ -36,20 +36,25 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
     let value = serde_json::to_vec(record).unwrap_or_default();
     let mut plan = TransactionBuilder::new().expect_unchanged(&key, view.get(key.as_bytes()));
     plan = if record.is_closed { plan.put_for(&key, value, KEPT) } else { plan.put(&key, value) };
+
     // Once a move has ended, its volumes may belong to the next one.
     let is_new_phase = moves::get(view, &record.id).is_none_or(|before| before.phase != record.phase);
+
     let mut reports = Vec::new();
     for moved in record.volumes.iter().filter(|_| is_new_phase) {
         let key = keys::object(PersistentVolume::KIND, "", &moved.volume);
         plan = plan.expect_unchanged(&key, view.get(key.as_bytes()));
+
         if let Some(old) = object(view, PersistentVolume::KIND, "", &moved.volume) {
             let mut new = moves::apply(record, moved, &old).without_resource_version();
             api::managed::system::record(PersistentVolume::KIND, &old, &mut new, clock::agreed());
             plan = plan.put(&key, new.to_vec());
         }
+
         let claim = object(view, PersistentVolumeClaim::KIND, &record.namespace, &moved.claim);
         reports.extend(claim.and_then(|claim| report(view, record, &claim)));
     }
+
     // The caller is interrupted as soon as the change is visible, which must not lose the events.
     let cluster = cluster.clone();
     let id = record.id.clone();
@@ -59,11 +64,14 @@ pub async fn write(cluster: &Arc<Cluster>, view: &View, record: &VolumeMove) -> 
         if is_new_phase {
             info!(id, ?phase, "a volume move has entered a new phase");
         }
+
         for report in reports {
             report.send_later(&cluster);
         }
+
         Ok(())
     });
+
     match written.await.map_err(|error| ApiError::Internal(error.to_string()))? {
         Ok(()) => Ok(true),
         Err(TransactError::CompareFailed { .. }) => Ok(false),
@@ -79,6 +87,7 @@ pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: Vol
                 Some(stored) if stored == *before => {}
                 stored => return stored == Some(after),
             }
+
             let obstacle = (after.phase == MovePhase::Moved && before.phase != after.phase)
                 .then(|| moves::obstacle(&view, before))
                 .flatten();
@@ -89,6 +98,7 @@ pub async fn advance(cluster: &Arc<Cluster>, before: &VolumeMove, mut after: Vol
                 return true;
             }
         }
+
         tokio::time::sleep(RETRY).await;
     }
 }
@@ -110,6 +120,7 @@ fn report(view: &View, record: &VolumeMove, claim: &Object) -> Option<Report> {
             } else {
                 ""
             };
+
             let name = if is_restore { "RestoreFailed" } else { "MoveFailed" };
             let text = format!("{reason}. The volume is unchanged on {from}{hint}");
             Some(Report::warning(PersistentVolumeClaim::KIND, claim, name, &text))

@@ -90,6 +90,7 @@ fn locate(
     });
     let moved = record.ok_or(refused)?.volumes.into_iter().find(|moved| moved.volume == volume);
     let stored = object(view, PersistentVolume::KIND, "", volume).ok_or(refused)?;
+
     Ok((moved.ok_or(refused)?.from_path, !stored.finalizers().contains(&DIRECTORY_FINALIZER)))
 }
 
@@ -104,13 +105,16 @@ pub async fn stop_users(mover: &Mover, record: &VolumeMove) -> Result<(), String
     loop {
         let view = mover.cluster.store.view();
         let waited = clock::millis() - began;
+
         if let Some(reason) = moves::obstacle(&view, record) {
             return Err(reason);
         }
+
         for pod in moves::users(&view, record) {
             let seconds = Pod::of(&pod).spec().termination_grace_period_seconds().unwrap_or(0);
             longest_grace_ms = longest_grace_ms.max(seconds.unsigned_abs().saturating_mul(1000));
         }
+
         match delete_users(mover, &view, record, false).await {
             Err(reason) if waited > STOPPED_PATIENCE_MS => return Err(reason),
             Ok(0) if record.abandons_source || !is_in_use(mover, record).await => return Ok(()),
@@ -146,6 +150,7 @@ pub async fn delete_users(
             Err(error) => return Err(format!("cannot delete pod {}: {error}", pod.name())),
         }
     }
+
     Ok(pods.len())
 }
 
@@ -161,6 +166,7 @@ async fn is_in_use(mover: &Mover, record: &VolumeMove) -> bool {
             || (state.sandboxed && !state.released && !has_ended);
         let may_use =
             |moved: &MovedVolume| claims::may_use(&mover.runtime, state, &record.namespace, &moved.claim);
+
         is_active
             && stored.map_or_else(|| record.volumes.iter().any(may_use), |pod| moves::mounts(record, &pod))
     })

@@ -79,24 +79,29 @@ impl Target {
         if !record::advance(&mover.cluster, seen, own.clone()).await {
             return;
         }
+
         if own.phase == MovePhase::Copying {
             self.wait_for("fetching the pods' images");
             fetch_images(mover, &own).await;
             self.wait_for("");
         }
+
         let (result, phase) = match (own.phase, &own.origin) {
             (MovePhase::Copying, None) => (self.copy_live(mover, &own).await, MovePhase::Stopping),
             (MovePhase::Copying, Some(_)) => (self.fill(mover, &own).await, MovePhase::Stopping),
             (_, None) => (self.pass(mover, &own, true).await, MovePhase::Moved),
             (_, Some(_)) => (each_directory(&own, SyncFileSystem).await, MovePhase::Moved),
         };
+
         if result.is_err() || phase == MovePhase::Moved {
             self.release();
         }
+
         let next = match result {
             Ok(()) => VolumeMove { phase, ..own.clone() },
             Err(error) => {
                 warn!(id = own.id, %error, "a volume move has failed");
+
                 // If the disk is full, the store may need this space to record the failure.
                 if own.origin.is_none() || own.phase == MovePhase::Copying {
                     let _ = each_directory(&own, Remove).await;
@@ -104,6 +109,7 @@ impl Target {
                 moves::failed(&own, &error.to_string())
             }
         };
+
         record::advance(&mover.cluster, &own, next).await;
     }
 
@@ -130,17 +136,21 @@ impl Target {
         loop {
             let began = clock::millis();
             self.pass(mover, record, false).await?;
+
             let passes = self.passes.fetch_add(1, Relaxed) + 1;
             let took_ms = clock::millis() - began;
             let view = mover.cluster.store.view();
+
             // Without pods, nothing changes and nobody waits.
             if has_converged(passes, previous_ms, took_ms) || moves::to_stop(&view, record).is_empty() {
                 let Err(reason) = source::delete_users(mover, &view, record, true).await else { break };
                 self.wait_for(&reason);
                 tokio::time::sleep(BLOCKED).await;
             }
+
             previous_ms = took_ms;
         }
+
         self.wait_for("");
         Ok(())
     }
@@ -153,9 +163,11 @@ impl Target {
             for counter in [&self.progress.bytes, &self.progress.files] {
                 counter.store(0, Relaxed);
             }
+
             let passed = self.try_pass(mover, record, is_final).await;
             let bytes = self.progress.bytes.load(Relaxed);
             let now = clock::millis();
+
             let Err(CopyError::Lost(why)) = passed else {
                 info!(
                     id = record.id,
@@ -164,13 +176,17 @@ impl Target {
                     took_ms = now - began,
                     "a pass of a volume move has ended"
                 );
+
                 return passed;
             };
+
             let since = lost_since.filter(|_| is_final || bytes == 0).unwrap_or(now);
             let why = format!("the connection from {} to {} is lost: {why}", record.to, record.from);
+
             if now - since > moves::patience_ms(record.phase) {
                 return Err(CopyError::Failed(why));
             }
+
             lost_since = Some(since);
             self.wait_for(&why);
             tokio::time::sleep(RECONNECT).await;

@@ -185,12 +185,15 @@ impl Channel {
     fn receive(&mut self) -> Result<Message, CopyError> {
         let mut length = [0; 4];
         self.input.read_exact(&mut length).map_err(lost)?;
+
         let length = u32::from_be_bytes(length) as usize;
         if length > wire::FRAME_LIMIT {
             return Err(unexpected());
         }
+
         let mut bytes = vec![0; length];
         self.input.read_exact(&mut bytes).map_err(lost)?;
+
         match wire::decode(&bytes).map_err(|_| unexpected())? {
             Message::Failed(why) => Err(CopyError::Failed(why)),
             message => Ok(message),
@@ -233,6 +236,7 @@ fn names(directory: &File) -> nix::Result<Vec<Box<[u8]>>> {
     let Some(mut listing) = if_present(Dir::openat(directory, ".", flags, Mode::empty()))? else {
         return Ok(names);
     };
+
     for entry in listing.iter() {
         let Some(entry) = if_present(entry)? else { break };
         let name = entry.file_name().to_bytes();
@@ -240,6 +244,7 @@ fn names(directory: &File) -> nix::Result<Vec<Box<[u8]>>> {
             names.push(Box::from(name));
         }
     }
+
     names.sort_unstable();
     names.dedup();
     Ok(names)
@@ -287,6 +292,7 @@ fn read_at<'a>(file: &File, buffer: &'a mut [u8], offset: u64) -> io::Result<&'a
             count => filled += count,
         }
     }
+
     Ok(&buffer[..filled])
 }
 
@@ -300,6 +306,7 @@ fn hashes(file: &File, offset: u64, end: u64, buffer: &mut [u8]) -> io::Result<V
             0
         })
     };
+
     (offset..end).step_by(BLOCK as usize).map(hash).collect()
 }
 
@@ -313,20 +320,25 @@ fn survey(root: &File) -> Result<Summary, CopyError> {
 
 fn survey_below(directory: &File, path: &[u8], depth: usize, summary: &mut Summary) -> Result<(), CopyError> {
     check_depth(depth)?;
+
     for name in names(directory)? {
         let path = joined(path, &name);
         let mut visit = || {
             let Some(stat) = if_present(status(directory, &name))? else { return Ok(()) };
             summary.add(&path, &stat);
+
             if kind(stat.st_mode) == SFlag::S_IFDIR
                 && let Some(child) = if_present(open(directory, &name, OFlag::O_DIRECTORY))?
             {
                 survey_below(&child, &path, depth + 1, summary)?;
             }
+
             Ok(())
         };
+
         visit().map_err(|error: CopyError| error.at(&path))?;
     }
+
     Ok(())
 }
 
@@ -334,9 +346,11 @@ impl Summary {
     fn add(&mut self, path: &[u8], stat: &FileStat) {
         let is_directory = kind(stat.st_mode) == SFlag::S_IFDIR;
         let size = if is_directory { 0 } else { stat.st_size.unsigned_abs() };
+
         // Some file systems store no fractions of a second.
         let fields = (path, stat.st_mode, stat.st_uid, stat.st_gid, stat.st_mtime, stat.st_rdev, size);
         self.digest = XxHash3_128::oneshot(&wire::encode(&(self.digest, fields)));
+
         let links = if is_directory { 1 } else { links(stat).max(1) };
         let allocated = stat.st_blocks.unsigned_abs() * 512;
         self.files += u64::from(!is_directory);

@@ -52,13 +52,16 @@ pub fn assign(path: &Path, group: u32, scope: Scope) -> io::Result<()> {
         if !opened.metadata()?.is_dir() {
             continue;
         }
+
         for entry in fs::read_dir(descriptor_path(&opened))? {
             let name = entry?.file_name();
             let Some(file) = open_below(&opened, Path::new(&name))? else { continue };
+
             let found = file.metadata()?;
             if !found.is_symlink() && (scope == Scope::All || found.gid() != group) {
                 has_changed |= change(&file, &found, group)?;
             }
+
             directories.extend(found.is_dir().then(|| directory.join(name)));
         }
     }
@@ -85,6 +88,7 @@ fn change(file: &File, found: &Metadata, group: u32) -> io::Result<bool> {
     if is_assigned(found, group) {
         return Ok(false);
     }
+
     chown(descriptor_path(file), None, Some(group))?;
     fs::set_permissions(descriptor_path(file), Permissions::from_mode(found.mode() | bits(found)))?;
     Ok(true)
@@ -118,6 +122,7 @@ mod tests {
         let file = base.join("volume/a/b/file");
         let outside = base.join("outside");
         fs::create_dir_all(volume.join("a/b")).unwrap();
+
         let restrict = |path: &Path| {
             fs::write(path, "x").unwrap();
             fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
@@ -126,6 +131,7 @@ mod tests {
         restrict(&outside);
         symlink(&outside, volume.join("a/to-file")).unwrap();
         symlink(&base, volume.join("a/to-directory")).unwrap();
+
         let group = fs::metadata(&volume).unwrap().gid();
         // Only the first run finds a root that does not match.
         for (scope, expected) in [
@@ -138,10 +144,12 @@ mod tests {
             assign(&volume, group, scope).unwrap();
             assert_eq!(mode(&file), expected, "{scope:?}");
         }
+
         assert_eq!(
             (mode(&volume.join("a/b")) & 0o2770, mode(&outside), mode(&base) & 0o2000),
             (0o2770, 0o600, 0)
         );
+
         fs::remove_dir_all(base).unwrap();
     }
 }

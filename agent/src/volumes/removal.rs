@@ -103,14 +103,17 @@ mod tests {
                 "metadata": {"name": name, "finalizers": finalizers, "deletionTimestamp": "2027-01-01T00:00:00Z"},
                 "spec": {"persistentVolumeReclaimPolicy": policy, "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}},
             });
+
             (keys::object(PersistentVolume::KIND, "", name), volume.to_string().into_bytes())
         };
+
         let view = crate::testing::view(&[
             volume("elsewhere", "b", "Delete", &[DIRECTORY_FINALIZER]),
             volume("goes", "a", "Delete", &[DIRECTORY_FINALIZER]),
             volume("kept", "a", "Retain", &[DIRECTORY_FINALIZER]),
             volume("used", "a", "Delete", &["kubernetes.io/pv-protection", DIRECTORY_FINALIZER]),
         ]);
+
         let names =
             pending_removal(&view, "a").iter().map(|volume| volume.name().to_string()).collect::<Vec<_>>();
         assert_eq!(names, ["goes"]);

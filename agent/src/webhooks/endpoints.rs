@@ -80,6 +80,7 @@ impl Place {
             Place::Service { namespace, name, port } => (namespace, name, *port),
         };
         let id = format!("{namespace}/{name}");
+
         let service =
             view.get(keys::object(Service::KIND, namespace, name).as_bytes()).and_then(shared_object);
         let service = service.ok_or_else(|| Unreachable::Service(id.clone()))?;
@@ -87,6 +88,7 @@ impl Place {
         if spec.type_() == ServiceType::ExternalName {
             return Ok(vec![(spec.external_name().into(), port)]);
         }
+
         let mut ports = spec.ports().filter(|one| one.protocol().or(Protocol::TCP) == Protocol::TCP);
         let port_name = ports
             .find(|one| one.port() == i64::from(port))
@@ -105,6 +107,7 @@ impl Place {
                 && slice.address_type() != AddressType::FQDN;
             let target = slice.ports().find(|one| is_own && one.name().unwrap_or("") == port_name);
             let Some(target) = target.and_then(|one| u16::try_from(one.port()?).ok()) else { continue };
+
             let ready = slice.endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
             for endpoint in ready {
                 let is_avoided = endpoint.node_name().is_some_and(|node| nodes.contains(node));
@@ -117,6 +120,7 @@ impl Place {
             let first = clock::random_u64().checked_rem(list.len() as u64).unwrap_or(0);
             list.rotate_left(first as usize);
         }
+
         preferred.append(&mut avoided);
 
         if preferred.is_empty() { Err(Unreachable::Endpoints(id)) } else { Ok(preferred) }

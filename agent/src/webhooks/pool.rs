@@ -49,10 +49,12 @@ pub fn put(key: Key, sender: Sender) {
 /// Waits until another request to this URL may start.
 pub async fn turn(url: String) -> Option<OwnedSemaphorePermit> {
     static TURNS: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
+
     let semaphore = {
         let mut turns = TURNS.lock();
         turns.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
         turns.entry(url).or_insert_with(|| Arc::new(Semaphore::new(MAX_CONCURRENT))).clone()
     };
+
     semaphore.acquire_owned().await.ok()
 }

@@ -37,11 +37,13 @@ impl Trust {
     fn certificates(&self) -> Result<Option<Vec<CertificateDer<'static>>>, String> {
         static SYSTEM: LazyLock<Vec<CertificateDer<'static>>> =
             LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
+
         let encoded = match self {
             Trust::Any => return Ok(None),
             Trust::System => return Ok(Some(SYSTEM.clone())),
             Trust::Bundle(encoded) => encoded.replace(['\r', '\n'], ""),
         };
+
         let pem = STANDARD.decode(encoded).unwrap_or_default();
         let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
         if certificates.is_empty() {
@@ -60,6 +62,7 @@ pub async fn handshake(peer: &Peer, stream: TcpStream) -> Result<TlsStream<TcpSt
         trusted: peer.trust.certificates()?,
         algorithms: provider.signature_verification_algorithms,
     };
+
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder
         .map_err(|error| failed(&error))?
@@ -69,8 +72,10 @@ pub async fn handshake(peer: &Peer, stream: TcpStream) -> Result<TlsStream<TcpSt
         Some(credential) => builder.with_client_cert_resolver(Arc::new(credential.clone())),
         None => builder.with_no_client_auth(),
     };
+
     let name = ServerName::try_from(peer.place.server_name()).map_err(|error| failed(&error))?;
     stream.set_nodelay(true).map_err(|error| failed(&error))?;
+
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| failed(&error))
 }
 
@@ -92,6 +97,7 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
         let parsed = ParsedCertificate::try_from(own)?;
+
         // Many webhooks serve the self-signed certificate of their bundle. It is marked as a CA, which path building rejects.
         if trusted.iter().any(|certificate| certificate.as_ref() == own.as_ref()) {
             let (from, until) = pki::validity(own).map_err(|_| CertificateError::BadEncoding)?;
@@ -101,6 +107,7 @@ impl ServerCertVerifier for Verifier {
         } else {
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(trusted.iter().cloned());
+
             verify_server_cert_signed_by_trust_anchor(
                 &parsed,
                 &roots,
@@ -109,6 +116,7 @@ impl ServerCertVerifier for Verifier {
                 self.algorithms.all,
             )?;
         }
+
         verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion())
     }
 
@@ -146,6 +154,7 @@ mod tests {
             params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
             params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap()
         });
+
         let accepts = |bundle: &rcgen::Certificate, name: &str, seconds: u64| {
             let trusted = Trust::of(&STANDARD.encode(bundle.pem())).certificates().unwrap();
             let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
@@ -154,6 +163,7 @@ mod tests {
                 .verify_server_cert(own.der(), &[], &name.try_into().unwrap(), &[], now)
                 .is_ok()
         };
+
         assert!(accepts(&own, "a.b.svc", 1 << 31));
         assert!(
             !accepts(&own, "c.b.svc", 1 << 31)

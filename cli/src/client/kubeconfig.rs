@@ -94,6 +94,7 @@ impl<'a> Entry<'a> {
             !(value.is_null() || *value == false || *value == "")
         };
         let found = UNSUPPORTED.iter().find(is_set);
+
         found.map_or(Ok(()), |field| {
             Err(format!("skein does not support '{field}': remove it, or use kubectl"))
         })
@@ -122,6 +123,7 @@ fn parse(path: &Path) -> Result<Value, String> {
 pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String> {
     let documents = paths.iter().map(|path| parse(path)).collect::<Result<Vec<Value>, String>>()?;
     let files = || paths.iter().zip(&documents).map(|(path, fields)| Entry { path, fields });
+
     let shown = paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
     let find = |kind: &str, name: &str| {
         let found = files().find_map(|file| {
@@ -129,10 +131,12 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
                 file.fields[format!("{kind}s")].as_array()?.iter().find(|entry| entry["name"] == name)?;
             Some(Entry { fields: &entry[kind], ..file })
         });
+
         found.ok_or_else(|| {
             format!("{shown} has no {kind} {name:?}: select another context with --context, or {REMEDY}")
         })
     };
+
     let name = context.or_else(|| files().find_map(|file| file.text("current-context")));
     let name = name
         .ok_or_else(|| format!("{shown} has no current context: select one with --context, or {REMEDY}"))?;
@@ -141,8 +145,10 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Context, String>
     let failed = |why: String| format!("{title}: {why}");
     let cluster = find("cluster", context.text("cluster").unwrap_or(""))?;
     let roots = roots(cluster).map_err(failed)?;
+
     let user = find("user", context.text("user").unwrap_or(""))?;
     cluster.check_support().and(user.check_support()).map_err(failed)?;
+
     let authorization = authorization(user).map_err(failed)?;
     // Every node's certificate has this name, whatever address or tunnel leads to it.
     let server_name = cluster.text("tls-server-name").unwrap_or(pki::SERVER_NAME).to_string();
@@ -163,11 +169,13 @@ fn roots(cluster: Entry<'_>) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     let certificates = CertificateDer::pem_slice_iter(pem.as_deref().unwrap_or_default()).flatten();
     roots.add_parsable_certificates(certificates.filter(pki::is_cluster_authority));
+
     if roots.is_empty() {
         return Err(format!(
             "not a skein cluster, judging by its certificate authority: select another context with --context, or {REMEDY}"
         ));
     }
+
     Ok(roots)
 }
 
@@ -178,12 +186,14 @@ fn servers(cluster: Entry<'_>) -> Result<Vec<String>, String> {
             .map_err(|error| invalid(KUBECONFIG_EXTENSION, error))?,
         None => KubeconfigNodes::default(),
     };
+
     let address = |url: &str| {
         let uri =
             url.parse::<Uri>().ok().filter(|uri| uri.scheme_str() == Some("https") && uri.path() == "/");
         let address = uri.and_then(|uri| Some(format!("{}:{}", uri.host()?, uri.port_u16().unwrap_or(443))));
         address.ok_or_else(|| format!("invalid server {url:?}: use https://HOST:PORT"))
     };
+
     let urls = others.servers.iter().map(String::as_str);
     std::iter::once(cluster.text("server").unwrap_or("")).chain(urls).map(address).collect()
 }
@@ -226,6 +236,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = json!({"name": "c", "cluster": cluster});
         cluster["cluster"]["certificate-authority"] = json!("ca.crt");
+
         let context = |namespace| json!([{"name": "x", "context": {"cluster": "c", "user": "u", "namespace": namespace}}]);
         let first = json!({"contexts": context("first"), "users": [{"name": "u", "user": user}]});
         let second = json!({"current-context": "x", "contexts": context("second"), "clusters": [cluster]});
@@ -234,6 +245,7 @@ mod tests {
         for (name, text) in files.iter() {
             std::fs::write(directory.path().join(name), text).unwrap();
         }
+
         load(&["a", "b"].map(|name| directory.path().join(name)), None)
     }
 

@@ -82,6 +82,7 @@ impl Remote {
 
     pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, ClientError> {
         request.headers_mut().extend(self.context.authorization.clone().map(|value| (AUTHORIZATION, value)));
+
         // A GET that upgrades the connection may run a command.
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD)
             && !request.headers().contains_key(UPGRADE)
@@ -89,6 +90,7 @@ impl Remote {
         if !is_read {
             return self.exchange(self.select().await?, request, WRITE_SILENCE).await;
         }
+
         let head = request.into_parts().0;
         let read = |link| self.exchange(link, Request::from_parts(head.clone(), full("")), READ_SILENCE);
         if let Some(link) = self.reuse().await
@@ -97,11 +99,13 @@ impl Remote {
         {
             return Ok(response);
         }
+
         for _ in 1..READ_ATTEMPTS {
             if let Ok(response) = read(self.select().await?).await {
                 return Ok(response);
             }
         }
+
         read(self.select().await?).await
     }
 
@@ -125,6 +129,7 @@ impl Remote {
     async fn select(&self) -> Result<Link, ClientError> {
         let servers = &self.context.servers;
         let first = self.current.load(Relaxed);
+
         let mut untried = (0..servers.len()).map(|offset| (first + offset) % servers.len());
         let mut probes = FuturesUnordered::new();
         let mut fallback = None;
@@ -134,6 +139,7 @@ impl Remote {
                 let silent = |_| Err("no response".into());
                 (server, timeout(SELECTION, self.probe(server)).await.unwrap_or_else(silent))
             }));
+
             match timeout(HEAD_START, probes.next()).await {
                 Ok(Some((_, Ok((link, Ok(())))))) => break Some(link),
                 Ok(Some((_, Ok((link, Err(why)))))) if !why.contains("removed") => {
@@ -146,6 +152,7 @@ impl Remote {
                 Err(_) => {}
             }
         };
+
         let title = &self.context.title;
         let link = chosen.ok_or_else(|| {
             ClientError::Unreachable(format!(
@@ -153,6 +160,7 @@ impl Remote {
                 failures.concat()
             ))
         })?;
+
         self.current.store(link.server, Relaxed);
         Ok(link)
     }
@@ -165,6 +173,7 @@ impl Remote {
         {
             return Ok((link, readiness));
         }
+
         let mut link = self.connect(server).await?;
         let readiness = link.health("/readyz").await?;
         Ok((link, readiness))
@@ -173,18 +182,21 @@ impl Remote {
     async fn connect(&self, server: usize) -> Result<Link, String> {
         let Context { servers, server_name, tls, .. } = &self.context;
         let stream = TcpStream::connect(servers[server].as_str()).await.map_err(text)?;
+
         // If an option is rejected, its default stays.
         let _ = stream.set_nodelay(true);
         let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
         let _ = setsockopt(&stream, sockopt::TcpKeepIdle, &KEEP_ALIVE);
         let _ = setsockopt(&stream, sockopt::TcpKeepInterval, &1);
         let _ = setsockopt(&stream, sockopt::TcpKeepCount, &KEEP_ALIVE);
+
         let stream =
             TlsConnector::from(tls.clone()).connect(server_name.clone(), stream).await.map_err(text)?;
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
         start(async move {
             let _ = connection.with_upgrades().await;
         });
+
         Ok(Link { server, sender })
     }
 
@@ -201,14 +213,17 @@ impl Remote {
             () = self.until_silent(server, silence) => Err("the node stopped responding".into()),
         };
         self.is_working.store(response.is_ok(), Relaxed);
+
         let response = response.map_err(|why| {
             self.current.store((server + 1) % self.context.servers.len(), Relaxed);
             ClientError::Broken(format!("{}: {why}", self.context.servers[server]))
         })?;
+
         // After a 401, only a new connection presents the certificate again.
         if !matches!(response.status(), StatusCode::SWITCHING_PROTOCOLS | StatusCode::UNAUTHORIZED) {
             self.keep(link);
         }
+
         Ok(response)
     }
 
@@ -229,6 +244,7 @@ impl Remote {
         let mut kept: Option<Link> = None;
         loop {
             sleep(CHECK_INTERVAL).await;
+
             let check = async {
                 loop {
                     let link = match kept.take() {
@@ -240,9 +256,11 @@ impl Remote {
                     {
                         return link;
                     }
+
                     sleep(HEAD_START).await;
                 }
             };
+
             let Ok(link) = timeout(silence, check).await else { return };
             kept = Some(link);
         }

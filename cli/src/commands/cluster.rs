@@ -87,6 +87,7 @@ impl Init {
         if advertise_address.is_some() || timeout_factor.is_some() {
             require_new_agent(client, "--advertise-address and --timeout-factor").await?;
         }
+
         print_created(
             &client
                 .post(
@@ -103,6 +104,7 @@ impl Init {
                 )
                 .await?,
         );
+
         super::cluster::doctor::after_joining(client).await;
         println!("{NEXT}");
         Ok(())
@@ -126,6 +128,7 @@ pub fn print_created(
     for warning in warnings.iter() {
         output::warn(warning);
     }
+
     println!("Cluster {cluster} created; this machine is its first node, \"{name}\".");
     print_join(address, token);
     print_recovery_key(recovery_key);
@@ -168,19 +171,23 @@ impl Join {
             token.clear();
             std::io::stdin().read_to_string(&mut token)?;
         }
+
         let address = member_at(&self.address)?.to_string();
         let advertise_address = self.advertise_address;
         if advertise_address.is_some() {
             require_new_agent(client, "--advertise-address").await?;
         }
+
         let request = JoinRequest { address, token: token.trim().into(), name: self.name, advertise_address };
         let SetupResponse { cluster, name, warnings, .. } = client.post("/skein/v1/join", &request).await?;
         for warning in warnings.iter() {
             output::warn(warning);
         }
+
         println!("Joined cluster {cluster} as \"{name}\".");
         super::cluster::doctor::after_joining(client).await;
         println!("\n{NEXT}");
+
         Ok(())
     }
 }
@@ -189,12 +196,14 @@ impl Join {
 pub fn member_at(text: &str) -> Result<SocketAddr, CommandError> {
     let url = text.parse::<hyper::Uri>().ok().filter(|url| url.scheme().is_some());
     let place = url.as_ref().and_then(hyper::Uri::host).unwrap_or(text);
+
     // A static binary cannot load the host's NSS modules.
     let resolved = || {
         let (host, port) = place.split_at(place.find(':').unwrap_or(place.len()));
         let found = std::process::Command::new("getent").args(["ahostsv4", "--", host]).output().ok()?;
         parse_address(&format!("{}{port}", String::from_utf8_lossy(&found.stdout).split_whitespace().next()?))
     };
+
     let is_name = place.contains(char::is_alphabetic);
     parse_address(place).or_else(|| is_name.then(resolved)?).ok_or_else(|| {
         CommandError::Usage(format!(
@@ -306,6 +315,7 @@ impl Cluster {
                         TimeoutFactor { factor: status.timeout_factor.max(1) }
                     }
                 };
+
                 println!("Timeout factor: {}", setting.factor);
                 Ok(())
             }
@@ -329,6 +339,7 @@ impl Cluster {
                 Ok(())
             }
         };
+
         done.map(|()| ExitCode::SUCCESS)
     }
 }
@@ -345,6 +356,7 @@ async fn history(client: &Client, output: &super::Output) -> Result<(), CommandE
             output::print(&output::layout(&["TIME", "EVENT", "NODE", "DETAIL"].map(String::from), &rows));
         }
     }
+
     Ok(())
 }
 
@@ -359,8 +371,10 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
         });
         return Ok(());
     }
+
     let status: ClusterStatus = decode(status)?;
     let ClusterStatus { objects, version, network, .. } = &status;
+
     println!("Cluster:   {}", status.cluster);
     println!("Leader:    {}", status.leader.as_deref().unwrap_or("none"));
     println!("Voters:    {}", status.voters.join(", "));
@@ -368,6 +382,7 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
         "Network:   pods {}, Services {}, VXLAN port {}",
         network.pod_cidr, network.service_cidr, network.vxlan_port
     );
+
     if let Some(encryption) = &status.encryption {
         println!("Traffic:   encryption {}", encryption::summary(encryption));
     }
@@ -380,6 +395,7 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
     if let Some(api) = status.api_address.as_ref().filter(|api| !api.names.is_empty()) {
         println!("TLS SANs:  {}", api.names.join(", "));
     }
+
     println!("Revision:  {}", status.revision);
     let [used, allowed] =
         [objects.bytes, objects.bytes_allowed].map(|bytes| bytes as f64 / f64::from(1 << 20));
@@ -388,6 +404,7 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
         "Version:   {} (this binary supports {} to {})",
         version.cluster, version.oldest, version.newest
     );
+
     if !version.waits_for.is_empty() {
         println!(
             "Note:      the cluster version rises to {} once these nodes are upgraded: {}",
@@ -395,52 +412,65 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
             version.waits_for.join(", ")
         );
     }
+
     if let Some(advice) = &status.advice {
         println!("Note:      {advice}");
     }
+
     for member in &status.members {
         if let Some(cause) = member.unfit_cause() {
             println!("Note:      {} is unfit: {}", member.name, cause.message());
         }
     }
+
     for MemberStatus { name, .. } in status.members.iter().filter(|member| member.network_blocked) {
         println!(
             "Note:      a firewall on {name} drops pod traffic: 'skein doctor' prints the command that allows it"
         );
     }
+
     for MemberStatus { name, .. } in status.members.iter().filter(|member| member.peers_unreachable) {
         println!(
             "Note:      {name} cannot reach some nodes: see PeersUnreachable in 'skein describe node {name}'"
         );
     }
+
     for MemberStatus { name, clock_problem, .. } in &status.members {
         if let Some(problem) = clock_problem {
             println!("Note:      {name}: {}", output::one_line(problem));
         }
     }
+
     for wait in status.encryption.iter().flat_map(|encryption| &encryption.waits_for) {
         println!("Note:      encryption is waiting for {}: {}", wait.node, wait.reason);
     }
+
     if let Some(note) = &status.keyring.note {
         println!("Note:      {note}");
     }
+
     for note in status.access_control.iter().flat_map(|access| access.notes()) {
         println!("Note:      {note}");
     }
+
     for note in status.backups.iter().flat_map(|backups| &backups.notes) {
         println!("Note:      {note}");
     }
+
     for (note, _) in status.images.notes() {
         println!("Note:      {note}");
     }
+
     for recovery in &status.recoveries {
         println!("Recovered: {}", recovery::audit(recovery));
     }
+
     if status.eviction_paused {
         println!(
             "Note:      eviction is paused because too many nodes failed at once: pods are not replaced until nodes return or you run 'skein node confirm-dead'"
         );
     }
+
     println!();
     output::print(&members(&status, None));
     Ok(())
@@ -450,16 +480,20 @@ pub async fn status(client: &Client, output: &super::Output) -> Result<(), Comma
 fn members(status: &ClusterStatus, nodes: Option<&Value>) -> String {
     let mut headers = ["NAME", "STATE", "ROLE", "ADDRESS", "PODS"].map(String::from).to_vec();
     headers.extend(nodes.into_iter().flat_map(|_| ["VERSION", "COMMIT"].map(String::from)));
+
     let rows = status.members.iter().map(|member| {
         let mut state = format!("{}{}", member.state, if member.disk_full { ", disk full" } else { "" });
         if let Some(reason) = &member.unfit {
             state += &format!(", unfit ({reason})");
         }
+
         let mut row = [&member.name, &state, &member.role, &member.address, &member.pod_cidr]
             .map(String::clone)
             .to_vec();
         row.extend(nodes.into_iter().flat_map(|nodes| node::build_of(nodes, &member.name)));
+
         row
     });
+
     output::layout(&headers, &rows.collect::<Vec<_>>())
 }

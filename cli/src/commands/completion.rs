@@ -60,9 +60,11 @@ impl Completion {
         let shell = shells.completer(&self.shell.to_string()).ok_or_else(unknown)?;
         shell.write_registration(VARIABLE, "skein", "skein", "skein", &mut script)?;
         output::write(&script);
+
         if self.shell == Shell::Bash {
             output::print(WHOLE_WORDS);
         }
+
         Ok(())
     }
 }
@@ -91,6 +93,7 @@ enum Candidates {
 /// Selects the candidates by parent command, command and argument ID.
 fn meaning(group: &str, verb: &str, id: &str) -> Option<Candidates> {
     use Candidates::{Fields, Names, Objects};
+
     Some(match (group, verb, id) {
         (_, _, "namespace") => Names(&["namespaces"]),
         (_, _, "node" | "lost")
@@ -138,6 +141,7 @@ fn with_names(command: Command, group: &str, wants_flags: bool) -> Command {
             None => arg,
         }
     });
+
     command.mut_subcommands(|below| with_names(below, &verb, wants_flags))
 }
 
@@ -156,6 +160,7 @@ impl PartialLine {
         // Skip `skein -- skein`.
         let (arguments, _) = parser::reorder(std::env::args_os().skip(3).collect(), &command);
         let matches = command.try_get_matches_from(arguments).ok()?;
+
         let last = std::iter::successors(Some(&matches), |at| Some(at.subcommand()?.1)).last()?;
         let values = |id: &str| -> Vec<&String> {
             last.try_get_many(id).ok().flatten().into_iter().flatten().collect()
@@ -164,14 +169,17 @@ impl PartialLine {
             [first, _, ..] => Some(first.to_string()),
             _ => None,
         };
+
         let mut target = Target::from_arg_matches(&matches).ok()?;
         target.complete(&matches);
+
         let client = target.client().ok()?;
         let typed = values("namespace")
             .first()
             .copied()
             .filter(|_| last.value_source("namespace") == Some(ValueSource::CommandLine));
         let namespace = client::escape(typed.map(String::as_str).or(client.namespace()).unwrap_or("default"));
+
         Some(PartialLine { client, namespace, first, discovered: OnceCell::new() })
     }
 
@@ -182,6 +190,7 @@ impl PartialLine {
             _ => self.kind(word).is_some(),
         };
         let before_slash = begun.split_once('/').map(|(word, _)| word).filter(is_kind);
+
         match (meaning, before_slash, self.first.as_deref().filter(is_kind)) {
             (Candidates::Fields, ..) => {
                 let fields = begun.rsplit_once('.').map(|(path, _)| self.fields(path));
@@ -232,6 +241,7 @@ impl PartialLine {
             let items = list["items"].as_array().into_iter().flatten();
             names.extend(items.filter_map(|object| name(kind, object)).map(String::from));
         }
+
         names
     }
 

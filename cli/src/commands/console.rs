@@ -40,20 +40,24 @@ impl Console {
                  then build skein again with SKEIN_CONSOLE=required in the environment"
             )));
         }
+
         // Reports a missing agent or an expired credential here, not in the browser.
         match client.get("/api").await {
             Ok(_) | Err(ClientError::Api { code: 403, .. }) => {}
             Err(error) => return Err(error.into()),
         }
+
         let port = self.port.unwrap_or(0);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(|error| {
             CommandError::Environment(format!(
                 "cannot listen on 127.0.0.1:{port}: {error}; choose another --port"
             ))
         })?;
+
         let server = Arc::new(Server::new(client.clone(), listener.local_addr()?, self.namespace));
         println!("Console: {}", server.link());
         println!("The link works once, and grants your rights in the cluster. Press Ctrl-C to stop.");
+
         let _page = (!self.no_open && has_desktop()).then(|| open_browser(&server.link()));
         // Returning removes the page.
         tokio::select! {

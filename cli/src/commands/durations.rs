@@ -7,9 +7,11 @@ pub fn seconds(text: &str) -> Result<u64, String> {
     if let Ok(number) = text.parse() {
         return Ok(number);
     }
+
     let wrong = || "expected a duration such as 30s, 5m or 1h30m".to_string();
     let span: SignedDuration = text.parse().map_err(|_| wrong())?;
     let whole = u64::try_from(span.as_secs()).map_err(|_| wrong())?;
+
     Ok(whole + u64::from(span.subsec_nanos() > 0))
 }
 

@@ -54,6 +54,7 @@ impl Events {
         if self.docker != Docker::default() {
             return self.docker.follow(client, namespace).await;
         }
+
         let kind = resources::kind("events")?;
         let mut path = kind.path(namespace);
         let mut subject = None;
@@ -69,6 +70,7 @@ impl Events {
                 path = format!("{path}?fieldSelector={}", escape(&selector));
             }
         }
+
         let mut table = client
             .table(&format!("{path}{}includeObject=Object", if path.contains('?') { "&" } else { "?" }))
             .await?;
@@ -76,6 +78,7 @@ impl Events {
             // The selector also matches a kind of the same name in another group.
             rows.retain(|row| OwnerReference::new(&row["object"]["involvedObject"]).is(kind));
         }
+
         sort_by_time(&mut table);
         output::print(&output::table(&table, false, self.all_namespaces));
         Ok(())
@@ -97,11 +100,13 @@ impl Docker {
         {
             output::warn(&format!("--filter {other} matches nothing: only containers have events"));
         }
+
         let format = self.format.as_deref().map(|text| if text == "json" { "{{json .}}" } else { text });
         let template = format.map(Template::parse).transpose()?;
         let filters = self.filter.iter().map(|text| ("filter", text.clone()));
         let times = [("since", self.since), ("until", self.until)].into_iter();
         let all = filters.chain(times.filter_map(|(name, time)| Some((name, time?.to_string()))));
+
         let query: Vec<String> = all.map(|(name, value)| format!("{name}={}", escape(&value))).collect();
         let scope = namespace.map(|namespace| format!("/{}", escape(namespace))).unwrap_or_default();
         let path = format!("/skein/v1/container-events{scope}?{}", query.join("&"));
@@ -114,11 +119,13 @@ impl Docker {
                 }
                 Some(template) => template.fill(&with_go_names(event))?,
             };
+
             output::print(&format!("{text}\n"));
             if output::has_ended() {
                 return Ok(());
             }
         }
+
         if self.until.is_some_and(|until| until.duration_since(agent::clock::wall()) <= CLOCK_SKEW) {
             Ok(())
         } else {
@@ -140,9 +147,11 @@ fn with_go_names(mut event: Value) -> Value {
         ("time", "Time"),
         ("timeNano", "TimeNano"),
     ];
+
     for (json, go) in names {
         event[go] = event[json].clone();
     }
+
     event
 }
 
@@ -162,6 +171,7 @@ fn time(text: &str) -> Result<Timestamp, String> {
     let ago = || agent::clock::wall().checked_sub(text.parse::<SignedDuration>().ok()?).ok();
     let local = || TimeZone::system().to_timestamp(text.parse().ok()?).ok();
     let parsed = unix().or_else(ago).or_else(|| text.parse().ok()).or_else(local);
+
     parsed.ok_or_else(|| {
         "expected a time such as 2026-01-31T10:00:00Z, Unix seconds, or a duration such as 10m".into()
     })

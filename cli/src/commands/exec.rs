@@ -91,6 +91,7 @@ impl Exec {
             self.options.stdin = false;
             self.options.tty = false;
         }
+
         let words = self.command.iter().map(|word| format!("&command={}", escape(word)));
         let variables = self.env.iter().filter_map(|line| {
             if line.contains('=') {
@@ -99,10 +100,12 @@ impl Exec {
                 Some(format!("{line}={}", std::env::var(line).ok()?))
             }
         });
+
         let more =
             variables.map(|line| ("env", Some(line))).chain([("workdir", self.workdir), ("user", self.user)]);
         let more = more.chain([("detach", self.detach.then(|| "true".into()))]);
         let more = more.filter_map(|(name, value)| Some(format!("&{name}={}", escape(&value?))));
+
         self.options.run(client, "exec", &self.pod, &words.chain(more).collect::<String>()).await
     }
 }
@@ -117,6 +120,7 @@ impl Attach {
             self.options.stdin |= container["stdin"] == true;
             self.options.tty |= container["tty"] == true && std::io::stdin().is_terminal();
         }
+
         self.options.run(client, "attach", &self.pod, "").await
     }
 }
@@ -156,12 +160,14 @@ impl StreamOptions {
         let pod = pods::named(client, &self.scope.namespace, pod).await?;
         let container =
             pods::container(client, &self.scope.namespace, &pod, self.container.as_deref()).await?;
+
         if what == "attach" && self.tty {
             self.tty = pods::has_terminal(client, &self.scope.namespace, &pod, &container).await?;
             if !self.tty {
                 eprintln!("Container {container} has no terminal: press Ctrl-C to detach");
             }
         }
+
         Ok(self.carry(client, what, [&pod, &container], more).await?.unwrap_or(ExitCode::SUCCESS))
     }
 
@@ -181,6 +187,7 @@ impl StreamOptions {
         let stream = client.upgrade(&path, "skein-exec").await?;
         let (reader, mut writer) = tokio::io::split(stream);
         let (frames, mut to_send) = mpsc::channel(4);
+
         let (leave, left) = oneshot::channel();
         start(async move {
             while let Some(next) = to_send.recv().await {
@@ -192,17 +199,21 @@ impl StreamOptions {
                     break;
                 }
             }
+
             // The connection stays open for the output.
             std::future::pending::<()>().await;
         });
+
         // The terminal mode is restored on drop.
         let _raw = (self.tty && self.stdin).then(Raw::begin).transpose()?;
+
         if self.tty {
             start(follow_size(frames.clone()));
         }
         if self.stdin {
             start(pass_input(frames, self.tty && what == "attach"));
         }
+
         tokio::select! {
             code = show_output(reader, self) => code.map(Some),
             Ok(()) = left => Ok(None),
@@ -231,6 +242,7 @@ async fn show_output(
             ExecFrame::Stdin(_) | ExecFrame::StdinEnd | ExecFrame::Resize { .. } | ExecFrame::Stat(_) => {}
         }
     }
+
     Err(ClientError::Broken("the agent or the container's node stopped or is unreachable".into()).into())
 }
 
@@ -254,6 +266,7 @@ async fn pass_input(frames: mpsc::Sender<Outgoing>, may_detach: bool) {
             let _ = frames.send(Outgoing::Detach).await;
             return;
         }
+
         if may_detach && keys == LEAVE[..1] {
             continue;
         }
@@ -261,6 +274,7 @@ async fn pass_input(frames: mpsc::Sender<Outgoing>, may_detach: bool) {
             return;
         }
     }
+
     let _ = frames.send(Outgoing::Frame(ExecFrame::StdinEnd)).await;
 }
 

@@ -103,6 +103,7 @@ fn with_examples(mut command: Command, path: &str) -> Command {
             examples.iter().map(|rest| format!("  skein {path} {rest}").trim_end().to_string()).collect();
         command = command.after_help(format!("Examples:\n{}", lines.join("\n")));
     }
+
     command.mut_subcommands(|child| {
         let path = format!("{path} {}", child.get_name());
         with_examples(child, path.trim_start())
@@ -125,6 +126,7 @@ fn template(root: &Command) -> String {
             text += &format!("  {literal}{:width$}{literal:#}  {about}{aliases}\n", command.get_name());
         }
     }
+
     text += &format!("\n{header}Options:{header:#}\n");
     text + "{options}\n\nRun 'skein COMMAND --help' or 'skein help COMMAND' for more information on a command."
 }
@@ -160,6 +162,7 @@ mod tests {
             let command = path.split(' ').fold(&root, |at, name| at.find_subcommand(name).expect(path));
             let shown = command.get_after_help().expect(path).to_string();
             assert_eq!(shown.lines().count(), 1 + examples.len(), "{shown}");
+
             for example in shown.lines().skip(1) {
                 let parsed = parser::parse(example.split_whitespace().skip(1).map(Into::into).collect());
                 assert!(parsed.is_ok(), "{example}: {parsed:?}");

@@ -223,6 +223,7 @@ pub fn find(typed: &[String]) -> Option<String> {
         row.0.split(' ').all(|word| typed.next().is_some_and(|other| other == word))
     };
     let (words, hint) = TABLE.iter().filter(fits).max_by_key(|(words, _)| words.split(' ').count())?;
+
     Some(match hint {
         Instead(text) => format!("skein has no '{words}': {text}"),
         Workaround(text) => format!("skein has no '{words}' yet: {text}"),
@@ -255,6 +256,7 @@ mod tests {
                 };
                 assert!(message.starts_with(&format!("skein has no '{words}")), "{message}");
             }
+
             let message = find(&words.split(' ').map(String::from).collect::<Vec<_>>()).unwrap();
             let quoted = message.split('\'').skip(3).step_by(2);
             for command in quoted.filter_map(|text| text.split(" | ").find(|part| part.starts_with("skein ")))

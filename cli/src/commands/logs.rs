@@ -90,6 +90,7 @@ fn moment(text: &str) -> Result<Moment, String> {
         None if let Ok(seconds) = seconds(text) => Some(Moment::SecondsAgo(seconds)),
         None => text.parse().ok().or_else(|| Some(local()?.timestamp())).map(Moment::At),
     };
+
     found.ok_or_else(|| {
         "expected a duration such as 30s, 5m or 1h30m, or a time such as 2026-01-31T10:00:00Z".into()
     })
@@ -130,11 +131,13 @@ impl Logs {
         if self.selector.is_some() || self.all_containers || self.prefix {
             return self.several(client).await;
         }
+
         let pod = pods::named(client, &self.scope.namespace, self.pod.as_deref().unwrap_or("")).await?;
         let container =
             pods::container(client, &self.scope.namespace, &pod, self.container.as_deref()).await?;
         let place = resources::path(resources::kind("pods")?, &self.scope.namespace, &pod);
         let before = if self.follow { pods::running(client, &place, &container).await } else { None };
+
         // A user may be allowed to read a pod's log, but not the pod.
         let named = || serde_json::json!({"metadata": {"name": pod}});
         let object = Object(client.get(&place).await.unwrap_or_else(|_| named()));
@@ -144,15 +147,18 @@ impl Logs {
         {
             chunk.print();
         }
+
         // For a running container, the pod's status below gives a more precise result.
         let asks_pod = before.is_some() && matches!(source, Source::Merged { .. });
         if source.was_interrupted() && !asks_pod && !output::has_ended() {
             return Err(interrupted("the log stream"));
         }
+
         let before = before.filter(|_| self.until.is_none());
         if before.is_some() && !output::has_ended() {
             client.wait_for_agent().await?;
         }
+
         // The log ends when the container does, which its pod reports a moment later.
         for _ in 0..ENDING {
             if before.is_none()
@@ -161,8 +167,10 @@ impl Logs {
             {
                 return Ok(());
             }
+
             tokio::time::sleep(PAUSE).await;
         }
+
         Err(CommandError::Incomplete(format!(
             "the log stream was interrupted while {container} is still running: the agent on its node stopped or is unreachable"
         )))
@@ -172,20 +180,24 @@ impl Logs {
         let mut query =
             format!("follow={}&previous={}&timestamps={}", self.follow, self.previous, self.timestamps);
         query.push_str(&format!("&container={}", escape(container)));
+
         if let Some(tail) = tail.filter(|tail| *tail >= 0) {
             query.push_str(&format!("&tailLines={tail}"));
         }
+
         match self.since.or(self.since_time.map(Moment::At)) {
             Some(Moment::SecondsAgo(seconds)) => query.push_str(&format!("&sinceSeconds={seconds}")),
             Some(Moment::At(time)) => query.push_str(&format!("&sinceTime={}", escape(&time.to_string()))),
             None => {}
         }
+
         let until = self.until.map(|until| match until {
             Moment::SecondsAgo(seconds) => agent::clock::wall()
                 .checked_sub(Duration::from_secs(seconds))
                 .unwrap_or(Timestamp::UNIX_EPOCH),
             Moment::At(time) => time,
         });
+
         query.extend(until.map(|time| format!("&untilTime={}", escape(&time.to_string()))));
         query
     }
@@ -202,6 +214,7 @@ impl Logs {
                     let why = format!("no pods match the selector {selector} in namespace {namespace}");
                     return Err(CommandError::NotFound(why));
                 }
+
                 found
             }
             (None, pod) => {
@@ -209,8 +222,10 @@ impl Logs {
                 vec![client.get(&resources::path(kind, namespace, &name)).await?]
             }
         };
+
         let tail = self.tail.or(self.selector.is_some().then_some(FEW));
         let (lines, shown) = mpsc::channel(16);
+
         let mut failure = None;
         let mut outcome = Ok(());
         for pod in &pods {
@@ -233,6 +248,7 @@ impl Logs {
                 }
             }
         }
+
         drop(lines);
         let outcome = outcome.and(print_all(shown).await);
         match failure {
@@ -271,6 +287,7 @@ async fn print_all(mut shown: mpsc::Receiver<Piece>) -> Result<(), CommandError>
             }
         }
     }
+
     outcome
 }
 
@@ -280,15 +297,18 @@ async fn pass(mut source: Source, label: String, prefix: String, lines: mpsc::Se
     while let Some(Chunk { is_stderr, bytes }) = source.next().await {
         let rest = &mut rests[usize::from(is_stderr)];
         rest.extend(bytes);
+
         let whole = rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
         let bytes = with_prefix(rest.drain(..whole).as_slice(), &prefix);
         if lines.send(Ok(Chunk { is_stderr, bytes })).await.is_err() {
             return;
         }
     }
+
     for (rest, is_stderr) in rests.iter().zip([false, true]) {
         let _ = lines.send(Ok(Chunk { is_stderr, bytes: with_prefix(rest, &prefix) })).await;
     }
+
     if source.was_interrupted() {
         let _ = lines.send(Err(label)).await;
     }

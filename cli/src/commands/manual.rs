@@ -30,6 +30,7 @@ mod tests {
     fn every_command_has_its_page() {
         let directory = tempfile::tempdir().unwrap();
         Man { directory: directory.path().join("man1") }.run().unwrap();
+
         for command in help::command().get_subcommands() {
             let name = command.get_name();
             assert!(directory.path().join(format!("man1/skein-{name}.1")).is_file(), "{name}");

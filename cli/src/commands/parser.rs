@@ -49,11 +49,13 @@ fn parse_as(command: Command, arguments: Vec<OsString>) -> Result<Skein, ParseEr
             parsed => break parsed,
         }
     };
+
     let parsed = parsed.and_then(|matches| {
         let mut skein = Skein::from_arg_matches(&matches)?;
         skein.target.complete(&matches);
         Ok(skein)
     });
+
     parsed.map_err(|mut error| {
         if error.kind() == ErrorKind::UnknownArgument {
             drop_misleading_tips(&mut error);
@@ -62,18 +64,21 @@ fn parse_as(command: Command, arguments: Vec<OsString>) -> Result<Skein, ParseEr
                 return ParseError::Hint(format!("skein has no {flag}: {hint}"));
             }
         }
+
         if error.kind() != ErrorKind::InvalidSubcommand {
             return ParseError::Clap(error);
         }
         if let Some(hint) = hints::find(&words) {
             return ParseError::Hint(hint);
         }
+
         if error.get(ContextKind::SuggestedSubcommand).is_none()
             && let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand)
             && let Some(near) = nearest(typed, command.get_subcommands().map(Command::get_name))
         {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(vec![near.into()]));
         }
+
         ParseError::Clap(error)
     })
 }
@@ -92,6 +97,7 @@ fn drop_misleading_tips(error: &mut clap::Error) {
     if distance > 2 && !suggested.starts_with(&typed) {
         error.remove(ContextKind::SuggestedArg);
     }
+
     error.remove(ContextKind::Suggested);
 }
 
@@ -113,6 +119,7 @@ pub fn reorder(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, V
             text.as_str(),
             "-n" | "--namespace" | "--socket" | "--kubeconfig" | "--context"
         ));
+
         if text.starts_with('-') {
             let to = if is_scope { &mut scope } else { &mut before };
             to.extend(rest.by_ref().take(1 + values));
@@ -124,13 +131,16 @@ pub fn reorder(arguments: Vec<OsString>, command: &Command) -> (Vec<OsString>, V
             break;
         }
     }
+
     let rest: Vec<OsString> = rest.collect();
     let more = rest.iter().map(|word| word.to_string_lossy().into_owned());
     words.extend(more.take_while(|word| !word.starts_with('-')));
+
     // As in kubectl, commands without a namespace ignore the flag: shell aliases add it to every command.
     if !at.has_subcommands() && !at.get_arguments().any(|arg| arg.get_long() == Some("namespace")) {
         scope.retain(|flag| flag == "-A" || flag == "--all-namespaces");
     }
+
     // Before an unknown command, the flag would hide the real error.
     let (first, last) = if at.has_subcommands() { (rest, scope) } else { (scope, rest) };
     (before.into_iter().chain(first).chain(last).collect(), words)
@@ -170,6 +180,7 @@ mod tests {
             assert!(read[0].starts_with("Skein {"), "{}", read[0]);
             assert_eq!(read[0], read[1], "{typed}");
         }
+
         let parsed = read("exec -n a web ls -n b -A");
         assert!(parsed.contains(r#"command: ["ls", "-n", "b", "-A"]"#), "{parsed}");
         assert!(read("-n a service ls").starts_with("skein has no 'service ls'"));
@@ -189,10 +200,12 @@ mod tests {
             assert!(read(typed).starts_with("Skein {"), "{}", read(typed));
             assert_eq!(read(typed), read(same), "{typed}");
         }
+
         assert_eq!(read("-v"), read("--version"));
         for kubectls in ["create -f a.yaml", "create -n b ns a", "create --filename=a.yaml"] {
             assert!(read(kubectls).contains("command: Create("), "{}", read(kubectls));
         }
+
         assert!(read("create deplyoment a --image=b").contains("'deployment'"));
         assert!(read("run --rm=maybe a").contains("unexpected value"));
     }
@@ -216,6 +229,7 @@ mod tests {
                 read(typed)
             );
         }
+
         assert!(!read("xyzzy").contains("similar"), "{}", read("xyzzy"));
     }
 }

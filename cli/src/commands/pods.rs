@@ -17,11 +17,13 @@ pub async fn named(client: &Client, namespace: &str, word: &str) -> Result<Strin
     if word.contains('/') {
         return of_kind(client, namespace, word).await;
     }
+
     let missing = match found(client, namespace, word).await {
         Ok(pod) => return Ok(pod["metadata"]["name"].as_str().unwrap_or("").into()),
         Err(error) => error,
     };
     let kinds = MAKE_PODS.iter().map(|kind| resources::kind(kind)).collect::<Result<Vec<_>, _>>()?;
+
     match lookup::kinds_with_name(client, namespace, word, &kinds).await?.as_slice() {
         [] => Err(missing),
         [only] => of_kind(client, namespace, &format!("{}/{word}", only.singular)).await,
@@ -35,13 +37,16 @@ async fn of_kind(client: &Client, namespace: &str, word: &str) -> Result<String,
     if kind.kind == "Pod" {
         return Ok(name.into());
     }
+
     let object = client.get(&resources::path(kind, namespace, name)).await?;
     let pods = of(client, namespace, word, &object).await?;
     let name = told_most(&pods).and_then(|pod| pod["metadata"]["name"].as_str());
     let name = name.ok_or_else(|| CommandError::NotFound(format!("{word} has no pods")))?;
+
     if pods.len() > 1 {
         eprintln!("Found {} pods, using pod/{name}", pods.len());
     }
+
     Ok(name.into())
 }
 
@@ -59,11 +64,13 @@ pub async fn of(
     if selector.is_empty() {
         return Err(CommandError::NotFound(format!("{word} selects no pods")));
     }
+
     let path = format!(
         "{}?labelSelector={}",
         resources::kind("pods")?.path(Some(namespace)),
         escape(&selector.join(","))
     );
+
     Ok(client.get(&path).await?["items"].as_array().cloned().unwrap_or_default())
 }
 
@@ -74,6 +81,7 @@ pub fn trouble(pod: &Value) -> Option<String> {
     if let Some(condition) = unplaced.next() {
         return condition["message"].as_str().map(String::from);
     }
+
     let lists = ["initContainerStatuses", "containerStatuses"];
     let all = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
     let mut told = all.filter_map(|status| {
@@ -81,15 +89,18 @@ pub fn trouble(pod: &Value) -> Option<String> {
         let waiting = &status["state"]["waiting"];
         let reason = waiting["reason"].as_str().unwrap_or("");
         let message = waiting["message"].as_str().filter(|message| !message.is_empty()).unwrap_or(reason);
+
         let last = &status["lastState"]["terminated"];
         let cause = match last["message"].as_str().filter(|_| last["startedAt"].is_null()) {
             _ if reason != "CrashLoopBackOff" || last.is_null() => String::new(),
             Some(why) => format!(" ({why})"),
             None => format!(" (exit code {})", last["exitCode"]),
         };
+
         (!matches!(reason, "" | "ContainerCreating" | "PodInitializing"))
             .then(|| format!("{name}: {message}{cause}"))
     });
+
     told.next()
 }
 
@@ -108,6 +119,7 @@ pub async fn found(client: &Client, namespace: &str, word: &str) -> Result<Value
         Err(error) if error.code() != Some(404) => return Err(error.into()),
         _ => {}
     }
+
     let list = client.get(&kind.path(Some(namespace))).await?;
     let pods = list["items"].as_array().map_or(&[][..], Vec::as_slice);
     find(pods.iter(), word).map_err(CommandError::Usage)?.cloned().ok_or_else(|| {
@@ -126,11 +138,13 @@ pub async fn container(
     if let Some(name) = asked {
         return Ok(name.into());
     }
+
     let pod = client.get(&resources::path(resources::kind("pods")?, namespace, pod)).await?;
     let (name, note) = usual_container(&pod);
     for note in note {
         eprintln!("{note}");
     }
+
     Ok(name)
 }
 
@@ -142,6 +156,7 @@ pub fn containers(pod: &Value, asked: Option<&str>, all: bool) -> Vec<String> {
     if !all {
         return vec![usual_container(pod).0];
     }
+
     let lists = ["initContainers", "containers"].iter().filter_map(|list| pod["spec"][list].as_array());
     lists.flatten().filter_map(|container| container["name"].as_str().map(String::from)).collect()
 }
@@ -177,14 +192,17 @@ fn usual_container(pod: &Value) -> (String, Option<String>) {
     };
     let main = names("containers");
     let init = names("initContainers");
+
     let named = pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"].as_str();
     if let Some(name) = named.filter(|name| main.contains(name) || init.contains(name)) {
         return (name.into(), None);
     }
+
     let first = main.first().copied().unwrap_or_default();
     let others = init.iter().map(|name| format!("{name} (init)"));
     let all: Vec<String> = main.iter().map(ToString::to_string).chain(others).collect();
     let note = format!("Defaulted container \"{first}\" out of: {}", all.join(", "));
+
     (first.into(), (all.len() > 1).then_some(note))
 }
 
@@ -196,6 +214,7 @@ fn told_most(pods: &[Value]) -> Option<&Value> {
         Some("Succeeded" | "Failed") => 1,
         _ => 0,
     };
+
     // Timestamps are UTC and have one format, so they sort as strings.
     let made = |pod: &Value| pod["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_owned();
     pods.iter().max_by_key(|pod| (rank(pod), made(pod)))
@@ -211,6 +230,7 @@ mod tests {
     fn the_default_container_is_the_annotated_one_or_the_first() {
         let mut pod = json!({"spec": {"containers": [{"name": "a"}], "initContainers": []}});
         assert_eq!(usual_container(&pod), ("a".into(), None));
+
         pod["spec"]["containers"] = json!([{"name": "a"}, {"name": "b"}]);
         pod["spec"]["initContainers"] = json!([{"name": "i"}]);
         let (name, note) = usual_container(&pod);
@@ -218,10 +238,12 @@ mod tests {
             (name.as_str(), note.unwrap()),
             ("a", "Defaulted container \"a\" out of: a, b, i (init)".into())
         );
+
         let annotation =
             |name: &str| json!({"annotations": {"kubectl.kubernetes.io/default-container": name}});
         pod["metadata"] = annotation("b");
         assert_eq!(usual_container(&pod), ("b".into(), None));
+
         pod["metadata"] = annotation("none");
         assert_eq!(usual_container(&pod).0, "a");
     }
@@ -238,9 +260,11 @@ mod tests {
             pod("second", "Failed", 2),
             pod("waiting", "Pending", 9),
         ];
+
         let shown = |pods: &[Value]| told_most(pods).unwrap()["metadata"]["name"].clone();
         assert_eq!(shown(&pods), "last");
         assert_eq!(shown(&pods[3..]), "waiting");
+
         pods.insert(1, pod("runs", "Running", 0));
         assert_eq!(shown(&pods), "runs");
         assert_eq!(told_most(&[]), None);

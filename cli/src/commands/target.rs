@@ -74,6 +74,7 @@ impl Target {
             Some(path) => vec![path.clone()],
             None => kubeconfig::default_paths().into_iter().filter(|path| path.exists()).collect(),
         };
+
         Ok(match self.choose(is_root, is_root_on_node, !paths.is_empty()).map_err(CommandError::Usage)? {
             Choice::Socket => Client::local(self.socket.clone()),
             Choice::Kubeconfig => Client::remote(kubeconfig::load(&paths, self.context.as_deref())),
@@ -89,6 +90,7 @@ impl Target {
             // Both are also for machines that are not nodes yet.
             && !(is_node_only && is_root)
             && self.command != "doctor";
+
         if !is_requested && !is_default {
             Ok(Choice::Socket)
         } else if self.socket_source == Some(ValueSource::CommandLine) {

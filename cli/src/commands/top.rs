@@ -92,10 +92,12 @@ impl Top {
             let headers = ["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)"];
             (headers.map(String::from).into(), objects.iter().map(of_node).collect())
         };
+
         if rows.is_empty() {
             eprintln!("No matching {0} are running: list them with 'skein get {0} -A'.", kind.plural);
             return Ok(());
         }
+
         let measured = stream::iter(rows).map(async |row| (measure(client, &row.paths).await, row));
         let mut measured: Vec<_> = measured.buffered(AT_ONCE).collect().await;
         measured.sort_by_key(|(used, _)| {
@@ -104,11 +106,13 @@ impl Top {
                 Figure::Memory => used.memory_bytes,
             }))
         });
+
         let rows: Vec<Vec<String>> = measured.into_iter().map(|(used, row)| cells(row, used)).collect();
         output::layout(&headers, &rows)
             .split_inclusive('\n')
             .skip(usize::from(self.no_headers))
             .for_each(output::print);
+
         Ok(())
     }
 
@@ -124,10 +128,12 @@ impl Top {
             let list = client.get(&format!("{path}?labelSelector={selector}")).await?;
             return Ok(list["items"].as_array().cloned().unwrap_or_default());
         }
+
         let mut found = Vec::new();
         for name in names {
             found.push(client.get(&resources::path(kind, &self.scope.namespace, name)).await?);
         }
+
         Ok(found)
     }
 
@@ -145,6 +151,7 @@ impl Top {
         let statuses = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
         let running = statuses.filter(|status| status["state"]["running"].is_object());
         let running: Vec<&str> = running.filter_map(|status| status["name"].as_str()).collect();
+
         let path =
             |container: &&str| format!("/skein/v1/containers/{namespace}/{name}/usage?container={container}");
         let row = |together: &[&str]| Row {
@@ -152,6 +159,7 @@ impl Top {
             paths: together.iter().map(path).collect(),
             whole: None,
         };
+
         running.chunk_by(|_, _| !self.containers).map(row).collect()
     }
 }
@@ -180,10 +188,13 @@ async fn measure(client: &Client, paths: &[String]) -> Option<Usage> {
             cpu_ns += usage.cpu_ns;
             memory_bytes += usage.memory_bytes;
         }
+
         Some((::agent::clock::monotonic(), cpu_ns, memory_bytes))
     };
+
     let (began, before_ns, _) = sample().await?;
     tokio::time::sleep(SAMPLE_INTERVAL).await;
+
     let (ended, after_ns, memory_bytes) = sample().await?;
     let between_us = u64::try_from(ended.duration_since(began).as_micros()).ok()?;
     Some(Usage { cpu_millis: after_ns.saturating_sub(before_ns).checked_div(between_us)?, memory_bytes })
@@ -195,11 +206,13 @@ fn cells(row: Row, used: Option<Usage>) -> Vec<String> {
     };
     let share =
         |part: Option<u64>, whole: u64| cell(part.and_then(|part| (part * 100).checked_div(whole)), "%");
+
     let (cpu, memory) = used.map(|used| (used.cpu_millis, used.memory_bytes)).unzip();
     let mut cells = row.names;
     cells.push(cell(cpu, "m"));
     cells.extend(row.whole.map(|whole| share(cpu, whole.cpu_millis)));
     cells.push(cell(memory.map(|bytes| bytes.div_ceil(1 << 20)), "Mi"));
     cells.extend(row.whole.map(|whole| share(memory, whole.memory_bytes)));
+
     cells
 }

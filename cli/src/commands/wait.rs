@@ -69,6 +69,7 @@ impl Expectation {
             (_, None) => return Some("the resource does not exist".into()),
             (_, Some(object)) => object,
         };
+
         match self {
             Expectation::Created | Expectation::Deleted => None,
             Expectation::Condition { name, status } => {
@@ -78,9 +79,11 @@ impl Expectation {
                 let Some(found) = all.find(is_meant) else {
                     return Some(format!("the resource has no condition {name} yet"));
                 };
+
                 let text = |field: &str| found[field].as_str().unwrap_or("");
                 let is_so = text("status").eq_ignore_ascii_case(status);
                 let trouble = pods::trouble(object).unwrap_or_else(|| text("message").into());
+
                 (!is_so)
                     .then(|| format!("{name} is {}: {trouble}", text("status")).trim_end_matches(": ").into())
             }
@@ -97,6 +100,7 @@ impl Wait {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let Some(wanted) = &self.wanted else { return self.named.wait(client).await };
         let namespace = &self.named.namespace;
+
         let typed = &self.named.containers;
         let targets = self.targets(client, wanted, namespace, typed).await?;
         let mut state = String::new();
@@ -109,8 +113,10 @@ impl Wait {
                 }
                 println!("{} {}", resources::title(kind, name), wanted.done());
             }
+
             Ok(())
         };
+
         match tokio::time::timeout(Duration::from_secs(self.timeout), all).await {
             Ok(ended) => ended,
             Err(_) => Err(CommandError::Timeout(format!("timed out after {} s: {state}", self.timeout))),
@@ -131,6 +137,7 @@ impl Wait {
         {
             return Ok(named);
         }
+
         let objects = self.selection.objects(client, namespace, typed).await?;
         let name = |object: &Value| object["metadata"]["name"].as_str().unwrap_or("").to_string();
         Ok(objects.iter().map(|(kind, object)| (*kind, name(object))).collect())
@@ -173,6 +180,7 @@ mod tests {
         assert_eq!(missing("condition=ready"), "ready is False: not yet");
         assert_eq!(missing("condition=Ready=false"), "");
         assert_eq!(missing("condition=Other"), "the resource has no condition Other yet");
+
         assert_eq!(missing("jsonpath={.status.phase}=Running"), "{.status.phase} is Pending");
         assert_eq!(missing(r#"jsonpath={.status.conditions[?(@.type=="Ready")].status}=False"#), "");
         assert_eq!(missing("jsonpath=.status.phase"), "");

@@ -41,12 +41,15 @@ pub fn parse_name(text: &str) -> Result<String, String> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Ok(address.to_string());
     }
+
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
     let host = name.strip_prefix("*.").filter(|rest| rest.contains('.')).unwrap_or(&name);
+
     // A name that ends in a number is a mistyped address.
     let is_valid = names::problem(NameForm::Subdomain, host).is_none()
         && host.split('.').all(|label| label.len() <= 63)
         && host.rsplit('.').next().is_some_and(|last| last.contains(|c: char| !c.is_ascii_digit()));
+
     is_valid.then_some(name).ok_or_else(|| {
         format!("{text:?} is not a DNS name or IP address: write it without a scheme or port, as in api.example.com")
     })
@@ -61,6 +64,7 @@ mod tests {
         for (text, name) in [("API.Example.com.", "api.example.com"), ("2001:DB8:0::1", "2001:db8::1")] {
             assert_eq!(parse_name(text).as_deref(), Ok(name));
         }
+
         assert!(parse_name("*.example.com").is_ok());
         for text in
             ["", "*", "*.com", "https://a.example", "a.example:6443", "10.0.0.256", "a b", "é.example"]

@@ -18,6 +18,7 @@ pub fn range(text: &str) -> Option<Range> {
     if let Ok(prefix) = text.trim().parse::<Ipv4Net>() {
         return Some(range_of(prefix));
     }
+
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     Some(first.trim().parse().ok()?..=last.trim().parse().ok()?).filter(|range| !range.is_empty())
 }

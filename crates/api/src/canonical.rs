@@ -19,10 +19,12 @@ use crate::schema::{Field, Schema, Shape};
 pub fn apply(type_name: &str, value: &mut Value) {
     let status = value.as_object_mut().and_then(|object| object.remove("status"));
     rewrite(type_name, value);
+
     if let Some(object) = value.as_object_mut() {
         object.remove("status");
         object.extend(status.map(|status| ("status".to_string(), status)));
     }
+
     defaults::apply(type_name, value);
 }
 
@@ -49,6 +51,7 @@ pub fn is_same_template(one: &Value, other: &Value) -> bool {
         defaults::apply_legacy("core.v1.PodTemplateSpec", &mut template);
         template
     };
+
     one == other || (usual_changes(one).eq(usual_changes(other)) && complete(one) == complete(other))
 }
 
@@ -72,6 +75,7 @@ fn keep_spelling(stored: &Value, canonical: &Value, new: &mut Value) {
         }
         (Value::Object(stored), Value::Object(canonical), Value::Object(new)) => {
             new.retain(|key, value| stored.contains_key(key) || canonical.get(key) != Some(value));
+
             for (key, stored) in stored {
                 match (canonical.get(key), new.get_mut(key)) {
                     (Some(canonical), Some(new)) => keep_spelling(stored, canonical, new),
@@ -95,16 +99,19 @@ fn rewrite(type_name: &str, value: &mut Value) {
         if is_inline(field) && matches!(field.shape, Shape::Type(_)) && !map.contains_key(&field.name) {
             map.insert(field.name.clone(), Value::Object(Map::new()));
         }
+
         let Some(value) = map.get_mut(&field.name) else { continue };
         // Only the amounts in a list of resources are rounded to thousandths.
         if !(field.shape == Shape::Quantity && value.as_str().is_some_and(|text| text.ends_with(['n', 'u'])))
         {
             descend(&field.shape, value);
         }
+
         if is_omitted(field, value) {
             map.remove(&field.name);
         }
     }
+
     derived::fill(type_name, map);
 }
 

@@ -64,11 +64,13 @@ pub fn check(certificate: &Object) -> Vec<Cause> {
             causes.push(Cause::invalid(&format!("spec.{field}"), value, why));
         }
     };
+
     require(is_name(spec.secret_name()), "secretName", "must be the name of a Secret");
     let issuer = spec.issuer_ref();
     require(is_name(issuer.name()), "issuerRef.name", "must be the name of an issuer");
     require(["", "Issuer", "ClusterIssuer"].contains(&issuer.kind()), "issuerRef.kind", NEEDS_CERT_MANAGER);
     require(["", Issuer::KIND.group].contains(&issuer.group()), "issuerRef.group", NEEDS_CERT_MANAGER);
+
     for field in [
         "keystores",
         "additionalOutputFormats",
@@ -79,6 +81,7 @@ pub fn check(certificate: &Object) -> Vec<Cause> {
     ] {
         require(false, field, NEEDS_CERT_MANAGER);
     }
+
     require(spec.common_name().len() <= 64, "commonName", "must be at most 64 bytes");
     for (field, values) in spec.subject().json().as_object().into_iter().flatten() {
         require(
@@ -87,24 +90,29 @@ pub fn check(certificate: &Object) -> Vec<Cause> {
             "more than one value requires cert-manager",
         );
     }
+
     for (field, mut values) in
         [("dnsNames", spec.dns_names()), ("uris", spec.uris()), ("emailAddresses", spec.email_addresses())]
     {
         let is_valid = values.all(|one| !one.is_empty() && one.bytes().all(|byte| byte.is_ascii_graphic()));
         require(is_valid, field, "must be ASCII without spaces");
     }
+
     require(
         spec.ip_addresses().all(|one| one.parse::<IpAddr>().is_ok()),
         "ipAddresses",
         "must be IP addresses",
     );
+
     require(
         spec.usages().all(|one| USAGES.contains(&one)),
         "usages",
         &format!("must be among: {}", USAGES.join(", ")),
     );
+
     let is_valid = seconds(spec.duration()).is_some_and(|seconds| DURATIONS_S.contains(&seconds));
     require(is_valid, "duration", "must be from 1 hour to 100 years, written like 2160h");
+
     let longest = duration_s(spec).saturating_sub(MIN_AGE_S);
     let is_valid = seconds(spec.renew_before()).is_some_and(|seconds| (1..=longest).contains(&seconds));
     require(
@@ -112,32 +120,39 @@ pub fn check(certificate: &Object) -> Vec<Cause> {
         "renewBefore",
         "must be at least 10 seconds shorter than the duration, written like 360h",
     );
+
     let is_valid = (1..100).contains(&spec.renew_before_percentage()) && spec.renew_before().is_empty();
     require(is_valid, "renewBeforePercentage", "must be from 1 to 99, and excludes renewBefore");
+
     let key = spec.private_key();
     require(
         ["RSA", "ECDSA", "Ed25519"].contains(&key.algorithm()),
         "privateKey.algorithm",
         "must be ECDSA, Ed25519 or RSA",
     );
+
     require(
         key.algorithm() != "ECDSA" || [0, 256, 384].contains(&key.size()),
         "privateKey.size",
         "must be 256 or 384",
     );
+
     require(
         ["Always", "Never"].contains(&key.rotation_policy()),
         "privateKey.rotationPolicy",
         "must be Always or Never",
     );
+
     let names = [spec.dns_names(), spec.ip_addresses(), spec.uris(), spec.email_addresses()];
     if spec.common_name().is_empty() && names.iter().all(|list| list.is_empty()) {
         causes.push(Cause::required("spec.dnsNames", "or commonName, ipAddresses, uris or emailAddresses"));
     }
+
     causes.extend(crate::validate::labels(
         "spec.secretTemplate.labels",
         Some(spec.secret_template().labels().json()),
     ));
+
     causes
 }
 
@@ -187,6 +202,7 @@ mod tests {
             check(&one).into_iter().map(|cause| cause.field).collect::<String>()
         };
         assert_eq!(fields("duration", json!("8760h0m0s")), "");
+
         for (field, value) in [
             ("duration", json!("90d")),
             ("duration", json!("-5h")),

@@ -132,10 +132,12 @@ pub fn claim(name: &str, sort: &str) -> Object {
         "metadata": {"name": name, "annotations": {VOLUME: sort}},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
     }));
+
     if sort == ANONYMOUS {
         // An image with a VOLUME must run even if the default class has no provisioner.
         claim.set(&["spec", "storageClassName"], json!("local-path"));
     }
+
     claim
 }
 
@@ -164,14 +166,18 @@ mod tests {
         let metadata = json!({"annotations": {CONTAINER: "true"}});
         let mut pod = Object(json!({"metadata": metadata, "spec": {"containers": [{"image": "app:1"}]}}));
         assert_eq!(image(&pod), None);
+
         pin(&mut pod, "sha256:1");
         pod.set(&["status", "containerStatuses"], json!([{"image": "app:1", "imageID": ""}]));
         assert_eq!(image(&pod), Some("sha256:1"));
+
         pod.0["status"]["containerStatuses"][0]["imageID"] = json!("sha256:2");
         assert_eq!(image(&pod), Some("sha256:2"), "an agent without pins ran a newer one: no downgrade");
+
         let mut plain = pod.clone();
         plain.set_annotation(CONTAINER, "false");
         assert_eq!(image(&plain), None);
+
         pod.0["spec"]["containers"][0]["image"] = json!("app");
         assert_eq!(image(&pod), None);
     }

@@ -92,6 +92,7 @@ impl Schedule {
             let pause = pause.ok_or_else(|| Misread::Name(text.into()))?;
             return Ok(Schedule::Every(pause.as_secs().max(60)));
         }
+
         let named = NAMED.iter().find(|(name, _)| *name == text);
         match named {
             Some((_, fields)) => Calendar::parse(fields),
@@ -115,6 +116,7 @@ impl Schedule {
             let passed = (now.as_second() - from.as_second()) / pause * pause;
             return Timestamp::from_second(from.as_second() + passed).ok().filter(|_| passed > 0);
         }
+
         // Doubles the search window each time, to avoid iterating over every occurrence since `from`.
         let mut span = 60;
         loop {
@@ -126,6 +128,7 @@ impl Schedule {
             if start == from {
                 return None;
             }
+
             span *= 2;
         }
     }
@@ -135,6 +138,7 @@ impl Calendar {
     fn parse(text: &str) -> Result<Calendar, Misread> {
         let texts: Vec<&str> = text.split_whitespace().collect();
         let texts: [&str; 5] = texts.try_into().map_err(|texts: Vec<&str>| Misread::Count(texts.len()))?;
+
         let mut sets = [0; 5];
         for ((set, field), text) in sets.iter_mut().zip(&FIELDS).zip(texts) {
             *set = field.parse(text).ok_or_else(|| Misread::Value {
@@ -144,9 +148,11 @@ impl Calendar {
                 high: field.high,
             })?;
         }
+
         let [minutes, hours, days, months, weekdays] = sets;
         let is_open = |text: &str| text.split(',').any(|part| matches!(part, "*" | "?" | "*/1" | "?/1"));
         let either_day = !is_open(texts[2]) && !is_open(texts[4]);
+
         Ok(Calendar { minutes, hours, days, months, weekdays, either_day })
     }
 
@@ -167,6 +173,7 @@ impl Calendar {
                 return Some(at);
             };
         }
+
         None
     }
 
@@ -194,6 +201,7 @@ impl Field {
             let (range, step) =
                 part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
             let step = step.map_or(Some(1), |step| number(step).filter(|step| *step > 0))?;
+
             let (low, high) = match range.split_once('-') {
                 _ if matches!(range, "*" | "?") => (self.low, self.high),
                 Some((low, high)) => (self.value(low)?, self.value(high)?),
@@ -201,11 +209,14 @@ impl Field {
                 None if part.contains('/') => (self.value(range)?, self.high),
                 None => (self.value(range)?, self.value(range)?),
             };
+
             if low < self.low || high > self.high || low > high {
                 return None;
             }
+
             set |= (low..=high).step_by(step as usize).fold(0, |set, value| set | 1 << value);
         }
+
         (set != 0).then_some(set)
     }
 
@@ -274,6 +285,7 @@ mod tests {
         let [spring, autumn] = before.map(|after| coming("30 2 * * *", "Europe/Berlin", after, 2));
         assert_eq!(spring, ["Mon 03-29 02:30 +0200", "Tue 03-30 02:30 +0200"]);
         assert_eq!(autumn, ["Sun 10-31 02:30 +0200", "Sun 10-31 02:30 +0100"]);
+
         // Midnight itself is skipped.
         let cairo = coming("0 1 * * *", "Africa/Cairo", "2027-04-29T12:00:00Z", 1);
         assert_eq!(cairo, ["Fri 04-30 01:00 +0300"]);
@@ -314,6 +326,7 @@ mod tests {
             let why = Schedule::parse(text).unwrap_err().to_string();
             assert!(why.contains(field), "{text}: {why}");
         }
+
         assert!(zone("Europe/Atlantis").is_none() && zone("").is_none() && zone("Local").is_none());
     }
 }

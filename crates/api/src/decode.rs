@@ -31,12 +31,14 @@ fn check_map(kind: &Type, value: &mut Value, path: &str, found: &mut Decoded) {
     let Value::Object(map) = value else {
         return mistyped(found, path, "an object", value);
     };
+
     map.retain(|_, item| !item.is_null());
     let unknown: Vec<String> = map.keys().filter(|key| !kind.fields.contains_key(*key)).cloned().collect();
     for key in unknown {
         map.remove(&key);
         found.unknown.push(join(path, &key));
     }
+
     for (key, item) in map.iter_mut() {
         if let Some(field) = kind.fields.get(key) {
             check(&field.shape, item, &join(path, key), found);
@@ -68,6 +70,7 @@ fn check(shape: &Shape, value: &mut Value, path: &str, found: &mut Decoded) {
             return;
         }
     };
+
     if !fits {
         mistyped(found, path, word(shape), value);
     }
@@ -114,6 +117,7 @@ fn check_list(item: &Shape, value: &mut Value, path: &str, found: &mut Decoded) 
     let Value::Array(items) = value else {
         return mistyped(found, path, "a list", value);
     };
+
     for (index, element) in items.iter_mut().enumerate() {
         // An item without a value is the empty value of its type, as in Kubernetes.
         match item {
@@ -121,6 +125,7 @@ fn check_list(item: &Shape, value: &mut Value, path: &str, found: &mut Decoded) 
             Shape::Type(_) if element.is_null() => *element = Value::Object(Map::new()),
             _ => {}
         }
+
         check(item, element, &format!("{path}[{index}]"), found);
     }
 }
@@ -129,8 +134,10 @@ fn check_entries(item: &Shape, value: &mut Value, path: &str, found: &mut Decode
     let Value::Object(map) = value else {
         return mistyped(found, path, "a map", value);
     };
+
     fill(item, map);
     map.retain(|_, entry| !entry.is_null());
+
     for (key, entry) in map.iter_mut() {
         check(item, entry, &join(path, key), found);
     }
@@ -157,6 +164,7 @@ fn check_quantity(value: &mut Value, path: &str, found: &mut Decoded) {
     if let Value::Number(number) = value {
         *value = Value::String(number.to_string());
     }
+
     match value.as_str().map(quantity::Quantity::parse) {
         Some(Ok(_)) => {}
         _ => mistyped(found, path, "a quantity such as 500m or 64Mi", value),
@@ -204,6 +212,7 @@ pub(crate) fn mistyped(found: &mut Decoded, path: &str, expected: &str, value: &
         Value::Array(_) => "a list".to_string(),
         Value::Object(_) => "an object".to_string(),
     };
+
     let path = if path.is_empty() { "the document" } else { path };
     found.mistyped.push(format!("{path}: expected {expected}, got {got}"));
 }
@@ -254,17 +263,21 @@ mod tests {
             decoded(&json!(99_999_999_999_i64)).mistyped,
             ["spec.replicas: expected an integer from -2147483648 to 2147483647, got the number 99999999999"]
         );
+
         for bad in [json!(-2_147_483_649_i64), json!(1e10), json!(u64::MAX), json!(1e300), json!(0.5)] {
             assert_eq!(decoded(&bad).mistyped.len(), 1, "{bad}");
         }
+
         for good in [json!(2_147_483_647), json!(3.0)] {
             assert_eq!(decoded(&good), Decoded::default(), "{good}");
         }
+
         let mut value = pod(json!({
             "terminationGracePeriodSeconds": 99_999_999_999_i64, "priority": 99_999_999_999_i64,
             "containers": [{"name": "a", "ports": [{"containerPort": 80, "hostPort": 4_294_967_376_i64}],
                 "readinessProbe": {"httpGet": {"port": 4_294_967_376_i64}}}],
         }));
+
         let fields = decode("core.v1.Pod", &mut value).mistyped;
         let fields: Vec<_> = fields.iter().map(|text| text.split(':').next().unwrap()).collect();
         let probe = "spec.containers[0].readinessProbe.httpGet.port";
@@ -288,6 +301,7 @@ mod tests {
         let mut decoded = empty.clone();
         let mut filled = empty;
         assert_eq!(decode("core.v1.ConfigMap", &mut decoded), Decoded::default());
+
         fill_empty_texts("core.v1.ConfigMap", &mut filled);
         assert_eq!((&decoded, &filled), (&full, &full));
     }
@@ -307,6 +321,7 @@ mod tests {
             (object["data"]["a"].clone(), found.mistyped)
         };
         assert_eq!(decoded("aHVu\ndGVyMg==\n"), (json!("aHVudGVyMg=="), vec![]));
+
         let wrong = decoded("hunter2!").1;
         assert_eq!(wrong, ["data.a: illegal base64 data at input byte 7"]);
         assert_eq!(decoded("abc").1.len(), 1);

@@ -30,9 +30,11 @@ pub fn select_pods(job: &mut Object) {
     {
         return;
     }
+
     let uid = job.uid().to_string();
     let name = job.name().to_string();
     job.set(&["spec", "selector", "matchLabels", "batch.kubernetes.io/controller-uid"], json!(uid));
+
     for (key, value) in [
         ("batch.kubernetes.io/controller-uid", &uid),
         ("batch.kubernetes.io/job-name", &name),
@@ -51,11 +53,13 @@ pub fn autoscaler_metric() -> Value {
 fn fill(type_name: &str, value: &mut Value, mut place: Place) {
     let (Some(kind), Value::Object(map)) = (Schema::get().lookup(type_name), value) else { return };
     place.in_template |= !place.is_legacy && type_name.ends_with("TemplateSpec");
+
     if !(place.in_template && type_name == "batch.v1.JobSpec") {
         let had_type = map.contains_key("type");
         if type_name == "batch.v1.JobSpec" {
             job(map);
         }
+
         let fields =
             kind.fields.values().filter(|field| !(place.in_template && field.name == "enableServiceLinks"));
         for field in fields {
@@ -63,12 +67,14 @@ fn fill(type_name: &str, value: &mut Value, mut place: Place) {
                 map.insert(field.name.clone(), default.clone());
             }
         }
+
         // A StatefulSet that names its strategy gets a partition only if it has the strategy's settings.
         let is_bare = had_type && !place.is_legacy && !map.contains_key("rollingUpdate");
         if !(is_bare && type_name == "apps.v1.StatefulSetUpdateStrategy") {
             computed(type_name, map);
         }
     }
+
     for field in kind.fields.values() {
         if let Some(item) = map.get_mut(&field.name) {
             descend(&field.shape, item, place);
@@ -168,6 +174,7 @@ fn computed(type_name: &str, map: &mut Map<String, Value>) {
 fn labels_from_template(map: &mut Map<String, Value>) {
     let labels = map.get("spec").and_then(|spec| spec.pointer("/template/metadata/labels"));
     let Some(labels) = labels.filter(|labels| **labels != json!({})).cloned() else { return };
+
     for (part, field) in [("spec", "selector"), ("metadata", "labels")] {
         if let Some(part) = crate::decode::ensure_map(map, part)
             && part.get(field).and_then(Value::as_object).is_none_or(Map::is_empty)
@@ -211,6 +218,7 @@ fn service(map: &mut Map<String, Value>) {
         map.entry("ipFamilies").or_insert(json!(["IPv4"]));
         map.entry("ipFamilyPolicy").or_insert(json!("SingleStack"));
     }
+
     if matches!(map.get("type").and_then(Value::as_str), Some("NodePort" | "LoadBalancer")) {
         map.entry("externalTrafficPolicy").or_insert(json!("Cluster"));
     }
@@ -247,6 +255,7 @@ mod tests {
         let mut pod = json!({"spec": spec});
         apply("core.v1.Pod", &mut pod);
         assert_eq!(pod["spec"]["containers"][0]["resources"]["requests"], json!({"cpu": "1"}));
+
         let mut set = json!({"spec": {"selector": {}, "template": {"spec": spec}}});
         apply("apps.v1.ReplicaSet", &mut set);
         assert_eq!(
@@ -288,6 +297,7 @@ mod tests {
             strategy["rollingUpdate"].clone()
         };
         assert_eq!(strategy("StatefulSet", json!({})), json!({"partition": 0}));
+
         let surging = json!({"rollingUpdate": {"maxSurge": 2, "maxUnavailable": 0}});
         assert_eq!(strategy("DaemonSet", surging.clone()), surging["rollingUpdate"]);
         assert_eq!(strategy("DaemonSet", json!({"type": "OnDelete"})), Value::Null);

@@ -46,10 +46,12 @@ pub fn storage_version(definition: &Object) -> Option<CustomResourceDefinitionVe
 pub fn served(definition: &Object) -> Vec<&'static Kind> {
     let view = CustomResourceDefinition::of(definition);
     let names = view.status().accepted_names();
+
     // A user can write the status, but must not redirect a definition to another resource with it.
     let is_served =
         status::is_true(definition, status::ESTABLISHED) && names.plural() == view.spec().names().plural();
     let versions = view.spec().versions().filter(|version| is_served && version.served());
+
     versions.map(|version| kind(view.spec(), names, version)).collect()
 }
 
@@ -83,6 +85,7 @@ fn kind(
             .collect(),
         selectable_fields: fields.collect(),
     };
+
     names.intern()
 }
 
@@ -95,6 +98,7 @@ pub fn preference(version: &str) -> impl Ord + use<'_> {
             [(2, "beta"), (1, "alpha")].into_iter().find_map(staged).unwrap_or((3, rest, "0"));
         Some((stage, major.parse::<u64>().ok()?, minor.parse::<u64>().ok()?))
     };
+
     (Reverse(parsed()), version)
 }
 
@@ -105,6 +109,7 @@ pub(crate) fn default_names(spec: &mut Map<String, Value>) {
     let Some(kind) = names.get("kind").and_then(Value::as_str).filter(|kind| !kind.is_empty()) else {
         return;
     };
+
     for (field, value) in [("singular", kind.to_lowercase()), ("listKind", format!("{kind}List"))] {
         if names.get(field).is_none_or(|given| given == "") {
             names.insert(field.into(), json!(value));
@@ -120,6 +125,7 @@ pub fn mark_terminating(definition: &mut Object, time: &str) {
     if !definition.finalizers().contains(&CLEANUP) {
         definition.edit_meta().finalizers().push(CLEANUP);
     }
+
     let message = "its custom resources are being deleted";
     status::set(definition, (status::TERMINATING, true, "InstanceDeletionPending", message), time);
 }

@@ -35,6 +35,7 @@ impl Discovery {
     pub fn with(custom: impl IntoIterator<Item = &'static Kind>) -> Discovery {
         let mut custom: Vec<&Kind> = custom.into_iter().collect();
         custom.sort_by_key(|kind| (kind.group, preference(kind.version), kind.plural));
+
         let is_replaced =
             |row: &Kind| custom.iter().any(|kind| (kind.group, kind.plural) == (row.group, row.plural));
         let mut kinds: Vec<&Kind> = builtin().filter(|row| !is_replaced(row)).collect();
@@ -42,6 +43,7 @@ impl Discovery {
             GROUP_ORDER.iter().position(|group| *group == kind.group).unwrap_or(usize::MAX)
         });
         kinds.extend(custom);
+
         Discovery(kinds)
     }
 
@@ -59,6 +61,7 @@ impl Discovery {
                 None => found.push((group, vec![version])),
             }
         }
+
         found
     }
 
@@ -74,10 +77,12 @@ impl Discovery {
                         self.kinds_of(group, version).map(aggregated_resource).collect();
                     json!({"version": version, "freshness": "Current", "resources": resources})
                 });
+
                 let metadata = if group.is_empty() { json!({}) } else { json!({"name": group}) };
                 json!({"metadata": metadata, "versions": versions.collect::<Vec<_>>()})
             })
             .collect();
+
         json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items})
     }
 
@@ -89,6 +94,7 @@ impl Discovery {
             .filter(|(group, _)| !group.is_empty())
             .map(|(group, versions)| group_document(group, &versions))
             .collect();
+
         json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
     }
 
@@ -113,20 +119,25 @@ impl Discovery {
                     entry[key] = json!(list);
                 }
             }
+
             resources.push(entry);
+
             for name in row.subresources {
                 let (group, version, kind) = subresource_kind(row, name);
                 let mut entry = json!({
                     "name": format!("{}/{name}", row.plural), "singularName": "", "namespaced": row.namespaced,
                     "kind": kind, "verbs": subresource_verbs(name),
                 });
+
                 if group != row.group {
                     entry["group"] = json!(group);
                     entry["version"] = json!(version);
                 }
+
                 resources.push(entry);
             }
         }
+
         let group_version = if group.is_empty() { version.to_string() } else { format!("{group}/{version}") };
         Some(
             json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": group_version, "resources": resources}),
@@ -171,6 +182,7 @@ pub fn is_served(group: &str, resource: &str, subresource: &str, verb: &str) -> 
             below.flat_map(|name| subresource_verbs(name)).copied().collect()
         }
     };
+
     let mut named = builtin().filter(|row| fits(group, row.group) && fits(resource, row.plural));
     named.any(|row| verbs(row).iter().any(|found| fits(verb, found)))
 }
@@ -184,20 +196,24 @@ fn aggregated_resource(row: &'static Kind) -> Value {
             json!({"subresource": name, "responseKind": {"group": group, "version": version, "kind": kind}, "verbs": subresource_verbs(name)})
         })
         .collect();
+
     let mut resource = json!({
         "resource": row.plural,
         "responseKind": {"group": row.group, "version": row.version, "kind": row.kind},
         "scope": if row.namespaced { "Namespaced" } else { "Cluster" },
         "singularResource": row.singular, "verbs": row.verbs,
     });
+
     for (key, list) in [("shortNames", row.short_names), ("categories", row.categories)] {
         if !list.is_empty() {
             resource[key] = json!(list);
         }
     }
+
     if !subresources.is_empty() {
         resource["subresources"] = json!(subresources);
     }
+
     resource
 }
 
@@ -236,6 +252,7 @@ mod tests {
                 "{}",
                 row.kind
             );
+
             let text = Discovery::with([]).aggregated(row.group.is_empty()).to_string();
             assert!(text.contains(&format!("\"resource\":\"{}\"", row.plural)), "{}", row.kind);
         }

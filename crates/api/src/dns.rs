@@ -49,6 +49,7 @@ impl Settings {
                 causes.extend(added.err().map(|why| Cause::invalid(&field(annotation), &json!(entry), why)));
             }
         }
+
         (settings, causes)
     }
 
@@ -57,12 +58,14 @@ impl Settings {
             Some(domain) => format!("*.{}", outside_name(domain)?),
             None => outside_name(name)?,
         };
+
         let new = match value.parse() {
             Ok(address) => Target::Addresses(vec![address]),
             Err(_) => {
                 Target::Alias(dns_name(value).ok_or("the value must be an IPv4 address or a DNS name")?)
             }
         };
+
         match (self.records.get_mut(&name), new) {
             (_, Target::Alias(other)) if other == name => return Err("a name cannot be an alias of itself"),
             (None, new) => drop(self.records.insert(name, new)),
@@ -72,6 +75,7 @@ impl Settings {
             }
             _ => return Err("a name that is an alias can have only one entry"),
         }
+
         Ok(())
     }
 
@@ -81,11 +85,13 @@ impl Settings {
                 "name a domain, which includes its subdomains; for all names, use 'skein agent --upstream-dns'",
             );
         }
+
         let domain = outside_name(domain)?;
         let server = server.parse().or_else(|_| server.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, 53)));
         let server = server.ok().filter(|server| server.port() != 0 && !server.ip().is_unspecified());
         let server = server.ok_or("the server must be an IP address, with an optional port")?;
         self.forwarders.entry(domain).or_default().push(server);
+
         Ok(())
     }
 }
@@ -122,6 +128,7 @@ pub fn check(namespace: &Object) -> Vec<Cause> {
     if namespace.name() == SETTINGS_NAMESPACE {
         return Settings::of(namespace).1;
     }
+
     let why = format!("applies to the whole cluster: set it on namespace {SETTINGS_NAMESPACE}");
     let misplaced = |name| Some(Cause::invalid(&field(name), &json!(namespace.annotation(name)?), &why));
     SETTINGS.into_iter().filter_map(misplaced).collect()
@@ -155,6 +162,7 @@ mod tests {
             Target::Addresses(vec![[192, 0, 2, 1].into(), [192, 0, 2, 2].into()])
         );
         assert_eq!(settings.records["*.apps.lan"], Target::Alias("web.shop.svc.cluster.local".into()));
+
         let (settings, _) =
             Settings::of(&namespace("kube-system", FORWARDERS, "corp=192.0.2.1,corp=[::1]:54"));
         assert_eq!(settings.forwarders["corp"], ["192.0.2.1:53", "[::1]:54"].map(|one| one.parse().unwrap()));
@@ -183,6 +191,7 @@ mod tests {
                 "{text}"
             );
         }
+
         assert!(check(&namespace("default", RECORDS, "a=b"))[0].message.contains("namespace kube-system"));
     }
 }

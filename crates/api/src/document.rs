@@ -50,12 +50,14 @@ impl Document {
     pub fn field_problems(&self, unknown: &[String]) -> Vec<String> {
         /// Each search reads the whole source.
         const MAX_SORTED: usize = 32;
+
         let repeated = self.repeated.iter().map(|path| ("duplicate", path));
         let mut found: Vec<_> = repeated.chain(unknown.iter().map(|path| ("unknown", path))).collect();
         if (2..=MAX_SORTED).contains(&found.len()) {
             let source = String::from_utf8_lossy(&self.source);
             found.sort_by_cached_key(|(problem, path)| offset(&source, path, *problem == "duplicate"));
         }
+
         found.iter().map(|(problem, path)| format!("{problem} field \"{path}\"")).collect()
     }
 
@@ -112,10 +114,12 @@ impl Reader<'_> {
     fn below<T>(&mut self, step: impl Fn() -> String, read: impl FnOnce(Reader<'_>) -> T) -> T {
         let before = self.0.len();
         let found = read(Reader(self.0));
+
         for path in &mut self.0[before..] {
             let dot = if path.starts_with('[') { "" } else { "." };
             *path = format!("{}{dot}{path}", step());
         }
+
         found
     }
 }
@@ -182,6 +186,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
         {
             list.push(item);
         }
+
         Ok(Value::Array(list))
     }
 
@@ -194,6 +199,7 @@ impl<'de> Visitor<'de> for Reader<'_> {
             }
             map.insert(key, value);
         }
+
         Ok(Value::Object(map))
     }
 }
@@ -210,6 +216,7 @@ mod tests {
         let document = Document::from_json(text.as_bytes()).unwrap();
         assert_eq!(document.value, json!({"a": 4, "spec": {"list": [0, {"b": 3, "c": 2}], "x": 3}}));
         assert_eq!(document.repeated, ["spec.list[1].b", "spec.x", "a"]);
+
         let yaml = Document::from_body("application/yaml", b"spec:\n  replicas: 1\n  replicas: 2\n").unwrap();
         assert_eq!(
             (yaml.value, yaml.repeated),

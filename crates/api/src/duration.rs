@@ -10,6 +10,7 @@ pub fn human(seconds: i64) -> String {
     let pair = |big: i64, unit: char, small: i64, below: char| {
         if small == 0 { format!("{big}{unit}") } else { format!("{big}{unit}{small}{below}") }
     };
+
     match seconds {
         i64::MIN..=-2 => "<invalid>".into(),
         -1..=0 => "0s".into(),

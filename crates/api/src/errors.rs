@@ -166,6 +166,7 @@ impl ApiError {
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
             "message": self.to_string(), "reason": reason, "code": code,
         });
+
         match self {
             ApiError::Webhook { reason, .. } if reason.is_empty() => {
                 status.as_object_mut().map(|status| status.remove("reason"));
@@ -173,12 +174,14 @@ impl ApiError {
             ApiError::Webhook { reason, .. } => status["reason"] = json!(reason),
             _ => {}
         }
+
         if let ApiError::ExpiredPage { token } = self {
             status["metadata"]["continue"] = json!(token);
         }
         if let Some(details) = self.details() {
             status["details"] = details;
         }
+
         status
     }
 
@@ -203,6 +206,7 @@ impl ApiError {
                     .filter(|(_, value)| !value.is_empty())
                     .map(|(key, value)| (key, value.as_str()))
                     .collect();
+
                 details["causes"] = causes.into();
                 Some(details)
             }

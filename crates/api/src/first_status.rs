@@ -13,6 +13,7 @@ pub fn of_pod(pod: &Object) -> Value {
             "reason": "SchedulingGated", "message": "Scheduling is blocked due to non-empty scheduling gates",
         }]);
     }
+
     status
 }
 
@@ -24,6 +25,7 @@ fn quality(pod: &Object) -> &'static str {
             |name: &str| container["resources"][name].as_object().is_some_and(|map| !map.is_empty());
         section("requests") || section("limits")
     };
+
     let is_full = |container: &Value| {
         ["cpu", "memory"].iter().all(|name| {
             let limit = &container["resources"]["limits"][name];
@@ -31,6 +33,7 @@ fn quality(pod: &Object) -> &'static str {
             !limit.is_null() && (request.is_null() || request == limit)
         })
     };
+
     if !containers.iter().any(asks) {
         "BestEffort"
     } else if containers.iter().all(is_full) {

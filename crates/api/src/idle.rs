@@ -25,6 +25,7 @@ pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
     let mut told = Vec::new();
     look(&Shape::Type(type_name.into()), document, String::new(), &mut told);
     told.extend(crate::annotations::warnings(type_name, document));
+
     let spec = &document["spec"];
     if type_name == "core.v1.PersistentVolume"
         && !spec["mountOptions"][0].is_null()
@@ -32,9 +33,11 @@ pub fn warnings(type_name: &str, document: &Value) -> Vec<String> {
     {
         told.push("spec.mountOptions has no effect: it applies only to nfs volumes".into());
     }
+
     if type_name == "networking.v1.Ingress" {
         told.extend(crate::ingress::warnings(&crate::Object(document.clone())));
     }
+
     told
 }
 
@@ -47,6 +50,7 @@ pub fn of_dropped_change(kind: &Kind, requested: &Value, written: &Value) -> Opt
         }
         all
     };
+
     (kind == Pod::KIND && !canonical(written).starts_with(&canonical(requested)))
         .then(|| "spec.ephemeralContainers has no effect in an update: use 'kubectl debug'".into())
 }
@@ -92,6 +96,7 @@ fn asks(field: &Field, usual: &str, value: &Value) -> bool {
         Value::Object(map) => map.is_empty() || map.get("optional") == Some(&Value::Bool(true)),
         Value::Number(number) => number.as_i64() == Some(0),
     };
+
     !is_nothing && field.default.as_ref() != Some(value)
 }
 
@@ -108,6 +113,7 @@ mod tests {
         let wanted = ["spec.containers[1].volumeDevices", "spec.resourceClaims"];
         let told = warnings("core.v1.Pod", &pod);
         assert_eq!(told.iter().map(|text| text.split(' ').next().unwrap()).collect::<Vec<_>>(), wanted);
+
         let volumes = json!([
             {"name": "a", "rbd": {"image": "s"}}, {"name": "b", "secret": {"secretName": "s"}},
             {"name": "c", "emptyDir": {"medium": "HugePages"}}, {"name": "d", "emptyDir": {"medium": "Memory"}},
@@ -115,6 +121,7 @@ mod tests {
         let barred = |path: &str| format!("{path} is not supported in this release: the pod cannot start");
         let wanted = ["spec.volumes[0].rbd", "spec.volumes[2].emptyDir.medium"].map(barred);
         assert_eq!(warnings("core.v1.Pod", &json!({"spec": {"volumes": volumes}})), wanted);
+
         let mounts =
             ["/mnt", "/dev"].map(|path| json!({"mountPath": path, "mountPropagation": "Bidirectional"}));
         let wanted = ["volumeMounts[1].mountPropagation: Bidirectional acts as HostToContainer at /dev"];
@@ -140,6 +147,7 @@ mod tests {
             let found = advice::of_type(&format!("core.v1.{type_name}"), &value);
             assert_eq!(found.iter().filter_map(|text| text.split(' ').next()).collect::<String>(), wanted);
         }
+
         let pod = |all: Value| json!({"spec": {"ephemeralContainers": all}});
         let debugged = pod(json!([{"name": "a", "image": "a:1"}]));
         let plain = pod(json!([]));

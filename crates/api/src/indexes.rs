@@ -16,13 +16,16 @@ impl Indexes {
         for part in text.split(',').filter(|_| !text.is_empty()) {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let first: i64 = first.parse().ok()?;
+
             let last: i64 = last.parse().ok()?;
             if first < free || last < first || last >= end {
                 return None;
             }
+
             free = last + 1;
             indexes.insert(first, last);
         }
+
         Some(indexes)
     }
 
@@ -36,6 +39,7 @@ impl Indexes {
             last = last.max(*to);
             self.0.remove(&from);
         }
+
         self.0.insert(first, last);
     }
 
@@ -89,6 +93,7 @@ impl fmt::Display for Indexes {
                 _ => write!(f, "{comma}{first}-{last}")?,
             }
         }
+
         Ok(())
     }
 }
@@ -103,6 +108,7 @@ mod tests {
         for index in [7, 1, 3, 2, 9, 10, 1] {
             indexes.insert(index, index);
         }
+
         assert_eq!((indexes.to_string().as_str(), indexes.count()), ("1-3,7,9,10", 6));
         assert_eq!(Indexes::parse("1-3,7,9,10", 11), Some(indexes.clone()));
         assert_eq!(indexes.missing(13).collect::<Vec<_>>(), [0, 4, 5, 6, 8, 11, 12]);
@@ -117,6 +123,7 @@ mod tests {
         for bad in ["a", "3-1", "2,1", "1,1", "-1", "0-99999999999999999999", "5", "1,", ","] {
             assert_eq!(Indexes::parse(bad, 5), None, "{bad}");
         }
+
         assert_eq!(Indexes::parse("", 5), Some(Indexes::default()));
         assert_eq!(Indexes::parse("0-4", 5).map(|all| all.count()), Some(5));
     }

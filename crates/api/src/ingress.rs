@@ -56,6 +56,7 @@ pub fn deciding_class<'a>(ingress: &Object, classes: impl Iterator<Item = &'a Ob
         "" => is_default(class),
         _ => class.name() == name || name == TRAEFIK && is_traefik(class),
     });
+
     candidates.min_by_key(|class| class.name() != name)
 }
 
@@ -77,6 +78,7 @@ pub fn unknown_class<'a>(ingress: &Object, classes: impl Iterator<Item = &'a Obj
         TRAEFIK => format!("annotate this Ingress with {REPLACES_TRAEFIK}=true to have skein serve it"),
         _ => "set 'ingressClassName: skein' to have this Ingress served".into(),
     };
+
     Some(format!("IngressClass {} not found: {remedy}", class(ingress)))
 }
 
@@ -105,6 +107,7 @@ pub fn flag(object: &Object, name: &str) -> Result<Option<bool>, Cause> {
             )
         })
     };
+
     object.annotation(name).map(parse).transpose()
 }
 
@@ -169,8 +172,10 @@ mod tests {
         let ours = class("traefik", CONTROLLER);
         assert!(!is_ours(&ingress, [].iter()) && is_ours(&ingress, [&real, &ours].into_iter()));
         assert!(unknown_class(&ingress, [].iter()).unwrap().contains(REPLACES_TRAEFIK));
+
         ingress.set_annotation(REPLACES_TRAEFIK, "true");
         assert!(is_ours(&ingress, [class("other", "example.com/other")].iter()));
+
         for other in [real, class("traefik", "example.com/other")] {
             assert!(!is_ours(&ingress, [&other].into_iter()));
             assert_eq!(unknown_class(&ingress, [&other].into_iter()), None);

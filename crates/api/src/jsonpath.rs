@@ -11,12 +11,14 @@ pub fn query(text: &str) -> Option<String> {
             rest = &rest[end..];
             continue;
         }
+
         if let Some(deeper) = rest.strip_prefix("..") {
             query.push_str("..");
             rest = deeper;
         } else {
             rest = rest.strip_prefix('.').unwrap_or(rest);
         }
+
         let mut name = String::new();
         let mut letters = rest.char_indices().peekable();
         while let Some((_, letter)) = letters.next_if(|(_, letter)| !matches!(letter, '.' | '[')) {
@@ -25,6 +27,7 @@ pub fn query(text: &str) -> Option<String> {
                 _ => name.push(letter),
             }
         }
+
         rest = letters.peek().map_or("", |(at, _)| &rest[*at..]);
         match name.as_str() {
             "" => {}
@@ -32,6 +35,7 @@ pub fn query(text: &str) -> Option<String> {
             _ => query.push_str(&format!("['{}']", name.replace('\\', "\\\\").replace('\'', "\\'"))),
         }
     }
+
     Some(query)
 }
 
@@ -57,5 +61,6 @@ pub fn closing(text: &str, open: char, close: char) -> Option<usize> {
             (None, _) => {}
         }
     }
+
     None
 }

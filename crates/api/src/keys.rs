@@ -50,6 +50,7 @@ pub fn resource(key: &str) -> Option<(&str, &str)> {
 pub fn parse(key: &str) -> Option<(&'static Kind, &str, &str)> {
     let mut parts = key.strip_prefix(OBJECTS)?.splitn(3, '/');
     let group = parts.next()?;
+
     let plural = parts.next()?;
     let rest = parts.next()?;
     let group = if group == "core" { "" } else { group };
@@ -74,6 +75,7 @@ mod tests {
             assert_eq!(parse(&key), Some((row, namespace, "name")));
             assert!(key.starts_with(&prefix(row, Some("ns"))));
         }
+
         assert_eq!(parse("m/host1"), None);
     }
 }

@@ -84,6 +84,7 @@ impl Kind {
         } else {
             format!("/apis/{}/{}", self.group, self.version)
         };
+
         match namespace {
             Some(namespace) if self.namespaced => format!("{root}/namespaces/{namespace}/{}", self.plural),
             _ => format!("{root}/{}", self.plural),

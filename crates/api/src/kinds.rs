@@ -53,6 +53,7 @@ impl Kind {
         let word = word.to_lowercase();
         let (name, group) =
             word.split_once('.').map_or((word.as_str(), None), |(name, group)| (name, Some(group)));
+
         KINDS.iter().find(|row| {
             let named = row.plural == name || row.singular == name || row.short_names.contains(&name);
             named && group.is_none_or(|group| row.group == group || group.is_empty())
@@ -73,6 +74,7 @@ mod tests {
         for row in KINDS.iter().chain(&REVIEWS).chain(&OLDER) {
             assert!(Schema::get().lookup(row.type_name).is_some(), "{}", row.kind);
         }
+
         for row in &KINDS {
             let cells = (row.cells)(&Object(serde_json::json!({})), Timestamp::UNIX_EPOCH);
             assert_eq!(cells.len(), row.columns.len(), "{}", row.kind);

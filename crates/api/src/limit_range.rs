@@ -17,6 +17,7 @@ pub(crate) fn complete(item: &mut Map<String, Value>) {
     if item.get("type").is_none_or(|type_| type_ != "Container") {
         return;
     }
+
     for (to, from) in [("default", "max"), ("defaultRequest", "default"), ("defaultRequest", "min")] {
         for (name, amount) in item.get(from).and_then(Value::as_object).cloned().unwrap_or_default() {
             if let Value::Object(amounts) = item.entry(to).or_insert_with(|| json!({})) {
@@ -42,15 +43,18 @@ pub fn set_defaults(range: &Object, pod: &mut Object) {
         // Earlier releases stored items without their derived defaults.
         let mut item = item.json().clone();
         item.as_object_mut().into_iter().for_each(complete);
+
         let item = LimitRangeItem::new(&item);
         let mut edit = Pod::edit(pod);
         for container in edit.spec().containers().items() {
             notes.extend(fill(item, container, "container"));
         }
+
         for container in edit.spec().init_containers().items() {
             notes.extend(fill(item, container, "init container"));
         }
     }
+
     if !notes.is_empty() {
         pod.set_annotation(ANNOTATION, &format!("LimitRanger plugin set: {}", notes.join("; ")));
     }
@@ -66,13 +70,16 @@ fn fill(item: LimitRangeItem<'_>, mut container: Edit<'_, Container<'_>>, noun: 
             if amounts.key(name).view().exists() {
                 continue;
             }
+
             amounts.key(name).set(amount);
             added.push(name);
         }
+
         if !added.is_empty() {
             notes.push(format!("{} {what} for {noun} {}", added.join(", "), container.view().name()));
         }
     }
+
     notes
 }
 
@@ -117,6 +124,7 @@ pub fn violation(range: &Object, kind: &Kind, object: &Object) -> Option<String>
             _ => {}
         }
     }
+
     (!found.is_empty()).then(|| format!("violates LimitRange {}: {}", range.name(), found.join("; ")))
 }
 
@@ -132,14 +140,17 @@ fn check(
         .flat_map(|bounds| bounds.iter().map(|(name, _)| name))
         .filter(|name| constrains(item, name))
         .collect();
+
     names.sort_unstable();
     names.dedup();
+
     for name in names {
         let (request, limit) = amounts(name);
         let text = |amount: Quantity| format(name, amount);
         let not = |amount: Option<Quantity>| {
             amount.map_or(String::new(), |amount| format!(", not {}", text(amount)))
         };
+
         let given = || request.into_iter().chain(limit);
         if let Some(min) = item.min().quantity(name)
             && (request.is_none() || given().any(|amount| amount < min))
@@ -150,6 +161,7 @@ fn check(
                 not(given().min().filter(|least| *least < min))
             ));
         }
+
         if let Some(max) = item.max().quantity(name)
             && (limit.is_none() || given().any(|amount| amount > max))
         {
@@ -159,6 +171,7 @@ fn check(
                 not(given().max().filter(|most| *most > max))
             ));
         }
+
         if let Some(ratio) = item.max_limit_request_ratio().quantity(name)
             && request.zip(limit).is_none_or(|(request, limit)| {
                 limit.0 == 0 || limit.0.saturating_mul(1000) > request.0.saturating_mul(ratio.0)
@@ -167,6 +180,7 @@ fn check(
             let ratio = format("", ratio);
             found.push(format!("{subject} needs a {name} limit of at most {ratio} times its request"));
         }
+
         if let Some(limit) = limit.filter(|limit| item.type_() == "Container" && request > Some(*limit)) {
             found.push(format!("{subject} requests more {name} than its limit of {}", text(limit)));
         }
@@ -193,6 +207,7 @@ mod tests {
         let expected = json!({"requests": {"cpu": "100m", "memory": "1Mi"}, "limits": {"cpu": "1"}});
         assert_eq!(pod.0["spec"]["containers"][0]["resources"], expected);
         assert_eq!(violation(&range, Pod::KIND, &pod), None);
+
         let once = pod.clone();
         set_defaults(&range, &mut pod);
         assert_eq!(pod, once);

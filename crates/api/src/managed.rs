@@ -76,10 +76,12 @@ impl Writer<'_> {
         if entries.0.is_empty() && old.is_some() {
             return None;
         }
+
         let changes = self.compare(old.map_or(&*EMPTY, |old| &old.0), &new.0, Zero::Unset);
         if changes.changed.depth() > MAX_DEPTH {
             return None;
         }
+
         self.record(&mut entries, changes);
         entries.encode()
     }
@@ -92,6 +94,7 @@ impl Writer<'_> {
     fn record(&self, entries: &mut Entries, changes: Changes) {
         entries.release(&changes.removed);
         entries.release(&changes.changed);
+
         if !changes.changed.is_empty() {
             let api_version = self.kind.api_version();
             let owner = self.owner(Operation::Update { api_version: api_version.clone() });
@@ -100,6 +103,7 @@ impl Writer<'_> {
             entry.time = Some(self.now);
             entry.fields.add(changes.changed);
         }
+
         entries.limit_updates();
     }
 
@@ -110,6 +114,7 @@ impl Writer<'_> {
             Scope::Scale => "scale",
             Scope::EphemeralContainers => "ephemeralcontainers",
         };
+
         Owner { manager: self.manager.into(), operation, subresource: subresource.into() }
     }
 

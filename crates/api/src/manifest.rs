@@ -56,6 +56,7 @@ pub fn parse(bytes: &[u8]) -> Vec<Result<Manifest, ManifestError>> {
         Err(error) => return vec![Err(error)],
     };
     let mut found = Vec::new();
+
     for (index, document) in yaml::read(&text).into_iter().enumerate() {
         match document {
             Err(cause) => found.push(Err(ManifestError::Syntax { document: index + 1, cause })),
@@ -69,6 +70,7 @@ pub fn parse(bytes: &[u8]) -> Vec<Result<Manifest, ManifestError>> {
             }
         }
     }
+
     found
 }
 
@@ -82,6 +84,7 @@ fn text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
             .collect::<Result<String, _>>()
             .map_err(|_| ManifestError::Encoding { line })
     };
+
     let text = match bytes {
         [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => Cow::Owned(wide(u16::from_le_bytes)?),
         [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => Cow::Owned(wide(u16::from_be_bytes)?),
@@ -90,6 +93,7 @@ fn text(bytes: &[u8]) -> Result<Cow<'_, str>, ManifestError> {
             ManifestError::Encoding { line: lines + 1 }
         })?),
     };
+
     Ok(if text.contains('\u{feff}') {
         text.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n").into()
     } else {
@@ -110,9 +114,11 @@ fn opened(place: Place, mut value: Value) -> Vec<(Place, Value)> {
                     item["kind"] = kind.as_str().into();
                     item["apiVersion"] = value["apiVersion"].clone();
                 }
+
                 let place = Place { item: Some(place.item.unwrap_or(0) + index), ..place };
                 if item.is_null() { vec![(place, item)] } else { opened(place, item) }
             });
+
             each.collect()
         }
         (Some(kind), None | Some(Value::Null)) if kind.is_empty() => Vec::new(),
@@ -135,15 +141,18 @@ fn check(place: Place, value: &Value) -> Result<(), ManifestError> {
         Value::Null => Some(("nothing", "remove the empty item")),
         _ => Some(("a single value", "is this file a manifest?")),
     };
+
     if let Some((found, advice)) = found {
         return Err(ManifestError::NoObject { place, found, advice });
     }
+
     let fields = [
         ("apiVersion", "/apiVersion", true),
         ("kind", "/kind", true),
         ("metadata.name", "/metadata/name", true),
         ("metadata.namespace", "/metadata/namespace", false),
     ];
+
     for (field, pointer, needed) in fields {
         let state = match value.pointer(pointer) {
             None if field == "metadata.name" && value.pointer("/metadata/generateName").is_some() => {
@@ -157,10 +166,12 @@ fn check(place: Place, value: &Value) -> Result<(), ManifestError> {
                 return Err(ManifestError::Field { place, field, state: "not a string (put it in quotes)" });
             }
         };
+
         if needed {
             return Err(ManifestError::Field { place, field, state });
         }
     }
+
     Ok(())
 }
 

@@ -101,6 +101,7 @@ mod tests {
         for bad in ["", "A", "a..b", "-a", "a-", "a_b"] {
             assert!(problem(NameForm::Subdomain, bad).is_some(), "{bad}");
         }
+
         assert!(problem(NameForm::ServiceLabel, "9a").is_some());
         assert!(problem(NameForm::Label, "a.b").is_some());
         assert!(problem(NameForm::PathSegment, "..").is_some());

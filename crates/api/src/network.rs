@@ -64,9 +64,11 @@ impl Network {
         let is_internal = object.0["spec"]["internal"] == true;
         let mut network =
             Network { name: object.name().into(), cidr, vni, block_size, is_internal, gateway: None };
+
         // A block's first address stays with that block's node.
         let gateway = object.text("/spec/gateway").parse().ok();
         network.gateway = gateway.filter(|address| fits && !network.is_of_a_node(*address));
+
         fits.then_some(network)
     }
 
@@ -95,6 +97,7 @@ impl Network {
             }
             _ => return Ok(()),
         };
+
         Err(format!("cannot use address {address} in network {name}: {why}"))
     }
 
@@ -184,8 +187,10 @@ mod tests {
                 block_size: block_size(cidr, machines),
                 ..ClusterNetwork::default().default_network()
             };
+
             network.block(number).map(|block| block.to_string())
         };
+
         assert_eq!(block("10.42.0.0/16", 3, 253).unwrap(), "10.42.253.0/24");
         assert_eq!(block("172.20.0.0/24", 3, 7).unwrap(), "172.20.0.224/27");
         assert_eq!(block("172.20.0.0/24", 3, 8), None);
@@ -199,6 +204,7 @@ mod tests {
             Network::of(&Object(serde_json::json!({"metadata": {"name": "n"}, "spec": spec}))).unwrap()
         };
         assert_eq!(of("172.20.0.1").gateway, None);
+
         let refused =
             (0..=255).filter(|last| of("172.20.0.254").check_fixed([172, 20, 0, *last].into()).is_err());
         assert_eq!(Vec::from_iter(refused), [0, 1, 33, 65, 97, 129, 161, 193, 225, 254, 255]);
@@ -208,10 +214,12 @@ mod tests {
     fn a_larger_pod_range_has_blocks_for_more_nodes() {
         let pod_cidr = "10.0.0.0/8".parse().unwrap();
         let network = ClusterNetwork { pod_cidr, ..ClusterNetwork::default() }.default_network();
+
         for (number, block) in [(255, "10.0.255.0/24"), (256, "10.1.0.0/24"), (u16::MAX, "10.255.255.0/24")] {
             assert_eq!(network.block(number), block.parse().ok());
             assert_eq!(network.number_of(block.parse().unwrap()), Some(number));
         }
+
         assert_eq!(network.number_of("11.0.0.0/24".parse().unwrap()), None);
     }
 }

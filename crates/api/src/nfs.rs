@@ -48,6 +48,7 @@ pub fn volume_spec(options: &DriverOptions) -> Result<Value, String> {
     if let Some(key) = options.keys().find(|key| !has("type o device", key)) {
         return Err(format!("the volume option {key:?} is not supported: {example}"));
     }
+
     let get = |key: &str| options.get(key).map_or("", String::as_str);
     if !has("nfs nfs4", get("type")) {
         return Err(format!(
@@ -55,18 +56,23 @@ pub fn volume_spec(options: &DriverOptions) -> Result<Value, String> {
             get("type")
         ));
     }
+
     let Some((host, path)) = get("device").find(":/").map(|colon| get("device").split_at(colon)) else {
         return Err(format!("invalid NFS device {:?}: use :/PATH or SERVER:/PATH", get("device")));
     };
+
     let (addresses, rest): (Vec<_>, Vec<_>) =
         get("o").split(',').map(str::trim).partition(|option| option.starts_with("addr="));
+
     let host = addresses.last().and_then(|option| option.strip_prefix("addr=")).unwrap_or(host);
     if host.is_empty() {
         return Err(format!("the volume options name no NFS server: {example}"));
     }
+
     let host = server(host).map_err(|why| format!("the NFS server {host:?} {why}"))?;
     let path = &path[1..];
     check_path(path).map_err(|why| format!("the NFS path {path:?} {why}"))?;
+
     let mut all = mount_options(rest)?;
     let version = all.iter().rev().find_map(|option| option.strip_prefix("vers="));
     match (get("type"), version) {
@@ -74,10 +80,12 @@ pub fn volume_spec(options: &DriverOptions) -> Result<Value, String> {
         ("nfs4", Some("3")) => return Err("type=nfs4 contradicts nfsvers=3: use type=nfs".into()),
         _ => {}
     }
+
     let mut spec = json!({"nfs": {"server": host, "path": path}});
     if !all.is_empty() {
         spec["mountOptions"] = json!(all);
     }
+
     Ok(spec)
 }
 
@@ -95,6 +103,7 @@ pub fn request(claim: &mut Object, options: &DriverOptions) -> Result<(), String
         claim.set(&["spec", "accessModes"], json!(["ReadWriteMany"]));
         claim.set(&["spec", "storageClassName"], json!(""));
     }
+
     Ok(())
 }
 
@@ -127,6 +136,7 @@ mod tests {
         for (text, bare) in [("nas.lan", "nas.lan"), ("10.0.0.1", "10.0.0.1"), ("[fd00::1]", "fd00::1")] {
             assert_eq!(server(text), Ok(bare));
         }
+
         for text in ["", "-o", "a,suid", "a:/b", "a b", "[nas]", "a\n"] {
             assert!(server(text).is_err(), "{text}");
         }
@@ -140,6 +150,7 @@ mod tests {
             spec("type=nfs4 o=rw,addr=nas,soft device=other:/a:/b"),
             Ok(json!({"nfs": export("nas"), "mountOptions": ["rw", "soft", "vers=4"]}))
         );
+
         for (options, words) in [
             ("type=none o=bind device=/etc", "use a bind mount"),
             ("type=nfs o=addr=nas device=/a", "use :/PATH"),

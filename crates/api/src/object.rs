@@ -129,6 +129,7 @@ pub(crate) fn as_map(value: &mut Value) -> &mut Map<String, Value> {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
+
     match value {
         Value::Object(map) => map,
         _ => unreachable!("converted to an object above"),

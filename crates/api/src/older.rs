@@ -35,8 +35,10 @@ pub fn renewed(asked: &Kind, document: Value, before: Option<&Value>) -> Result<
     if asked.id() != event::ID {
         return Ok(autoscaler::renewed(document, before));
     }
+
     let new = Object(document);
     let old = before.map(|before| Object(event::aged(before.clone())));
     crate::validate::refuse(asked, &new, crate::validate::event::check_structured(old.as_ref(), &new))?;
+
     Ok(event::renewed(new.0))
 }

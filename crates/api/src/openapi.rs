@@ -33,14 +33,17 @@ pub fn index(custom: impl IntoIterator<Item = (&'static Kind, u64)>) -> Value {
         };
         DOCUMENTS.iter().map(hashed).collect()
     });
+
     let mut hashes = HASHES.clone();
     for (kind, revision) in custom {
         hashes.entry(path_of(kind)).or_default().write_u64(revision);
     }
+
     let entry = |(path, hasher): (String, DefaultHasher)| {
         let url = format!("/openapi/v3/{path}?hash={:016X}", hasher.finish());
         (path, json!({"serverRelativeURL": url}))
     };
+
     json!({"paths": hashes.into_iter().map(entry).collect::<Map<String, Value>>()})
 }
 
@@ -49,6 +52,7 @@ pub fn v3_with(path: &str, custom: impl IntoIterator<Item = (&'static Kind, Obje
     let mut document =
         v3(path).cloned().unwrap_or_else(|| document("none", path.rsplit('/').next().unwrap_or("")));
     let Value::Object(mut shared) = document["components"]["schemas"].take() else { return Vec::new() };
+
     let metadata = shape(&Shape::Type("meta.v1.ObjectMeta".into()), &mut shared);
     let mut schemas: BTreeMap<String, String> =
         shared.into_iter().map(|(name, one)| (name, one.to_string())).collect();
@@ -62,17 +66,21 @@ pub fn v3_with(path: &str, custom: impl IntoIterator<Item = (&'static Kind, Obje
         ] {
             schema.set(&["properties", field], property);
         }
+
         schema.set(&["x-kubernetes-group-version-kind"], json!([identity(kind)]));
         let domain: Vec<&str> = kind.group.split('.').rev().collect();
         schemas.insert(format!("{}.{}.{}", domain.join("."), kind.version, kind.kind), schema.0.to_string());
+
         let (path, operations) = operations(kind);
         document["paths"][path] = operations;
     }
+
     let schemas: Vec<String> =
         schemas.into_iter().map(|(name, schema)| format!("{}:{schema}", json!(name))).collect();
     let info = &document["info"];
     let paths = &document["paths"];
     let schemas = schemas.join(",");
+
     format!(r#"{{"openapi":"3.0.0","info":{info},"paths":{paths},"components":{{"schemas":{{{schemas}}}}}}}"#)
         .into_bytes()
 }
@@ -91,6 +99,7 @@ fn operations(row: &Kind) -> (String, Value) {
             "x-kubernetes-action": action, "x-kubernetes-group-version-kind": identity(row),
         })
     };
+
     let path = format!("{}/{{name}}", row.path(row.namespaced.then_some("{namespace}")));
     (path, json!({"get": operation("get"), "put": operation("put"), "patch": operation("patch")}))
 }
@@ -105,6 +114,7 @@ fn document(group: &str, version: &str) -> Value {
             schema["x-kubernetes-group-version-kind"] = json!([identity(row)]);
         }
     }
+
     let info = json!({"title": "skein", "version": version});
     json!({"openapi": "3.0.0", "info": info, "paths": paths, "components": {"schemas": schemas}})
 }
@@ -129,16 +139,20 @@ fn describe(type_name: &str, schemas: &mut Map<String, Value>) {
     let Some(found) = Schema::get().lookup(type_name).filter(|_| !schemas.contains_key(&name)) else {
         return;
     };
+
     // A placeholder stops the recursion for types that contain themselves.
     schemas.insert(name.clone(), Value::Null);
+
     let properties: Map<String, Value> =
         found.fields.values().map(|field| (field.name.clone(), property(field, schemas))).collect();
     let mut schema = json!({"type": "object", "properties": properties});
     let required: Vec<&str> =
         found.fields.values().filter(|field| field.required).map(|field| field.name.as_str()).collect();
+
     if !required.is_empty() {
         schema["required"] = json!(required);
     }
+
     schemas.insert(name, schema);
 }
 
@@ -153,12 +167,14 @@ fn property(field: &Field, schemas: &mut Map<String, Value>) -> Value {
     if field.patch.merge {
         property["x-kubernetes-patch-strategy"] = json!("merge");
     }
+
     if field.patch.replace {
         property["x-kubernetes-patch-strategy"] = json!("replace");
     }
     if let Some(key) = &field.merge_key {
         property["x-kubernetes-patch-merge-key"] = json!(key);
     }
+
     property
 }
 
@@ -212,6 +228,7 @@ mod tests {
         for (path, document) in DOCUMENTS.iter() {
             let schemas = document["components"]["schemas"].as_object().unwrap();
             assert!(schemas.values().all(Value::is_object), "{path}");
+
             let text = document.to_string();
             for reference in text.split("#/components/schemas/").skip(1) {
                 let name = reference.split('"').next().unwrap();

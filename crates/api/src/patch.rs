@@ -116,6 +116,7 @@ mod tests {
             &mut document,
         )
         .unwrap();
+
         assert_eq!(document, json!({"metadata": {"labels": {"b": "2"}}}));
     }
 

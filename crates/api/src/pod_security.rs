@@ -64,6 +64,7 @@ impl Version {
         if text == "latest" {
             return Some(Version::Latest);
         }
+
         let digits = text.strip_prefix("v1.")?;
         digits.parse().ok().filter(|minor: &u32| minor.to_string() == digits).map(Version::Minor)
     }
@@ -112,6 +113,7 @@ impl Standard {
             let known = checks::run(self, before);
             checks::run(self, after).iter().any(|found| !known.contains(found))
         };
+
         !images(before).eq(images(after))
             || containers::user(old) != containers::user(new)
             // Unlike other pods, a container can be started again after it has ended.
@@ -140,16 +142,20 @@ impl Standard {
                     .or_insert((pod.name().into(), 0));
             }
         }
+
         let line = |(reasons, (first, others)): (Vec<&str>, (String, usize))| match others {
             0 => format!("{first}: {}", reasons.join(", ")),
             1 => format!("{first} (and 1 other pod): {}", reasons.join(", ")),
             _ => format!("{first} (and {others} other pods): {}", reasons.join(", ")),
         };
+
         let mut lines: Vec<String> = groups.into_iter().map(line).collect();
         lines.sort();
+
         let heading = format!(
             "existing pods in namespace {namespace:?} violate the new PodSecurity enforce level \"{self}\""
         );
+
         (!lines.is_empty()).then_some(heading).into_iter().chain(lines).collect()
     }
 }
@@ -172,8 +178,10 @@ impl Policy {
                 .map_or(Level::Privileged, |text| Level::parse(text).unwrap_or(if_invalid)),
             version: namespace.label(version).and_then(Version::parse).unwrap_or_default(),
         };
+
         let enforce = read(ENFORCE, Level::Restricted);
         let mut warn = read(WARN, Level::Privileged);
+
         // By default, a workload gets a warning if its pods would be rejected.
         if namespace.label(WARN[0]).is_none() && enforce.level > Level::Privileged {
             warn.level = enforce.level;
@@ -181,6 +189,7 @@ impl Policy {
                 warn.version = enforce.version;
             }
         }
+
         Policy { enforce, audit: read(AUDIT, Level::Privileged), warn }
     }
 }
@@ -201,6 +210,7 @@ pub fn invalid_labels(namespace: &Object) -> Vec<Cause> {
             ),
         ]
     };
+
     [ENFORCE, AUDIT, WARN].into_iter().flat_map(of_mode).flatten().collect()
 }
 

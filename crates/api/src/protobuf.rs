@@ -35,6 +35,7 @@ pub fn decode(bytes: &[u8]) -> Result<Value, ProtobufError> {
             problem: "the body does not start with \"k8s\" and a zero byte".into(),
         });
     };
+
     let envelope = Part::whole(envelope, MAGIC.len());
     let named = envelope.field(1)?;
     let version = named.field(1)?.text()?;
@@ -44,10 +45,12 @@ pub fn decode(bytes: &[u8]) -> Result<Value, ProtobufError> {
             named.error(format!("{name:?} of version {version:?} is not supported in protobuf: send JSON"))
         );
     };
+
     let mut document = Map::new();
     read_message(kind, 0, envelope.field(2)?, &mut document)?;
     document.insert("apiVersion".into(), version.into());
     document.insert("kind".into(), name.into());
+
     Ok(Value::Object(document))
 }
 
@@ -60,6 +63,7 @@ fn type_of(version: &str, kind: &str) -> Option<&'static Type> {
         "DeleteOptions" => "meta.v1.DeleteOptions".into(),
         _ => format!("{group}.{version}.{kind}"),
     };
+
     let found = Schema::get().lookup(&name)?;
     (found.fields.contains_key("kind") && found.fields.values().any(|field| field.number.is_some()))
         .then_some(found)
@@ -84,6 +88,7 @@ fn read_message(
                 (_, Shape::Any) if field.idle.is_some() => Map::new().into(),
                 _ => read(&field.shape, part, into.remove(&field.name))?,
             };
+
             if found.zero_counts || says_something(field, &value) {
                 into.insert(field.name.clone(), value);
             }
@@ -91,6 +96,7 @@ fn read_message(
             read_message(kind, number, part, into)?;
         }
     }
+
     Ok(())
 }
 
@@ -138,6 +144,7 @@ fn read(shape: &Shape, part: Part<'_>, earlier: Option<Value>) -> Result<Value, 
             } else {
                 items.push(read(item, part, None)?);
             }
+
             items.into()
         }
         Shape::Map(item) => {
@@ -161,11 +168,13 @@ fn read_time(shape: &Shape, part: Part<'_>) -> Result<Value, ProtobufError> {
     if part.bytes()?.is_empty() {
         return Ok(Value::Null);
     }
+
     let seconds = part.field(1)?.number()? as i64;
     let nanoseconds = part.field(2)?.number()? as i32;
     let precise = *shape == Shape::MicroTime;
     let time = Timestamp::new(seconds, if precise { nanoseconds / 1_000 * 1_000 } else { 0 });
     let time = time.map_err(|error| part.error(error.to_string()))?;
+
     Ok(if precise { format!("{time:.6}") } else { time.to_string() }.into())
 }
 

@@ -40,6 +40,7 @@ impl Quantity {
             None => (number, 0),
         };
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+
         let digits = format!("{whole}{fraction}");
         if digits.trim_start_matches(['+', '-']).is_empty()
             || digits.len() > 24
@@ -47,12 +48,14 @@ impl Quantity {
         {
             return Err(fail());
         }
+
         let value: i128 = digits.parse().map_err(|_| fail())?;
         let scale = exponent - fraction.len() as i32;
         let up = value.checked_mul(multiply).and_then(|v| v.checked_mul(1000)).ok_or_else(fail)?;
         let up = if scale > 0 { up.checked_mul(10i128.pow(scale as u32)).ok_or_else(fail)? } else { up };
         let below = if scale < 0 { 10i128.checked_pow((-scale) as u32).ok_or_else(fail)? } else { 1 };
         let below = below.checked_mul(divide).ok_or_else(fail)?;
+
         Ok(Quantity(round_up(up, below)))
     }
 
@@ -75,11 +78,13 @@ impl Quantity {
             }
             false => (millis, 1000, ["m", "", "k", "M", "G", "T", "P", "E"].as_slice()),
         };
+
         let mut unit = 0;
         while number % base == 0 && unit + 1 < units.len() {
             number = number / base;
             unit = unit + 1;
         }
+
         Some(format!("{number}{}", units[unit]))
     }
 
@@ -117,6 +122,7 @@ fn split(text: &str) -> Option<(&str, i128, i128)> {
             return Some((number, multiply, divide));
         }
     }
+
     None
 }
 

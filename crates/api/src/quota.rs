@@ -39,6 +39,7 @@ pub fn resource_of(name: &str) -> Option<(&str, &str)> {
         // Events are never limited, because they report that a quota is exhausted.
         return (plural != "events" || !matches!(group, "" | "events.k8s.io")).then_some((group, plural));
     }
+
     let plural = match name.split_once(OF_CLASS) {
         Some((_, "requests.storage" | "persistentvolumeclaims")) => "persistentvolumeclaims",
         _ if COUNTED.contains(&name) => name,
@@ -46,6 +47,7 @@ pub fn resource_of(name: &str) -> Option<(&str, &str)> {
         _ if name == "requests.storage" => "persistentvolumeclaims",
         _ => compute(name).map(|_| "pods")?,
     };
+
     Some(("", plural))
 }
 
@@ -81,6 +83,7 @@ impl Meter {
         if resource_of(name) != Some((kind.group, kind.plural)) {
             return Quantity(0);
         }
+
         match kind.id() {
             _ if name.starts_with("count/") => ONE,
             Pod::ID if !self.is_running(object) => Quantity(0),
@@ -131,6 +134,7 @@ fn of_service(name: &str, service: &Object) -> Quantity {
         "services.nodeports" => spec.ports().filter(|port| port.node_port() > 0).count(),
         _ => 1,
     };
+
     Quantity(count as i128 * ONE.0)
 }
 
@@ -153,6 +157,7 @@ pub fn is_in_scope(quota: &Object, kind: &Kind, object: &Object) -> bool {
             "NotIn" => !values.contains(&class),
             _ => class.is_empty() != (operator == "Exists"),
         };
+
         match (kind.id(), scope) {
             (Pod::ID, "Terminating") => pod.active_deadline_seconds().is_some(),
             (Pod::ID, "NotTerminating") => pod.active_deadline_seconds().is_none(),
@@ -183,6 +188,7 @@ fn crosses_namespaces(spec: PodSpec<'_>) -> bool {
         .preferred_during_scheduling_ignored_during_execution()
         .chain(apart.preferred_during_scheduling_ignored_during_execution());
     let mut terms = required.chain(preferred.map(|weighted| weighted.pod_affinity_term()));
+
     terms.any(|term| !term.namespaces().is_empty() || term.namespace_selector().exists())
 }
 
@@ -199,8 +205,10 @@ pub fn unspecified(quota: &Object, pod: &Object) -> Option<String> {
         let containers = spec.containers().chain(spec.init_containers()).filter(lacks);
         let mut names: Vec<&str> = containers.map(Container::name).collect();
         names.sort_unstable();
+
         (!names.is_empty()).then(|| format!("{name} for: {}", names.join(",")))
     });
+
     Some(missing.collect::<Vec<_>>().join("; ")).filter(|text| !text.is_empty())
 }
 
@@ -209,6 +217,7 @@ pub fn format(name: &str, amount: Quantity) -> String {
     if amount.0 == 0 || amount.0 % 1000 != 0 {
         return amount.to_string();
     }
+
     let scaled = |base: i128, suffixes: [&str; 7]| {
         let mut value = amount.0 / 1000;
         let mut step = 0;
@@ -216,8 +225,10 @@ pub fn format(name: &str, amount: Quantity) -> String {
             value = value / base;
             step = step + 1;
         }
+
         format!("{value}{}", suffixes[step])
     };
+
     let decimal = scaled(1000, ["", "k", "M", "G", "T", "P", "E"]);
     let binary = scaled(1024, ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]);
     let is_bytes = name.ends_with("memory") || name.ends_with("storage") || name.contains("hugepages-");

@@ -47,6 +47,7 @@ impl Reference {
         let (named, digest) = split(text, text.find('@'));
         let last = named.rfind('/').map_or(0, |at| at + 1);
         let (name, tag) = split(named, named[last..].find(':').map(|at| last + at));
+
         // The first component is a registry if it contains `.`, `:` or a capital letter, or is `localhost`.
         let is_registry = |first: &str| {
             first.contains(['.', ':']) || first == "localhost" || first.chars().any(char::is_uppercase)
@@ -56,11 +57,13 @@ impl Reference {
             Some(found) => found,
             None => ("docker.io", name),
         };
+
         let path = if registry == "docker.io" && !path.contains('/') {
             format!("library/{path}")
         } else {
             path.to_string()
         };
+
         if name.is_empty() {
             return Err(ReferenceError::Empty);
         } else if is_hex(name) {
@@ -70,6 +73,7 @@ impl Reference {
         } else if !is_registry_name(registry) {
             return Err(ReferenceError::Registry(quoted(registry)));
         }
+
         if let Some(part) = path.split('/').find(|part| !is_path_part(part)) {
             return Err(ReferenceError::Path(quoted(part)));
         }
@@ -79,6 +83,7 @@ impl Reference {
         if let Some(digest) = digest.filter(|digest| !digest.strip_prefix("sha256:").is_some_and(is_hex)) {
             return Err(ReferenceError::Digest(quoted(digest)));
         }
+
         let tag = tag.map(String::from);
         let digest = digest.map(String::from);
         Ok(Reference { registry: registry.into(), path, tag, digest })
@@ -148,6 +153,7 @@ fn is_registry_name(text: &str) -> bool {
             (host.split('.').all(is_label), port)
         }
     };
+
     let is_port = |port: &str| !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
     host_is_good && (port.is_empty() || port.strip_prefix(':').is_some_and(is_port))
 }

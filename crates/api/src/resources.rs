@@ -36,6 +36,7 @@ fn total(spec: PodSpec<'_>, amount: impl Fn(Container<'_>) -> Option<Quantity>) 
             _ => peak = peak.max(with_sidecars),
         }
     }
+
     Quantity(spec.containers().map(of).fold(sidecars, i128::saturating_add).max(peak))
 }
 

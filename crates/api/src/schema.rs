@@ -103,6 +103,7 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
         // The files are compiled in and a test parses them, so user input cannot cause this panic.
         schema.parse(text).expect("the compiled-in schema files parse");
     }
+
     schema
 });
 
@@ -143,18 +144,21 @@ impl Schema {
             if line.trim().is_empty() || line.starts_with('#') {
                 continue;
             }
+
             let Some(field) = line.strip_prefix("  ") else {
                 let name = line.trim_end_matches(" map=atomic");
                 self.types.insert(name.to_string(), Type { is_atomic: name != line, ..Type::default() });
                 current = Some(name.to_string());
                 continue;
             };
+
             let name = current.as_ref().ok_or_else(|| fail("field before any type".into()))?;
             let field = parse_field(field).map_err(fail)?;
             if let Some(found) = self.types.get_mut(name) {
                 found.fields.insert(field.name.clone(), field);
             }
         }
+
         Ok(())
     }
 }
@@ -166,10 +170,12 @@ fn parse_field(line: &str) -> Result<Field, String> {
         }
         None => (line, None),
     };
+
     let mut words = line.split_whitespace();
     let (Some(name), Some(shape)) = (words.next(), words.next()) else {
         return Err(format!("field needs a name and a type: {line}"));
     };
+
     let mut field = Field {
         name: name.to_string(),
         shape: parse_shape(shape),
@@ -184,11 +190,13 @@ fn parse_field(line: &str) -> Result<Field, String> {
         idle: None,
         barred: false,
     };
+
     for flag in words {
         if let Some(number) = flag.strip_prefix('#') {
             field.number = Some(parse_number(number).ok_or_else(|| format!("{flag} is not a number"))?);
             continue;
         }
+
         match flag.split_once('=') {
             None if flag == "required" => field.required = true,
             None if flag == "idle" => field.idle = Some(String::new()),
@@ -209,6 +217,7 @@ fn parse_field(line: &str) -> Result<Field, String> {
             _ => return Err(format!("unknown flag {flag}")),
         }
     }
+
     Ok(field)
 }
 
@@ -227,6 +236,7 @@ fn parse_shape(word: &str) -> Shape {
     if let Some(item) = inner('{', '}') {
         return Shape::Map(Box::new(parse_shape(item)));
     }
+
     match word {
         "string" => Shape::String,
         "int32" => Shape::Int32,
@@ -301,12 +311,14 @@ mod tests {
             "meta.v1.DeleteOptions",
             "policy.v1.Eviction",
         ]);
+
         let whole = names.clone();
         let mut seen = BTreeSet::new();
         while let Some(name) = names.pop() {
             if !seen.insert(name) {
                 continue;
             }
+
             let fields = &Schema::get().lookup(name).unwrap().fields;
             let mut numbers = BTreeSet::new();
             for field in fields.values() {
@@ -314,13 +326,16 @@ mod tests {
                 if whole.contains(&name) && ["apiVersion", "kind"].contains(&field.name.as_str()) {
                     continue;
                 }
+
                 let number = field.number.unwrap_or_else(|| panic!("{name}.{} has no number", field.name));
                 let own = numbers.insert((number.within, number.number));
                 assert!(own, "{name}.{}: another field has its number", field.name);
             }
+
             let around = numbers.iter().filter(|(within, _)| *within > 0);
             assert!(around.clone().all(|(within, _)| !numbers.contains(&(0, *within))), "{name}");
         }
+
         assert!(seen.len() > 100);
     }
 

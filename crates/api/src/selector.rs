@@ -69,6 +69,7 @@ impl LabelSelector {
                 }
             });
         }
+
         Ok(LabelSelector(requirements))
     }
 
@@ -130,6 +131,7 @@ impl std::fmt::Display for LabelSelector {
                 }
             })
             .collect();
+
         f.write_str(&parts.join(","))
     }
 }
@@ -163,6 +165,7 @@ fn split_outside_brackets(text: &str) -> Vec<&str> {
             _ => {}
         }
     }
+
     parts.push(&text[start..]);
     parts.into_iter().map(str::trim).filter(|part| !part.is_empty()).collect()
 }
@@ -177,16 +180,19 @@ fn parse_requirement(part: &str) -> Result<Requirement, SelectorError> {
     if let Some((key, value)) = part.split_once("!=") {
         return Ok(Requirement::NotIn { key: label_key(key)?, values: vec![value.trim().to_string()] });
     }
+
     if let Some((key, value)) = part.split_once('=') {
         let value = value.strip_prefix('=').unwrap_or(value).trim();
         return Ok(Requirement::In { key: label_key(key)?, values: vec![value.to_string()] });
     }
+
     if let Some((key, bound)) = part.split_once(['<', '>']) {
         let order = if part.contains('<') { std::cmp::Ordering::Less } else { std::cmp::Ordering::Greater };
         let bound =
             bound.trim().parse().map_err(|_| SelectorError(format!("\"{bound}\" is not an integer")))?;
         return Ok(Requirement::Compare { key: label_key(key)?, order, bound });
     }
+
     match part.strip_prefix('!') {
         Some(key) => Ok(Requirement::Absent { key: label_key(key)? }),
         None => Ok(Requirement::Exists { key: label_key(part)? }),
@@ -238,6 +244,7 @@ impl FieldSelector {
                 Some(Value::Null) | None => String::new(),
                 Some(other) => other.to_string(),
             };
+
             let is_unset = found.is_empty() && matches!(term.value.as_str(), "false" | "0");
             (found == term.value || is_unset) == term.equal
         })
@@ -262,6 +269,7 @@ fn parse_term(kind: &Kind, part: &str) -> Result<FieldTerm, SelectorError> {
     } else {
         return Err(SelectorError(format!("\"{part}\" has no = or !=")));
     };
+
     let permitted = ["metadata.name", "metadata.namespace"].iter().chain(kind.selectable_fields);
     if !permitted.clone().any(|name| *name == field) {
         let names: Vec<&str> = permitted.copied().collect();
@@ -270,6 +278,7 @@ fn parse_term(kind: &Kind, part: &str) -> Result<FieldTerm, SelectorError> {
             names.join(", ")
         )));
     }
+
     let pointer = format!("/{}", stored_name(kind, field).replace('.', "/"));
     Ok(FieldTerm { pointer, value: value.to_string(), equal })
 }
@@ -307,6 +316,7 @@ mod tests {
         ] {
             assert_eq!(LabelSelector::parse(text).unwrap().matches(labels), expected, "{text}");
         }
+
         assert!(LabelSelector::parse("a in b").is_err());
         assert!(LabelSelector::parse("=x").is_err());
     }
@@ -320,6 +330,7 @@ mod tests {
         );
         assert!(!selector.matches(&Object(json!({"spec": {"nodeName": "b"}}))));
         assert_eq!(selector.wants("spec.nodeName"), Some("a"));
+
         for (kind, text, object, expected) in [
             ("Job", "status.successful=2", json!({"status": {"succeeded": 2}}), true),
             ("Job", "status.successful=0", json!({"status": {}}), true),
@@ -335,6 +346,7 @@ mod tests {
             let selector = FieldSelector::parse(Kind::by_name(kind).unwrap(), text).unwrap();
             assert_eq!(selector.matches(&Object(object)), expected, "{text}");
         }
+
         let error = FieldSelector::parse(pods, "spec.color=red").unwrap_err();
         assert!(error.to_string().contains("status.phase"), "{error}");
     }

@@ -57,10 +57,12 @@ pub fn admit(pod: &mut Object, account: Option<&Object>, random: u64) {
     if containers::is(pod, containers::CONTAINER) || !Pod::of(pod).spec().exists() {
         return;
     }
+
     set_account(pod);
     if !automounts(pod, account) {
         return;
     }
+
     // A copy of another pod already has the volume.
     let existing = automounted_name(pod);
     let name = existing.clone().unwrap_or_else(|| names::generate(VOLUME_PREFIX, random));
@@ -70,11 +72,13 @@ pub fn admit(pod: &mut Object, account: Option<&Object>, random: u64) {
         let free = all.enumerate().filter(move |(_, container)| can_mount(spec, *container));
         free.map(move |(index, _)| (list, index))
     });
+
     let places: Vec<(&str, usize)> = places.collect();
     for (list, index) in &places {
         let mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
         Container::edit_json(&mut pod.0["spec"][*list][*index]).volume_mounts().push(mount);
     }
+
     if existing.is_none() && !places.is_empty() {
         Pod::edit(pod).spec().volumes().push(volume(&name));
     }
@@ -98,6 +102,7 @@ fn volume(name: &str) -> Value {
         {"configMap": {"name": ROOT_CA, "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": namespace}]}},
     ]);
+
     json!({"name": name, "projected": {"defaultMode": 0o644, "sources": sources}})
 }
 
@@ -122,6 +127,7 @@ fn allows_mount_points(spec: PodSpec<'_>, mount: VolumeMount<'_>) -> bool {
             || volume.ephemeral().exists()
             || (claim.exists() && !claim.read_only())
     };
+
     !mount.read_only()
         && mount.mount_propagation() != MountPropagation::Bidirectional
         && spec.volumes().any(|volume| volume.name() == mount.name() && is_writable(volume))
@@ -133,12 +139,15 @@ pub fn preserve(old: &Object, new: &mut Object) {
     if !Pod::of(new).spec().exists() {
         return;
     }
+
     if !before.service_account().is_empty() && before.service_account() == before.service_account_name() {
         // Pods from before admission can also have both fields, and then get the same values again.
         set_account(new);
     }
+
     let Some(name) = automounted_name(old) else { return };
     restore(before.json(), &mut new.0["spec"], "volumes", &name);
+
     for list in CONTAINER_LISTS {
         let olds = before.json()[list].as_array().into_iter().flatten();
         let news = new.0["spec"].get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
@@ -168,6 +177,7 @@ mod tests {
         if spec["containers"].is_null() {
             spec["containers"] = json!([{"name": "c", "image": "x:1"}]);
         }
+
         let mut pod = Object(json!({"metadata": {"name": "p"}, "spec": spec}));
         defaults::apply(Pod::KIND.type_name, &mut pod.0);
         pod
@@ -189,6 +199,7 @@ mod tests {
         assert!(has_token(spec.containers()) && has_token(spec.init_containers()));
         assert_eq!((spec.service_account_name(), spec.volumes().len()), (DEFAULT, 1));
         assert_eq!(validate::create(Pod::KIND, &pod), Ok(()));
+
         let mut again = admitted(pod.clone(), None);
         defaults::apply(Pod::KIND.type_name, &mut again.0);
         assert_eq!(again, pod);
@@ -247,6 +258,7 @@ mod tests {
             validate::update(Pod::KIND, old, &new).is_ok()
         };
         let own = json!({"serviceAccount": "a", "volumes": [{"name": "e", "emptyDir": {}}]});
+
         for written in [json!({}), json!({"serviceAccountName": "a"}), own].map(manifest) {
             let stored = admitted(written.clone(), None);
             let mut reordered = stored.clone();

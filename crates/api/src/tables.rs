@@ -244,6 +244,7 @@ pub fn row(kind: &Kind, cells: Vec<Value>, object: &Object, include: Include) ->
         }),
         Include::Object => crate::older::in_version_of(kind, object.clone()).0,
     };
+
     json!({"cells": cells, "object": carried})
 }
 
@@ -288,13 +289,16 @@ pub fn node(object: &Object, now: Timestamp) -> Vec<Value> {
         Some(_) => "NotReady".to_string(),
         None => "Unknown".to_string(),
     };
+
     if object.0.pointer("/spec/unschedulable") == Some(&json!(true)) {
         status.push_str(",SchedulingDisabled");
     }
+
     let address = |wanted: &str| {
         let found = object.list("/status/addresses").iter().find(|address| address["type"] == wanted);
         or_none(found.and_then(|address| address["address"].as_str()).unwrap_or("").to_string())
     };
+
     let role_prefix = "node-role.kubernetes.io/";
     let labels = object.labels().into_iter().flatten();
     let roles = join(labels.filter_map(|(key, _)| key.strip_prefix(role_prefix).map(String::from)));
@@ -322,6 +326,7 @@ pub fn service(object: &Object, now: Timestamp) -> Vec<Value> {
             .unwrap_or_default();
         format!("{}{node_port}/{}", port["port"], port["protocol"].as_str().unwrap_or("TCP"))
     });
+
     let kind = object.text("/spec/type");
     let given = object.list("/status/loadBalancer/ingress").iter();
     let given = given.filter_map(|one| one["ip"].as_str().or(one["hostname"].as_str()));
@@ -334,6 +339,7 @@ pub fn service(object: &Object, now: Timestamp) -> Vec<Value> {
         },
         _ => join(own.map(String::from)),
     };
+
     vec![
         json!(object.name()),
         json!(kind),
@@ -360,10 +366,12 @@ pub fn event(object: &Object, now: Timestamp) -> Vec<Value> {
     let first_set =
         |pointers: &[&str]| pointers.iter().map(|at| object.text(at)).find(|text| !text.is_empty());
     let seen = |pointers: &[&str]| json!(age(first_set(pointers), now));
+
     let mut target = object.text("/involvedObject/kind").to_lowercase();
     if let Some(name) = first_set(&["/involvedObject/name"]) {
         target = format!("{target}/{name}");
     }
+
     let component = first_set(&["/source/component", "/reportingComponent"]).unwrap_or("");
     let instance = first_set(&["/source/host", "/reportingInstance"]);
     vec![
@@ -384,6 +392,7 @@ pub fn endpoint_slice(object: &Object, now: Timestamp) -> Vec<Value> {
     let ports =
         object.list("/ports").iter().filter_map(|port| port["port"].as_i64()).map(|port| port.to_string());
     let endpoints = object.list("/endpoints").iter();
+
     let addresses = endpoints.filter_map(|endpoint| endpoint["addresses"][0].as_str().map(String::from));
     let shown: Vec<String> = addresses.collect();
     let more = shown.len().saturating_sub(3);
@@ -391,6 +400,7 @@ pub fn endpoint_slice(object: &Object, now: Timestamp) -> Vec<Value> {
     if more > 0 {
         text.push_str(&format!(" + {more} more..."));
     }
+
     let unset = |text: String| json!(if text.is_empty() { "<unset>".to_string() } else { text });
     vec![
         json!(object.name()),
@@ -464,6 +474,7 @@ pub fn bytes(count: i64) -> String {
         }
         value /= 1000.0;
     }
+
     format!("{value:.1}GB")
 }
 

@@ -69,6 +69,7 @@ pub fn create(kind: &Kind, object: &Object) -> Result<(), ApiError> {
 pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
     let mut causes = metadata(kind, new);
     let mut found = content(kind, new);
+
     // A value that was accepted before a rule existed stays valid, even if it moves within its list.
     if !found.is_empty() {
         let mut before: Vec<_> = content(kind, old).iter().map(without_indexes).collect();
@@ -77,7 +78,9 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
             known.map(|at| before.swap_remove(at)).is_none()
         });
     }
+
     add_for_other_fields(&mut causes, found);
+
     for field in ["name", "namespace", "uid", "creationTimestamp"] {
         if old.0["metadata"][field] != new.0["metadata"][field] {
             causes.push(Cause::invalid(
@@ -87,6 +90,7 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
             ));
         }
     }
+
     // skein's own finalizers protect data that a node creates while the deletion is in flight.
     let is_added = |name: &&str| !old.finalizers().contains(name) && !name.starts_with("skein.dev/");
     if old.is_deleting() && new.finalizers().iter().any(is_added) {
@@ -95,9 +99,11 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
             "no finalizer can be added to an object that is being deleted",
         ));
     }
+
     if causes.is_empty() {
         causes.extend((kind.validate_update)(old, new));
     }
+
     refuse(kind, new, causes)
 }
 
@@ -105,10 +111,12 @@ pub fn update(kind: &Kind, old: &Object, new: &Object) -> Result<(), ApiError> {
 fn content(kind: &Kind, object: &Object) -> Vec<Cause> {
     let fields::Found { basic: mut causes, invalid } = fields::check(kind.type_name, &object.0);
     add_for_other_fields(&mut causes, (kind.validate)(object));
+
     // `skein run` accepts what Docker does, such as host names with capital letters.
     if !(kind == Pod::KIND && containers::is(object, containers::CONTAINER)) {
         add_for_other_fields(&mut causes, invalid);
     }
+
     causes
 }
 
@@ -141,6 +149,7 @@ pub(crate) fn refuse(kind: &Kind, object: &Object, causes: Vec<Cause>) -> Result
     if causes.is_empty() {
         return Ok(());
     }
+
     Err(ApiError::Invalid {
         kind: kind.kind.into(),
         group: kind.group.into(),
@@ -159,7 +168,9 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
             }
         }
     }
+
     causes.extend(labels("metadata.labels", object.0.pointer("/metadata/labels")));
+
     for key in object
         .0
         .pointer("/metadata/annotations")
@@ -176,7 +187,9 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
             ));
         }
     }
+
     causes.extend(failover_settings("metadata", &object.0["metadata"]));
+
     for owner in object.list("/metadata/ownerReferences") {
         for field in ["apiVersion", "kind", "name", "uid"] {
             if owner[field].as_str().unwrap_or("").is_empty() {
@@ -185,6 +198,7 @@ fn metadata(kind: &Kind, object: &Object) -> Vec<Cause> {
             }
         }
     }
+
     causes
 }
 
@@ -214,10 +228,12 @@ pub(crate) fn labels(field: &str, labels: Option<&Value>) -> Vec<Cause> {
                 "a label key must be PREFIX/NAME or NAME, each part at most 63 characters",
             ));
         }
+
         if !names::is_label_value(value.as_str().unwrap_or("")) {
             causes.push(Cause::invalid(field, value, "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', at most 63 characters, and must start and end with an alphanumeric character"));
         }
     }
+
     causes
 }
 
@@ -251,6 +267,7 @@ mod tests {
                 json!({"replicas": replicas, "selector": {"matchLabels": {"a": "b"}}, "template": template});
             Object(json!({"metadata": {"name": "d"}, "spec": spec}))
         };
+
         let old = deployment(1, "1e2m");
         assert!(create(kind, &old).unwrap_err().to_string().contains("an exponent (1e3) or a suffix (1k)"));
         assert_eq!(update(kind, &old, &deployment(2, "1e2m")), Ok(()));

@@ -59,6 +59,7 @@ impl Action<'_> {
         if KINDS.contains(&self.kind) {
             return None;
         }
+
         let others = self.equivalents.iter().copied().filter(|_| webhook.match_policy() != Some("Exact"));
         let mut versions = std::iter::once(self.kind).chain(others);
         versions.find(|kind| webhook.rules().any(|rule| self.matches(rule, kind)))
@@ -70,6 +71,7 @@ impl Action<'_> {
             let (resource, subresource) = pattern.split_once('/').unwrap_or((pattern, ""));
             fits(resource, kind.plural) && fits(subresource, self.subresource)
         };
+
         fits(rule.scope().unwrap_or("*"), if kind.namespaced { "Namespaced" } else { "Cluster" })
             && rule.operations().any(|pattern| fits(pattern, self.operation.as_str()))
             && rule.api_groups().any(|pattern| fits(pattern, kind.group))
@@ -92,6 +94,7 @@ pub fn selects(
     let namespace = if kind == Namespace::KIND { objects.clone().next() } else { namespace };
     let by_object = selector(webhook.object_selector().json());
     let has_labels = |object: &Object| object.meta().exists() && by_object.matches(object.labels());
+
     namespace.is_none_or(|namespace| {
         selector(webhook.namespace_selector().json()).matches(Some(&labels_of_namespace(namespace)))
     }) && (by_object.is_empty() || objects.any(has_labels))
@@ -118,11 +121,13 @@ impl<'a> Url<'a> {
         if rest.contains(['?', '#']) || !rest.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("must not have a query, a fragment or unescaped characters");
         }
+
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
             Some((host, port)) => (host, port.parse().ok().filter(|port| *port > 0)),
             None => (authority, Some(443)),
         };
+
         match (host.trim_matches(['[', ']']), port) {
             _ if authority.contains('@') => Err("must not have a user name or password"),
             ("", _) => Err("must have a host"),
@@ -169,6 +174,7 @@ mod tests {
         let action =
             Action { operation: Operation::Create, kind, subresource: "", equivalents: &[&OLDER[0]] };
         assert_eq!(action.version_for(Webhook::new(&hook)), Some(&OLDER[0]));
+
         hook["matchPolicy"] = json!("Exact");
         assert_eq!(action.version_for(Webhook::new(&hook)), None);
     }

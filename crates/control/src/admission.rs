@@ -57,14 +57,17 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
     if step.admission.is_stalled {
         return None;
     }
+
     let namespace = owner.object.namespace();
     let before = (new.kind == Pod::KIND).then(|| new.object.clone());
     let ranges = || cx.cache.in_namespace(LimitRange::KIND, namespace).map(|(_, range)| &range.object);
+
     if new.kind == Pod::KIND {
         for range in ranges() {
             limit_range::set_defaults(range, &mut new.object);
         }
     }
+
     let mut ticket = None;
     if is_matched(cx, &webhooks::KINDS, namespace, new.kind, &new.object) {
         if !cx.is_simulation {
@@ -76,18 +79,22 @@ fn review(cx: &Context<'_>, owner: &Cached, mut new: NewObject, step: &mut Step)
             return None;
         }
     }
+
     if before.is_some_and(|before| before != new.object) {
         reset_status(&mut new.object);
     }
+
     // In a simulation, a mutating webhook is assumed to do what it did for the running pods.
     let is_checked = new.kind == Pod::KIND && !cx.is_simulation;
     let insecure =
         is_checked.then(|| pod_security::rejection(cx, namespace, PodTemplateSpec::of(&new.object)));
     let outside = || ranges().find_map(|range| limit_range::violation(range, new.kind, &new.object));
+
     if let Some(message) = insecure.flatten().or_else(|| outside().map(|why| forbidden(new.kind, &why))) {
         step.admission.refuse(namespace, message);
         return None;
     }
+
     Some(Reviewed { new, ticket })
 }
 
@@ -130,6 +137,7 @@ fn reset_status(pod: &mut Object) {
     let conditions = Pod::of(pod).status().conditions().json().clone();
     let status = first_status::of_pod(pod);
     Pod::edit(pod).status().set_json(status);
+
     if !Pod::of(pod).spec().node_name().is_empty() && !conditions.is_null() {
         Pod::edit(pod).status().conditions().set_json(conditions);
     }
@@ -147,6 +155,7 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
     if cx.version < features::EXTENSIONS || quotas.peek().is_none() {
         return true;
     }
+
     let earlier = step.writes.iter().filter_map(|(key, write)| {
         let old = cx.cached(key);
         let new = write.object.as_ref();
@@ -154,11 +163,13 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
             new.map(|(kind, _)| *kind).or(old.map(|old| old.kind)).filter(|kind| CHARGED.contains(kind))?;
         Some(Transition { kind, old: old.map(|old| &old.object), new: new.map(|(_, object)| object) })
     });
+
     let writes: Vec<Transition<'_>> =
         earlier.chain([Transition { kind, old: None, new: Some(object) }]).collect();
     let meter = Meter { now: cx.now.wall, default_class: class::default(cx.cache).map(String::from) };
     let mut census = Census::new(cx.view, &meter, namespace);
     let mut charged = Vec::new();
+
     for (key, cached) in quotas {
         // The recorded usage includes planned writes, which a count of the store would miss.
         let recount =
@@ -167,19 +178,23 @@ pub(crate) fn charge(cx: &Context<'_>, kind: &'static Kind, object: &Object, ste
             Ok(updated) => charged.extend(updated.map(|updated| (key, updated))),
             Err(why) => {
                 step.read(key.clone());
+
                 // The quota still counts a predecessor of the same name, whose deletion has not been applied yet.
                 match cx.view.get(keys::object(kind, namespace, object.name()).as_bytes()) {
                     Some(_) => step.admission.wait_for_limits(namespace),
                     None => step.admission.refuse(namespace, forbidden(kind, &why)),
                 }
+
                 return false;
             }
         }
     }
+
     for (key, updated) in charged {
         step.writes.retain(|(written, _)| written != key);
         step.put(key.clone(), ResourceQuota::KIND, updated);
     }
+
     true
 }
 

@@ -51,6 +51,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
     let Some((&port, _)) = desired.first_key_value().filter(|_| cx.is_namespace_active(NAMESPACE)) else {
         return step;
     };
+
     let address = cx.network.api_address().to_string();
     match cx.cached(key) {
         // A user created a Service with this name before it was reserved.
@@ -60,6 +61,7 @@ pub(crate) fn reconcile(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
         Some(_) => {}
         None => create(cx, Service::KIND, NAMESPACE, new_service(&address, port), &mut step),
     }
+
     set_slices(cx, (NAMESPACE, NAME), desired, &mut step);
     step
 }
@@ -86,6 +88,7 @@ pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
         "ports": [{"name": "https", "port": api_address::PORT, "protocol": "TCP"}],
         "externalTrafficPolicy": "Local", "allocateLoadBalancerNodePorts": false,
     });
+
     let mut desired =
         Object(json!({"metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {}}}));
     match cx.cached(key) {
@@ -96,6 +99,7 @@ pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
             api::defaults::apply(Service::KIND.type_name, &mut desired.0);
             let mut service = cached.object.clone();
             Service::edit(&mut service).spec().set_json(Service::of(&desired).spec().json().clone());
+
             let ranges = Service::of(&cached.object).spec().load_balancer_source_ranges();
             if !ranges.is_empty() {
                 Service::edit(&mut service)
@@ -103,11 +107,13 @@ pub(crate) fn reconcile_stable(cx: &Context<'_>, key: &ObjectKey) -> Step {
                     .load_balancer_source_ranges()
                     .set_json(ranges.json().clone());
             }
+
             step.put_changed(key, cached, service);
         }
         None if address.is_some() => create(cx, Service::KIND, namespace, desired.0, &mut step),
         None => {}
     }
+
     let endpoints = address.map(|_| endpoints_by_port(cx, cx.view)).unwrap_or_default();
     set_slices(cx, api_address::SERVICE, endpoints, &mut step);
     step
@@ -129,6 +135,7 @@ fn set_slices(
             None => removal::remove(cx, key, cached, step),
         }
     }
+
     for (port, endpoints) in desired {
         let object = json!({
             "metadata": {"name": format!("{name}-{port}"), "labels": {SERVICE: name}},
@@ -166,6 +173,7 @@ fn endpoints_by_port(cx: &Context<'_>, view: &View) -> BTreeMap<i64, Vec<Value>>
         let Ok(Member { name, address, api_port: port }) = serde_json::from_slice(entry.value()) else {
             continue;
         };
+
         let is_fit = nodes::unfit_cause(cx.cache, &name).is_none();
         if address.is_ipv4() && is_fit && !nodes::is_unreachable(cx.cache, &name) {
             let conditions = json!({"ready": true, "serving": true, "terminating": false});
@@ -173,5 +181,6 @@ fn endpoints_by_port(cx: &Context<'_>, view: &View) -> BTreeMap<i64, Vec<Value>>
             by_port.entry(port).or_default().push(endpoint);
         }
     }
+
     by_port
 }

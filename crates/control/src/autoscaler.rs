@@ -27,6 +27,7 @@ pub fn target_kind(
     let group = target.api_version().split('/').next().unwrap_or("");
     let is_in_group = |kind: &Kind| ["", kind.group, kind.api_version().as_str()].contains(&group);
     let is_named = |kind: &Kind| kind.kind == target.kind() && is_in_group(kind);
+
     KINDS
         .iter()
         .chain(custom.filter(|kind| kind.namespaced && kind.group == group))
@@ -69,10 +70,12 @@ impl Autoscaler {
             let status = if is_true { ConditionStatus::True } else { ConditionStatus::False };
             conditions::set(&mut updated, &Condition { name, status, reason, message }, &time);
         };
+
         let spec = HorizontalPodAutoscaler::of(autoscaler).spec();
         let min = spec.min_replicas().unwrap_or(1).max(1);
         let max = spec.max_replicas();
         let current = workload.map_or(0, |workload| Workload::of(workload).spec().replicas());
+
         let mut desired = current;
         let mut reason = String::new();
         let mut metrics = Vec::new();
@@ -105,10 +108,12 @@ impl Autoscaler {
                     .quantity()
                     .map_or(DEFAULT_TOLERANCE, |amount| amount.millis() as f64 / 1000.0)
             };
+
             let tolerated =
                 1.0 - tolerance(spec.behavior().scale_down())..=1.0 + tolerance(spec.behavior().scale_up());
             let proposed;
             (metrics, proposed) = proposal::of_all(spec, current, pods, &tolerated, now.wall);
+
             match proposed {
                 Err(why) => set("ScalingActive", false, "FailedGetResourceMetric", &why),
                 Ok((replicas, metric)) => {
@@ -119,7 +124,9 @@ impl Autoscaler {
                             if replicas < stable { "ScaleDownStabilized" } else { "ScaleUpStabilized" };
                         set("AbleToScale", true, reason, "recent usage asked for another size");
                     }
+
                     desired = self.rate_limited(autoscaler, current, stable.clamp(min, max), now);
+
                     let (limit, message) = match desired {
                         _ if desired == stable => ("DesiredWithinRange", "the size is within all limits"),
                         _ if desired == max && stable > max => {
@@ -131,19 +138,23 @@ impl Autoscaler {
                         _ if stable > desired => ("ScaleUpLimit", "the scale-up policy limits the change"),
                         _ => ("ScaleDownLimit", "the scale-down policy limits the change"),
                     };
+
                     set("ScalingLimited", desired != stable, limit, message);
                     reason = format!("{metric} {} target", if desired > current { "above" } else { "below" });
                 }
             }
         }
+
         let mut edit = HorizontalPodAutoscaler::edit(&mut updated);
         edit.status().current_replicas().set(current);
         edit.status().desired_replicas().set(desired);
         edit.status().current_metrics().set_json(Value::from(metrics));
         edit.status().current_metrics().omit_if_empty();
+
         if desired != current {
             edit.status().last_scale_time().set_json(json!(time));
         }
+
         Decision { scale: (desired != current).then_some((desired, reason)), updated }
     }
 
@@ -154,6 +165,7 @@ impl Autoscaler {
         if self.proposals.is_empty() {
             self.proposals.push((now.millis, current));
         }
+
         self.proposals.retain(|(at, _)| now.millis - at < MEMORY_MS);
         let recent = |rules: HPAScalingRules<'_>, default: i64| {
             let window_ms = rules.stabilization_window_seconds().unwrap_or(default).max(0) as u64 * 1000;
@@ -162,9 +174,11 @@ impl Autoscaler {
                 .filter(move |(at, _)| now.millis - at < window_ms)
                 .map(|(_, replicas)| *replicas)
         };
+
         let at_least = recent(behavior.scale_up(), 0).fold(proposed, i64::min);
         let at_most = recent(behavior.scale_down(), 300).fold(proposed, i64::max);
         self.proposals.push((now.millis, proposed));
+
         current.clamp(at_least, at_most)
     }
 
@@ -175,29 +189,35 @@ impl Autoscaler {
         let behavior = autoscaler.spec().behavior();
         let sign = (wanted - current).signum();
         let rules = if sign > 0 { behavior.scale_up() } else { behavior.scale_down() };
+
         let mut policies: Vec<_> =
             rules.policies().map(|one| (one.type_(), one.value(), one.period_seconds())).collect();
         if policies.is_empty() {
             policies =
                 [("Percent", 100, 15)].into_iter().chain((sign > 0).then_some(("Pods", 4, 15))).collect();
         }
+
         let inherited = autoscaler.status().last_scale_time().timestamp().filter(|_| !self.has_scaled);
         let steps = policies.into_iter().map(|(unit, value, period)| {
             // The size of an earlier leader's step is unknown, so it counts as the period's whole allowance.
             if inherited.is_some_and(|at| (0..period).contains(&(now.wall.as_second() - at.as_second()))) {
                 return 0;
             }
+
             let within = self.scalings.iter().filter(|(at, _)| now.millis - at < period.max(0) as u64 * 1000);
             let changed: i64 = within.map(|(_, difference)| difference).sum();
             let start = (current - changed).max(0);
             let allowed = if unit == "Pods" { value } else { (start * value + 99) / 100 };
+
             (allowed - sign * changed).max(0)
         });
+
         let step = match rules.select_policy() {
             Some("Disabled") => None,
             Some("Min") => steps.min(),
             _ => steps.max(),
         };
+
         current + sign * step.unwrap_or(0).min((wanted - current).abs())
     }
 }

@@ -39,8 +39,10 @@ const AGENT_DOWN_LIMIT: SignedDuration = SignedDuration::from_secs(30);
 pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
     let mut services: Vec<_> = cx.cache.balanced_services().collect();
     services.sort_by_key(|(_, cached)| cached.object.meta().creation_timestamp().as_str());
+
     let mut addresses = Addresses::new(cx, services.iter().map(|(_, cached)| &cached.object));
     services.sort_by_cached_key(|(_, cached)| addresses.request(&cached.object).address.is_none());
+
     let mut allocations = Vec::new();
     let mut sharers: BTreeMap<Ipv4Addr, Vec<_>> = BTreeMap::new();
     for service in services {
@@ -50,12 +52,15 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
         }
         allocations.push((service, allocation));
     }
+
     let held: BTreeMap<_, _> =
         allocations.iter().filter_map(|((_, cached), _)| balancer::given(&cached.object)).collect();
+
     let mut loads = BTreeMap::new();
     for holder in held.values() {
         *loads.entry(*holder).or_default() += 1;
     }
+
     let mut holders = BTreeMap::new();
     let steps = allocations.into_iter().map(|((key, cached), allocation)| {
         let mut step = Step::default();
@@ -66,12 +71,15 @@ pub fn reconcile(cx: &Context<'_>) -> Vec<Step> {
             let holder = holders
                 .entry(allocation.address)
                 .or_insert_with(|| holder(cx, services, current, &mut loads, &mut step));
+
             Ok((allocation, holder.clone()?))
         });
+
         let updated = with_status(cx, cached, assigned, &mut step);
         step.put_changed(key, cached, updated);
         step
     });
+
     steps.collect()
 }
 
@@ -86,6 +94,7 @@ fn with_status(
     if service.edit_meta().annotations().key(HOLDER).remove() {
         Service::edit(&mut service).status().load_balancer().set_json(json!({}));
     }
+
     let (status, reason, message) = match allocation {
         None => {
             conditions::remove(&mut service, READY);
@@ -97,6 +106,7 @@ fn with_status(
                 .status()
                 .load_balancer()
                 .set_json(json!({"ingress": [{"ip": address, "ipMode": "VIP"}]}));
+
             let held = format!("{address} is held by node {holder}");
             if is_kept {
                 (True, KEPT, format!("{held}; {}", request::not_applied(&service)))
@@ -106,9 +116,11 @@ fn with_status(
         }
         Some(Err(message)) => (False, "AddressPending", message),
     };
+
     conditions::set(&mut service, &Condition { name: READY, status, reason, message: &message }, &cx.time());
     let record_event = if status == True && reason != KEPT { Step::record_event } else { Step::warn };
     record_event(step, (cached.kind, &cached.object), reason, message);
+
     service
 }
 
@@ -126,6 +138,7 @@ fn holder<'a>(
     let is_ingress = any(api::ingress::is_service);
     let is_api = any(api_address::is_service);
     let slices = || services.iter().flat_map(|(key, _)| cx.cache.slices_of(key)).map(|(_, slice)| slice);
+
     let endpoints = || slices().flat_map(|slice| EndpointSlice::of(&slice.object).endpoints());
     let ready = endpoints().filter(|endpoint| endpoint.conditions().ready() != Some(false));
     let mut serving: BTreeSet<&str> = ready.filter_map(Endpoint::node_name).collect();
@@ -134,27 +147,33 @@ fn holder<'a>(
         let terminating = endpoints().filter(|endpoint| endpoint.serves_while_terminating());
         serving.extend(terminating.filter_map(Endpoint::node_name));
     }
+
     let nodes = || cx.cache.of_kind(Node::KIND).map(|(_, cached)| &cached.object);
     let current_node = current.and_then(|name| cx.cached(&ObjectKey::new(Node::KIND, "", name)));
     let agent_down = current_node.filter(|node| Health::of(&node.object) == Health::AgentDown);
+
     // The node's kernel keeps forwarding with the last rules.
     if let Some(agent_down) = agent_down.filter(|_| !any(balancer::is_served_by_agents)) {
         let mut inputs = slices().chain(services.iter().map(|(_, cached)| *cached));
         let is_outdated = inputs.any(|changed| changed.revision > agent_down.revision);
         let limit = health::unreachable_since(&agent_down.object)
             .and_then(|since| since.checked_add(AGENT_DOWN_LIMIT).ok());
+
         if cx.version < ADDRESS_HANDOVER {
             return Ok(agent_down.object.name());
         }
+
         if let Some(limit) = limit.filter(|limit| !is_outdated && cx.now.wall < *limit) {
             step.wake_at(limit);
             return Ok(agent_down.object.name());
         }
     }
+
     // A node that has lost contact with the leader cannot report that, so the other nodes' reports are also used for
     // the API address.
     let reporters = nodes().filter(|node| is_api && Health::of(node) == Health::Healthy);
     let unreached: BTreeSet<&str> = reporters.flat_map(unreachable_from).collect();
+
     // The Ingress proxy may need a pod on any node. Other addresses need one of their endpoints.
     let reachability_penalty = |node: &Object| {
         let unreachable: BTreeSet<&str> = unreachable_from(node).collect();
@@ -162,12 +181,14 @@ fn holder<'a>(
         let penalty = if is_ingress || is_api { unreachable.len() } else { reaches_none.into() };
         (unreached.contains(node.name()), penalty)
     };
+
     // An unfit node gets no address, and keeps one only if a `Local` Service has no endpoint on a fit node.
     let may_hold = |node: &Object| {
         let is_holder = Some(node.name()) == current;
         conditions::is_true(node, "Ready") || (is_holder && health::is_in_service(node))
     };
     let eligible = nodes().filter(|node| may_hold(node) && node.label(EXCLUDE_LABEL).is_none());
+
     let best = eligible.min_by_key(|node| {
         let name = node.name();
         let is_cordoned = Node::of(node).spec().unschedulable();
@@ -182,11 +203,13 @@ fn holder<'a>(
             loads.get(name).copied(),
         )
     });
+
     let best = best.map(Object::name).or(current);
     let best = best.ok_or_else(|| {
         format!("No node can hold the address: every node is not ready or has the label {EXCLUDE_LABEL}")
     })?;
     *loads.entry(best).or_default() += usize::from(Some(best) != current);
+
     Ok(best)
 }
 

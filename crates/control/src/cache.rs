@@ -59,6 +59,7 @@ impl Load {
                 *count = count.saturating_sub(1);
             }
         }
+
         self.ports.retain(|_, count| *count > 0);
     }
 
@@ -68,6 +69,7 @@ impl Load {
         self.scored_cpu_millis += sign * pod.requests.scored_cpu_millis;
         self.scored_memory_bytes += sign * pod.requests.scored_memory_bytes;
         self.pods += sign;
+
         for (name, amount) in &pod.extended {
             *self.extended.entry(name.clone()).or_default() += sign * amount;
         }
@@ -143,6 +145,7 @@ impl Cache {
         let cached = Cached { kind, object, revision, pod, node };
         self.add_to_indexes(&key, &cached);
         self.objects.insert(key, cached);
+
         before
     }
 
@@ -331,9 +334,11 @@ impl Cache {
         if cached.kind == CustomResourceDefinition::KIND {
             self.custom_kinds.extend(definitions::stored(&cached.object).map(|kind| (key.clone(), kind)));
         }
+
         for owner in owner_uids(&cached.object) {
             self.by_owner.entry(owner).or_default().insert(key.clone());
         }
+
         // Charts give many Services a label in common, which would make a poor index.
         let count = |label: &String| self.services_by_label.get(label).map_or(0, BTreeSet::len);
         if let Some(rarest) = selector_keys(cached).min_by_key(count) {
@@ -345,24 +350,30 @@ impl Cache {
         if cached.kind == Service::KIND && service::is_balanced(&cached.object) {
             self.balanced.insert(key.clone());
         }
+
         let Some(pod) = &cached.pod else { return };
         for label in label_keys(&cached.object) {
             self.pods_by_label.entry(label).or_default().insert(key.clone());
         }
+
         for claim in &pod.claims {
             self.pods_by_claim.entry(claim.clone()).or_default().insert(key.clone());
         }
+
         if pod.controller.is_none() {
             self.orphans.insert(key.clone());
         }
+
         self.count(pod, 1);
         if let Some(scheduling_class) = &pod.scheduling_class {
             self.unscheduled.entry(scheduling_class.clone()).or_default().insert(key.clone());
             self.dependent_pods += usize::from(pod.depends_on_pods);
         }
+
         if pod.node.is_empty() {
             return;
         }
+
         self.pods_by_node.entry(pod.node.clone()).or_default().insert(key.clone());
         if !pod.is_terminated() {
             self.loads.entry(pod.node.clone()).or_default().add(pod);
@@ -377,32 +388,42 @@ impl Cache {
         if self.by_uid.get(&uid) == Some(key) {
             self.by_uid.remove(&uid);
         }
+
         for owner in owner_uids(&cached.object) {
             remove_from_index(&mut self.by_owner, &owner, key);
         }
+
         for label in selector_keys(cached) {
             remove_from_index(&mut self.services_by_label, &label, key);
         }
+
         if let Some(service) = service_of_slice(cached) {
             remove_from_index(&mut self.slices_by_service, &service, key);
         }
+
         self.balanced.remove(key);
         let Some(pod) = &cached.pod else { return };
+
         for label in label_keys(&cached.object) {
             remove_from_index(&mut self.pods_by_label, &label, key);
         }
+
         for claim in &pod.claims {
             remove_from_index(&mut self.pods_by_claim, claim, key);
         }
+
         self.orphans.remove(key);
         self.count(pod, -1);
+
         if let Some(scheduling_class) = &pod.scheduling_class {
             remove_from_index(&mut self.unscheduled, scheduling_class, key);
             self.dependent_pods -= usize::from(pod.depends_on_pods);
         }
+
         if pod.node.is_empty() {
             return;
         }
+
         remove_from_index(&mut self.pods_by_node, &pod.node, key);
         if let Some(load) = self.loads.get_mut(&pod.node).filter(|_| !pod.is_terminated()) {
             load.subtract(pod);
@@ -424,6 +445,7 @@ impl Cache {
         let nodes = self.affinity_counts.entry(rules.clone()).or_default();
         *nodes.entry(pod.node.clone()).or_default() += sign;
         nodes.retain(|_, count| *count > 0);
+
         if nodes.is_empty() {
             self.affinity_counts.remove(rules);
         }
@@ -433,6 +455,7 @@ impl Cache {
         let nodes = self.counts.entry(pod.group.clone()).or_default();
         let count = nodes.entry(pod.node.clone()).or_default();
         count.change(pod, sign);
+
         if *count == Count::default() {
             nodes.remove(&pod.node);
         }

@@ -37,8 +37,10 @@ pub fn set(object: &mut Object, desired: &Condition<'_>, time: &str) -> bool {
     if is_current(object, desired) {
         return false;
     }
+
     let old = get(object, desired.name);
     let since = old.filter(|old| old.status() == desired.status).map(|old| old.last_transition_time());
+
     let mut new = Value::Null;
     let mut edit = typed::Condition::edit_json(&mut new);
     edit.type_().set(desired.name);
@@ -46,6 +48,7 @@ pub fn set(object: &mut Object, desired: &Condition<'_>, time: &str) -> bool {
     edit.last_transition_time().set(since.filter(|since| since.exists()).map_or(time, Time::as_str));
     edit.reason().set_or_omit(desired.reason);
     edit.message().set_or_omit(desired.message);
+
     if old.is_none() {
         AnyObject::edit(object).status().conditions().push(new);
     } else if let Some(mut old) =
@@ -53,6 +56,7 @@ pub fn set(object: &mut Object, desired: &Condition<'_>, time: &str) -> bool {
     {
         old.set_json(new);
     }
+
     true
 }
 

@@ -27,6 +27,7 @@ type JobRef<'a> = (&'a ObjectKey, &'a Cached);
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(cron) = cx.cached(key) else { return step };
+
     let jobs: Vec<JobRef<'_>> = cx.cache.controlled(cron.object.uid(), Job::KIND).collect();
     let mut object = cron.object.clone();
     let mut running: Vec<JobRef<'_>> = jobs
@@ -34,10 +35,12 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         .filter(|(_, job)| job.object.annotation(SCHEDULED_TIMESTAMP).is_some() && !is_finished(job))
         .copied()
         .collect();
+
     record_finished(cron, &jobs, &running, &mut step);
     if cx.is_clock_trusted {
         forget_future_times(cx, cron, &mut object, &mut step);
     }
+
     update_last_success(cx, &jobs, &mut object);
     let run = if cron.object.is_deleting() || garbage::is_collectable(cx, &cron.object) {
         None
@@ -45,6 +48,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         prune_history(cx, cron, &jobs, &mut step);
         start(cx, cron, &mut running, &mut object, &mut step)
     };
+
     let running = running.iter().map(|(_, job)| &job.object).chain(&run);
     let active: Vec<Value> = running.map(reference).collect();
     let mut edit = CronJob::edit(&mut object);
@@ -53,6 +57,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     } else {
         edit.status().active().set_json(active);
     }
+
     step.put_changed(key, cron, object);
     step
 }
@@ -74,6 +79,7 @@ fn record_finished(cron: &Cached, jobs: &[JobRef<'_>], running: &[JobRef<'_>], s
         if running.iter().any(|job| is_same(&job)) {
             continue;
         }
+
         let name = old.name();
         let cached = (cron.kind, &cron.object);
         match jobs.iter().find(is_same) {
@@ -119,6 +125,7 @@ fn update_last_success(cx: &Context<'_>, jobs: &[JobRef<'_>], object: &mut Objec
         .map(|time| time.as_str())
         .max()
         .unwrap_or("");
+
     if last > CronJob::of(object).status().last_successful_time().as_str() {
         CronJob::edit(object).status().last_successful_time().set(last);
     }
@@ -138,6 +145,7 @@ fn prune_history(cx: &Context<'_>, cron: &Cached, jobs: &[JobRef<'_>], step: &mu
             let started = Job::of(&job.object).status().start_time().timestamp();
             (started.filter(|time| !wrong_clock::is_in_future(*time, cx.now.wall)), *key)
         });
+
         let surplus = finished.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
         for job in finished.into_iter().take(surplus).filter(|(_, job)| !job.object.is_deleting()) {
             remove(cx, cron, *job, step);
@@ -165,27 +173,33 @@ fn start(
     if spec.suspend() == Some(true) || !cx.is_namespace_active(cron.object.namespace()) {
         return None;
     }
+
     let schedule = Schedule::parse(spec.schedule()).ok()?;
     let zone = match spec.time_zone().unwrap_or("") {
         "" => TimeZone::UTC,
         name => cron::zone(name)?,
     };
     let last = last_run(cx, object)?;
+
     let due = schedule.last(last, cx.now.wall, &zone);
     if let Some(next) = schedule.next(due.unwrap_or(last).max(cx.now.wall), &zone) {
         step.wake_at(next);
     }
+
     let due = due.filter(|due| is_within_deadline(cx, cron, *due))?;
     let before = (running.clone(), step.writes.len(), step.events.len());
+
     match spec.concurrency_policy() {
         // The run starts when the previous one has finished, if it is still within its deadline.
         ConcurrencyPolicy::Forbid if !running.is_empty() => return None,
         ConcurrencyPolicy::Replace => running.drain(..).for_each(|job| remove(cx, cron, job, step)),
         _ => {}
     }
+
     let times = std::iter::successors(schedule.next(last, &zone), |time| schedule.next(*time, &zone));
     let missed: Vec<Timestamp> = times.take_while(|time| *time < due).take(MAX_MISSED + 1).collect();
     record_missed(cron, &missed, step);
+
     let job = create(cx, cron, due, &zone, step);
     // The run stays due, and replaces nothing yet.
     if step.admission.is_held() {
@@ -195,6 +209,7 @@ fn start(
         admission::report(cron, "FailedCreate", step);
         return None;
     }
+
     CronJob::edit(object).status().last_schedule_time().set(&rfc3339(due));
     step.read_namespace(cron.object.namespace());
     job
@@ -231,6 +246,7 @@ fn record_missed(cron: &Cached, missed: &[Timestamp], step: &mut Step) {
                 .into(),
         ),
     };
+
     step.warn((cron.kind, &cron.object), reason, message);
 }
 
@@ -246,18 +262,23 @@ fn create(
     let template = CronJob::of(&cron.object).spec().job_template();
     let mut job = template::instantiate(&name, template.metadata(), template.spec().json());
     job.edit_meta().owner_references().push(template::controller_reference(cron));
+
     let time = due.to_zoned(zone.clone()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string();
     job.set_annotation(SCHEDULED_TIMESTAMP, &time.replace("+00:00", "Z"));
+
     let mut new = template::complete(cx, Job::KIND, cron.object.namespace(), job);
     api::defaults::select_pods(&mut new.object);
     Job::edit(&mut new.object).status().set_json(json!({}));
+
     if cx.cached(&new.key).is_some() {
         let message = format!("Error creating job: {name} already exists");
         step.warn((cron.kind, &cron.object), "FailedCreate", message);
         return None;
     }
+
     let new = admission::admit(cx, cron, new, step)?;
     step.record_event((cron.kind, &cron.object), "SuccessfulCreate", format!("Created job {name}"));
     step.put(new.key, new.kind, new.object.clone());
+
     Some(new.object)
 }

@@ -58,15 +58,19 @@ struct Reconciler<'a> {
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(set) = cx.cached(key) else { return step };
+
     if set.object.is_deleting() || garbage::is_collectable(cx, &set.object) {
         return step;
     }
+
     let mut object = set.object.clone();
     let history = History::read(cx, set, &mut object);
     let reconciler = Reconciler::read(cx, set, history);
     reconciler.adopt(&mut step);
+
     // Old pods keep running while their replacements would be rejected.
     let rejection = reconciler.lacks_pods().then(|| template_rejection(cx, set)).flatten();
+
     // Adoption changes the pod list, so the rest waits for the next step.
     if step.writes.is_empty() {
         reconciler.delete_unwanted(&mut step);
@@ -75,12 +79,15 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
             reconciler.update(&mut step);
         }
     }
+
     reconciler.history.write(cx, |label| reconciler.pods().any(|pod| revision(pod.1) == label), &mut step);
     reconciler.write_status(&mut object, &mut step);
     set_replica_failure(cx, set, &mut object, rejection.as_deref(), &mut step);
+
     if object == set.object && !step.writes.is_empty() {
         step.read(key.clone());
     }
+
     step.put_changed(key, set, object);
     step
 }
@@ -102,6 +109,7 @@ fn with_default_tolerations(set: &Cached) -> Value {
             PodTemplateSpec::edit_json(&mut template).spec().tolerations().push(toleration);
         }
     }
+
     template
 }
 
@@ -109,12 +117,14 @@ impl<'a> Reconciler<'a> {
     fn read(cx: &'a Context<'a>, set: &'a Cached, history: History<'a>) -> Reconciler<'a> {
         let template = with_default_tolerations(set);
         let sample_pod = Object(template.clone());
+
         let mut by_node: BTreeMap<&str, Vec<PodRef<'a>>> = BTreeMap::new();
         for pod in cx.cache.pods_of(set.object.uid()) {
             let bound =
                 if pod.2.node.is_empty() { pinned_node(&pod.1.object) } else { Some(pod.2.node.as_str()) };
             by_node.entry(bound.unwrap_or("")).or_default().push(pod);
         }
+
         let nodes = cx.cache.of_kind(Node::KIND).map(|(key, cached)| {
             let node = NodeInfo::read(key, &cached.object);
             let node_name = Pod::of(&sample_pod).spec().node_name();
@@ -123,8 +133,10 @@ impl<'a> Reconciler<'a> {
             let is_eligible = may_stay && node.rejection_reason(&sample_pod).is_none();
             let mut pods = by_node.remove(node.name).unwrap_or_default();
             pods.sort_by_key(|(key, cached, _)| (cached.object.meta().creation_timestamp().as_str(), *key));
+
             NodePods { name: cached.object.name(), is_eligible, may_stay, pods }
         });
+
         let targets = nodes.collect();
         let without_node = by_node.into_values().flatten().collect();
         Reconciler { cx, set, history, template, targets, without_node }
@@ -159,6 +171,7 @@ impl<'a> Reconciler<'a> {
         for pod in self.without_node.iter() {
             self.remove(pod, step);
         }
+
         for target in &self.targets {
             let mut has_new = false;
             let mut has_old = false;
@@ -208,9 +221,11 @@ impl<'a> Reconciler<'a> {
         if !step.has_capacity() || step.admission.is_stalled || !self.cx.is_namespace_active(namespace) {
             return;
         }
+
         let mut template = self.template.clone();
         let mut edit = PodTemplateSpec::edit_json(&mut template);
         edit.metadata().labels().key(revisions::LABEL).set(self.history.current());
+
         // The template's own node affinity has already been evaluated.
         let name = json!({"key": "metadata.name", "operator": "In", "values": [target.name]});
         let selector = json!({"nodeSelectorTerms": [{"matchFields": [name]}]});
@@ -219,9 +234,11 @@ impl<'a> Reconciler<'a> {
             .node_affinity()
             .required_during_scheduling_ignored_during_execution()
             .set_json(selector);
+
         let prefix = format!("{}-", self.set.object.name());
         let new = template::generated_pod(self.cx, self.set, edit.view(), &prefix);
         let Some(new) = crate::admission::admit(self.cx, self.set, new, step) else { return };
+
         step.record_pod((self.set.kind, &self.set.object), "SuccessfulCreate", "Created", &new.object);
         step.read_namespace(namespace);
         step.put(new.key, new.kind, new.object);
@@ -233,15 +250,18 @@ impl<'a> Reconciler<'a> {
         if strategy.type_() == StrategyType::OnDelete {
             return;
         }
+
         let eligible: Vec<&NodePods<'_>> = self.targets.iter().filter(|target| target.is_eligible).collect();
         let share = |limit: IntOrString<'_>| {
             let share = share(limit.json(), eligible.len() as i64, true);
             share.and_then(|share| usize::try_from(share).ok()).unwrap_or(0)
         };
+
         let limits = strategy.rolling_update();
         let surge = share(limits.max_surge());
         let unavailable = share(limits.max_unavailable());
         let bounds = Bounds { surge, unavailable: unavailable.max(usize::from(surge == 0)) };
+
         let active = |target: &NodePods<'a>, is_new: bool| {
             let mut pods = target.pods.iter().filter(|pod| pod.2.is_active());
             pods.find(|pod| self.is_new(pod) == is_new).copied()
@@ -256,6 +276,7 @@ impl<'a> Reconciler<'a> {
                 }
             })
             .collect();
+
         for (index, action) in rolling::next(&states, bounds) {
             match (action, active(eligible[index], false)) {
                 (Action::CreateNew, _) => self.create(eligible[index], step),
@@ -295,6 +316,7 @@ impl<'a> Reconciler<'a> {
         {
             step.wake_at(at);
         }
+
         let (eligible, ineligible): (Vec<&NodePods<'_>>, _) =
             self.targets.iter().partition(|target| target.is_eligible);
         let count = |targets: &[&NodePods<'a>], is_counted: &dyn Fn(&PodRef<'a>) -> bool| {
@@ -302,12 +324,14 @@ impl<'a> Reconciler<'a> {
         };
         let is_active = |pod: &PodRef<'a>| pod.2.is_active();
         let available = count(&eligible, &|pod| self.is_available(pod));
+
         let mut edit = DaemonSet::edit(object);
         let mut status = edit.status();
         status.current_number_scheduled().set(count(&eligible, &is_active));
         status.desired_number_scheduled().set(eligible.len() as i64);
         status.number_misscheduled().set(count(&ineligible, &is_active));
         status.number_ready().set(count(&eligible, &|pod| self.is_ready(pod)));
+
         status
             .updated_number_scheduled()
             .set_or_omit(count(&eligible, &|pod| pod.2.is_active() && self.is_new(pod)));

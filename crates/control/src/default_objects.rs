@@ -41,6 +41,7 @@ pub fn of_namespace(cx: &Context<'_>, namespace: &str) -> Step {
             Some(_) => {}
         }
     }
+
     // Earlier releases would reject the packets for its address, because it has no endpoints.
     if namespace == SETTINGS_NAMESPACE
         && cx.version >= features::K3S_COMPATIBILITY
@@ -48,9 +49,11 @@ pub fn of_namespace(cx: &Context<'_>, namespace: &str) -> Step {
     {
         create(cx, Service::KIND, namespace, dns_service(cx), &mut step);
     }
+
     if !step.writes.is_empty() {
         step.read_namespace(namespace);
     }
+
     step
 }
 
@@ -59,6 +62,7 @@ fn dns_service(cx: &Context<'_>) -> Value {
     let [address, _] = cx.network.dns_addresses();
     let ports = [("dns", "UDP"), ("dns-tcp", "TCP")]
         .map(|(name, protocol)| json!({"name": name, "port": 53, "targetPort": 53, "protocol": protocol}));
+
     json!({
         "metadata": {"name": dns::SERVICE, "labels": {"k8s-app": dns::SERVICE, "kubernetes.io/cluster-service": "true"}},
         "spec": {"type": "ClusterIP", "clusterIP": address, "clusterIPs": [address], "ports": ports},
@@ -75,6 +79,7 @@ pub fn classes(cx: &Context<'_>) -> Step {
             create(cx, PriorityClass::KIND, "", class, &mut step);
         }
     }
+
     step
 }
 
@@ -86,6 +91,7 @@ pub fn network(cx: &Context<'_>) -> Step {
         let spec = json!({"cidr": cidr.to_string(), "vni": vni, "blockSize": block_size});
         create(cx, typed::Network::KIND, "", json!({"metadata": {"name": name}, "spec": spec}), &mut step);
     }
+
     step
 }
 

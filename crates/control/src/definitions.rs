@@ -40,12 +40,15 @@ pub fn complete(step: &mut Step, view: &View) {
     if !step.writes.iter().any(|(_, write)| write.object.as_ref().is_some_and(is_partial)) {
         return;
     }
+
     step.write_size = 0;
+
     for (key, write) in std::mem::take(&mut step.writes) {
         if !step.has_capacity() {
             step.requeue = true;
             return;
         }
+
         match write.object {
             None => step.delete(key),
             Some(written) if is_partial(&written) => {
@@ -55,6 +58,7 @@ pub fn complete(step: &mut Step, view: &View) {
                 else {
                     return;
                 };
+
                 step.put(key, written.0, whole);
             }
             Some((kind, object)) => step.put(key, kind, object),
@@ -103,12 +107,14 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
         step.put_changed(key, cached, object);
         return vec![step];
     }
+
     // A definition that was never established has not taken over the built-in kind's objects.
     let is_established = status::is_true(&cached.object, status::ESTABLISHED);
     let kind = cx
         .cache
         .custom_kind(key.as_str())
         .filter(|kind| is_established || kind.group != definitions::CERT_MANAGER);
+
     let is_patient = cached.object.finalizers().contains(&CLEANUP);
     let mut objects = kind.into_iter().flat_map(|kind| cx.cache.of_kind(kind)).peekable();
     if objects.peek().is_some() {
@@ -120,10 +126,13 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
             } else {
                 removal::finish(key, one, &mut step)
             }
+
             step
         };
+
         return pending.take(MAX_DELETIONS).map(delete).collect();
     }
+
     if kind.is_some_and(|kind| has_garbage(cx, kind)) {
         step.wake = cx.now.wall.checked_add(SignedDuration::from_secs(1)).ok();
     } else if cached.object.finalizers().iter().all(|name| *name == CLEANUP) {
@@ -131,6 +140,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Vec<Step> {
     } else {
         step.put_changed(key, cached, garbage::without_finalizer(&cached.object, CLEANUP));
     }
+
     vec![step]
 }
 

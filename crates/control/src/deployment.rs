@@ -82,6 +82,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         rolling::scale(&mut rollout);
         rollout.prune_history();
     }
+
     status::write(&mut rollout, &mut step);
     rollback::act(&mut rollout, &mut step);
     rollout.into_step(key, step)
@@ -98,20 +99,25 @@ impl<'a> Rollout<'a> {
             created: false,
             min_ready_floor: 0,
         };
+
         let sets = || cx.cache.controlled(cached.object.uid(), ReplicaSet::KIND);
         if sets().filter(|(_, set)| Workload::of(&set.object).spec().replicas() > 0).nth(1).is_some() {
             rollout.min_ready_floor = MIN_READY_SECONDS;
         }
+
         for (key, set) in sets() {
             rollout.sets.push(rollout.read_set(key, set, set.object.clone()));
         }
+
         if !cached.object.is_deleting() {
             rollout.adopt();
         }
+
         rollout.sets.retain(|set| !set.object.is_deleting());
         rollout.sets.sort_by_cached_key(|set| {
             (set.object.meta().creation_timestamp().as_str().to_string(), set.key.clone())
         });
+
         rollout
     }
 
@@ -123,6 +129,7 @@ impl<'a> Rollout<'a> {
         } else {
             ReplicaSet::of(&object).spec().min_ready_seconds()
         };
+
         let pod_counts = count_pods(self.cx, set.object.uid(), seconds);
         Set { key: key.clone(), before: Some(set.object.clone()), object, pod_counts, is_pruned: false }
     }
@@ -151,12 +158,14 @@ impl<'a> Rollout<'a> {
         let exact = self.sets.iter().position(|set| template_without_hash(&set.object) == desired);
         self.current =
             exact.or_else(|| self.sets.iter().position(|set| has_template_of(&set.object, &self.object)));
+
         if self.current.is_none()
             && !self.spec().paused()
             && self.cx.is_namespace_active(self.object.namespace())
         {
             self.create_current(step);
         }
+
         self.update_current_revision();
         let seconds = self.spec().min_ready_seconds().unwrap_or(0);
         if let Some(index) = self.current
@@ -164,6 +173,7 @@ impl<'a> Rollout<'a> {
         {
             self.sets[index].change_spec(|mut spec| spec.min_ready_seconds().set(seconds));
         }
+
         let revision =
             self.current.and_then(|index| self.sets[index].object.annotation(REVISION)).map(String::from);
         if let Some(revision) = revision {
@@ -179,16 +189,19 @@ impl<'a> Rollout<'a> {
             "spec": {"replicas": 0, "selector": spec.selector().json(), "template": spec.template().json()},
             "status": {"replicas": 0},
         }));
+
         let mut edit = ReplicaSet::edit(&mut set);
         edit.spec().min_ready_seconds().set_if_present(spec.min_ready_seconds());
         edit.spec().selector().match_labels().key(HASH).set(&hash);
         edit.spec().template().metadata().labels().key(HASH).set(&hash);
         edit.metadata().labels().set(spec.template().metadata().labels());
         set.set_label(HASH, &hash);
+
         let created = template::complete(self.cx, ReplicaSet::KIND, self.object.namespace(), set);
         if !crate::admission::charge(self.cx, created.kind, &created.object, step) {
             return crate::admission::report(self.cached, "FailedCreate", step);
         }
+
         self.sets.push(Set {
             key: created.key,
             before: None,
@@ -196,6 +209,7 @@ impl<'a> Rollout<'a> {
             pod_counts: PodCounts::default(),
             is_pruned: false,
         });
+
         self.current = Some(self.sets.len() - 1);
         self.created = true;
     }
@@ -209,6 +223,7 @@ impl<'a> Rollout<'a> {
             if self.cx.cached(&ObjectKey::new(ReplicaSet::KIND, self.object.namespace(), &name)).is_none() {
                 return (name, hash);
             }
+
             collisions += 1;
             Deployment::edit(&mut self.object).status().collision_count().set(collisions);
         }
@@ -224,6 +239,7 @@ impl<'a> Rollout<'a> {
         if set.revision() <= highest {
             set.object.set_annotation(REVISION, &(highest + 1).to_string());
         }
+
         for (key, value) in self.object.meta().annotations().iter() {
             if key != APPLIED && key != rollback::TARGET && !key.starts_with(CONTROLLER_PREFIX) {
                 set.object.set_annotation(key, value);
@@ -235,6 +251,7 @@ impl<'a> Rollout<'a> {
     fn prune_history(&mut self) {
         let limit = self.spec().revision_history_limit().unwrap_or(10);
         let current = self.current;
+
         let is_empty =
             |set: &Set| set.replicas() == 0 && set.pod_counts.active == 0 && set.pod_counts.terminating == 0;
         let mut empty: Vec<usize> = (0..self.sets.len())
@@ -242,6 +259,7 @@ impl<'a> Rollout<'a> {
             .collect();
         let surplus = empty.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
         empty.sort_by_key(|index| self.sets[*index].revision());
+
         for index in empty.into_iter().take(surplus) {
             self.sets[index].is_pruned = !rollback::is_target(&self.sets[index]);
         }
@@ -253,6 +271,7 @@ impl<'a> Rollout<'a> {
         if let Some(index) = self.current {
             self.sets[..=index].rotate_right(1);
         }
+
         for set in self.sets {
             match &set.before {
                 Some(_) if !step.has_capacity() => step.read(set.key),
@@ -265,6 +284,7 @@ impl<'a> Rollout<'a> {
                         pod: None,
                         node: None,
                     };
+
                     removal::remove(self.cx, &set.key, &cached, &mut step);
                 }
                 Some(before) if *before == set.object => step.read(set.key),
@@ -275,12 +295,14 @@ impl<'a> Rollout<'a> {
                 }
             }
         }
+
         if self.created {
             step.read_namespace(self.cached.object.namespace());
         }
         if self.object == self.cached.object && !step.writes.is_empty() {
             step.read(key.clone());
         }
+
         step.put_changed(key, self.cached, self.object);
         step
     }

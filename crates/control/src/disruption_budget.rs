@@ -23,28 +23,34 @@ struct Expected {
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(budget) = cx.cached(key).filter(|budget| !budget.object.is_deleting()) else { return step };
+
     let pods = pods(cx, budget);
     let (healthy, expected, allowed) = count(cx, budget, &pods);
     let mut object = budget.object.clone();
     let mut edit = PodDisruptionBudget::edit(&mut object);
     edit.status().observed_generation().set(budget.object.generation());
     edit.status().disruptions_allowed().set(allowed);
+
     if let Ok(expected) = &expected {
         edit.status().current_healthy().set(healthy);
         edit.status().desired_healthy().set(expected.healthy);
         edit.status().expected_pods().set(expected.pods);
     }
+
     let (status, reason) = match (&expected, allowed) {
         (Err(_), _) => (False, "SyncFailed"),
         (_, 0) => (False, "InsufficientPods"),
         _ => (True, "SufficientPods"),
     };
+
     let message = expected.err().unwrap_or_default();
     let condition = Condition { name: "DisruptionAllowed", status, reason, message: &message };
     conditions::set(&mut object, &condition, &cx.time());
+
     if pods.is_empty() {
         step.record_event((budget.kind, &budget.object), "NoPods", "No matching pods found".into());
     }
+
     step.put_changed(key, budget, object);
     step
 }
@@ -63,6 +69,7 @@ fn count(cx: &Context<'_>, budget: &Cached, pods: &[&Cached]) -> (i64, Result<Ex
         Ok(expected) if expected.pods > 0 => (healthy - expected.healthy).max(0),
         _ => 0,
     };
+
     (healthy, expected, allowed)
 }
 
@@ -87,6 +94,7 @@ fn expected(
     } else {
         share(min.json(), count, true).unwrap_or(0)
     };
+
     Ok(Expected { pods: count, healthy })
 }
 
@@ -99,12 +107,15 @@ fn expected_scale(cx: &Context<'_>, pods: &[&Cached]) -> Result<i64, String> {
             Some(owner)
         };
         let Some(owner) = controller(&pod.object) else { continue };
+
         let top = controller(&owner.object).filter(|top| top.kind.subresources.contains(&"scale"));
         let top = top.unwrap_or(owner);
         if !top.kind.subresources.contains(&"scale") {
             return Err(format!("{} does not implement the scale subresource", top.kind.resource()));
         }
+
         owners.insert(top.object.uid(), Workload::of(&top.object).spec().replicas());
     }
+
     Ok(owners.values().sum())
 }

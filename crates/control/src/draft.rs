@@ -79,13 +79,16 @@ impl Group {
                 None => Op::Delete { key },
             });
         }
+
         for (key, revision) in self.reads.iter().filter(|(key, _)| !self.writes.contains_key(*key)) {
             let expect = revision.map_or(Expect::Absent, Expect::ModRevision);
             transaction.compares.push(Compare { key: Key::from(key.as_str()), expect });
         }
+
         transaction.compares.extend(self.raw_compares.iter().cloned());
         let raw_deletes = self.raw_deletes.iter().map(|key| Op::Delete { key: Key::from(key) });
         transaction.ops.extend(raw_deletes);
+
         transaction
     }
 }
@@ -141,6 +144,7 @@ impl Draft {
     pub fn add(&mut self, step: &mut Step, cache: &Cache) {
         let id = self.join(step);
         let group = self.groups.entry(id).or_default();
+
         for (key, write) in &step.writes {
             let base = cache.get(key).map(|cached| cached.revision);
             let planned =
@@ -150,9 +154,11 @@ impl Draft {
             planned.size = write.size;
             self.group_by_key.insert(key.clone(), id);
         }
+
         for key in step.reads.iter().filter(|key| !group.writes.contains_key(*key)) {
             group.reads.insert(key.clone(), cache.get(key).map(|cached| cached.revision));
         }
+
         self.size += (step.raw_compares.len() + step.raw_deletes.len()) * MIN_OP_SIZE;
         group.raw_compares.append(&mut step.raw_compares);
         group.raw_deletes.extend(step.raw_deletes.drain(..));
@@ -169,11 +175,13 @@ impl Draft {
             self.last_id += 1;
             return self.last_id;
         };
+
         joined.remove(&largest);
         for other in joined.iter().filter_map(|id| self.groups.remove(id)).collect::<Vec<_>>() {
             self.group_by_key.extend(other.writes.keys().map(|key| (key.clone(), largest)));
             self.groups.entry(largest).or_default().merge(other);
         }
+
         largest
     }
 
@@ -184,9 +192,11 @@ impl Draft {
         for mut group in self.groups.into_values() {
             // An object that is created and deleted in the same round needs no write.
             group.writes.retain(|_, planned| planned.base.is_some() || planned.value.is_some());
+
             if group.is_empty() {
                 continue;
             }
+
             size += group.size();
             match packed.last_mut() {
                 Some(last) if !isolate && size <= MAX_BATCH => last.merge(group),
@@ -196,6 +206,7 @@ impl Draft {
                 }
             }
         }
+
         packed
     }
 }
@@ -258,6 +269,7 @@ impl InFlight {
         let transaction = group.transaction();
         let size = group.size();
         self.keys.extend(group.writes.keys().cloned());
+
         let writes = group.writes.into_iter().map(|(key, planned)| (key, planned.value)).collect();
         self.pending.insert(self.last_id, PendingBatch { writes, size, result: None });
         Batch { id: self.last_id, transaction, events: group.events }
@@ -277,6 +289,7 @@ impl InFlight {
             Some(BatchResult::Rejected) => true,
             None => false,
         };
+
         let complete: Vec<u64> =
             self.pending.iter().filter(|(_, batch)| is_complete(batch)).map(|(id, _)| *id).collect();
         let pending_writes = complete.iter().filter_map(|id| self.pending.remove(id));
@@ -284,6 +297,7 @@ impl InFlight {
         for (key, _) in &writes {
             self.keys.remove(key);
         }
+
         writes
     }
 }

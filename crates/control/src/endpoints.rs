@@ -48,19 +48,24 @@ struct DesiredSlice<'a> {
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(service) = cx.cached(key).filter(|service| !service.object.is_deleting()) else { return step };
+
     let spec = Service::of(&service.object).spec();
     let selector = spec.selector().as_object().filter(|labels| !labels.is_empty());
     let Some(selector) = selector.filter(|_| spec.type_() != ServiceType::ExternalName) else { return step };
+
     let pods = cx.cache.pods_with_labels(service.object.namespace(), selector);
     let mut desired_slices =
         assign_slices(group_by_ports(cx, &service.object, pods), managed_slices(cx, service));
+
     // Empty slices come last, so an endpoint that moves is briefly in both slices rather than in neither.
     desired_slices.sort_by_key(|desired| desired.endpoints.is_empty());
+
     for (position, DesiredSlice { slice, ports, endpoints }) in desired_slices.into_iter().enumerate() {
         if !step.has_capacity() {
             step.requeue = true;
             break;
         }
+
         match slice {
             // A Service without endpoints has one empty slice.
             Some((key, slice)) if endpoints.is_empty() && position > 0 => {
@@ -74,6 +79,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
             None => create(cx, service, ports, endpoints, &mut step),
         }
     }
+
     step
 }
 
@@ -144,11 +150,14 @@ fn assign_slices(
             spare.push(slice);
             continue;
         };
+
         let endpoints =
             stored.endpoints().filter_map(|old| group.endpoints.remove(old.target_ref().uid())).collect();
         desired_slices.push(DesiredSlice { slice: Some(slice), ports: group.ports.clone(), endpoints });
     }
+
     merge(&mut desired_slices);
+
     for desired in &mut desired_slices {
         let Some(group) = by_ports.get_mut(&json!(desired.ports).to_string()) else { continue };
         while desired.endpoints.len() < MAX_ENDPOINTS
@@ -157,6 +166,7 @@ fn assign_slices(
             desired.endpoints.push(endpoint);
         }
     }
+
     for EndpointGroup { ports, endpoints } in by_ports.into_values() {
         let rest: Vec<Value> = endpoints.into_values().collect();
         desired_slices.extend(rest.chunks(MAX_ENDPOINTS).map(|chunk| DesiredSlice {
@@ -164,22 +174,27 @@ fn assign_slices(
             ports: ports.clone(),
             endpoints: chunk.to_vec(),
         }));
+
         if desired_slices.is_empty() {
             desired_slices.push(DesiredSlice { slice: spare.pop(), ports, endpoints: rest });
         }
     }
+
     let unused =
         spare.into_iter().map(|slice| DesiredSlice { slice: Some(slice), ports: vec![], endpoints: vec![] });
     desired_slices.extend(unused);
+
     desired_slices
 }
 
 /// Merges slices as long as the result is at most half full.
 fn merge(desired_slices: &mut [DesiredSlice<'_>]) {
     desired_slices.sort_by_key(|desired| std::cmp::Reverse(desired.endpoints.len()));
+
     for last in (1..desired_slices.len()).rev() {
         let (before, rest) = desired_slices.split_at_mut(last);
         let [.., other] = before else { return };
+
         if other.ports == rest[0].ports
             && other.endpoints.len() + rest[0].endpoints.len() <= MAX_ENDPOINTS / 2
         {
@@ -196,6 +211,7 @@ fn ports(service: &Object, pod: Option<&Object>) -> Vec<Value> {
         DiscoveryEndpointPort::edit_json(&mut resolved).app_protocol().set_if_present(port.app_protocol());
         Some(resolved)
     });
+
     resolved.collect()
 }
 
@@ -204,6 +220,7 @@ fn target_port(port: ServicePort<'_>, protocol: Protocol<'_>, pod: Option<&Objec
     let Some(name) = port.target_port().as_str() else {
         return port.target_port().as_int().or(Some(port.port()));
     };
+
     let mut ports = Pod::of(pod?).spec().ports();
     Some(
         ports
@@ -220,9 +237,11 @@ fn endpoint(cx: &Context<'_>, service: &Object, pod: &Object, conditions: Value)
         "addresses": [address], "conditions": conditions, "nodeName": spec.node_name(),
         "targetRef": {"kind": "Pod", "namespace": pod.namespace(), "name": pod.name(), "uid": pod.uid()},
     });
+
     if spec.subdomain() == service.name() {
         Endpoint::edit_json(&mut endpoint).hostname().set_or_omit(spec.hostname());
     }
+
     endpoint
 }
 
@@ -233,6 +252,7 @@ fn managed_slices<'a>(cx: &Context<'a>, service: &Cached) -> Vec<Slice<'a>> {
             && cached.object.label(MANAGED_BY) == Some(MANAGER)
             && !cached.object.is_deleting()
     };
+
     dependents.filter(|(_, cached)| is_managed(cached)).collect()
 }
 
@@ -240,19 +260,23 @@ pub fn with_endpoints(slice: &Cached, ports: Vec<Value>, endpoints: Vec<Value>) 
     let mut object = slice.object.clone();
     EndpointSlice::edit(&mut object).ports().set_json(ports);
     EndpointSlice::edit(&mut object).endpoints().set_json(endpoints);
+
     if object != slice.object {
         object.edit_meta().generation().set(slice.object.generation() + 1);
     }
+
     object
 }
 
 fn create(cx: &Context<'_>, service: &Cached, ports: Vec<Value>, endpoints: Vec<Value>, step: &mut Step) {
     let kind = EndpointSlice::KIND;
     let name = service.object.name();
+
     let namespace = service.object.namespace();
     if !cx.is_namespace_active(namespace) {
         return;
     }
+
     let prefix = format!("{name}-");
     let object = Object(json!({
         "metadata": {
@@ -262,6 +286,7 @@ fn create(cx: &Context<'_>, service: &Cached, ports: Vec<Value>, endpoints: Vec<
         },
         "addressType": "IPv4", "endpoints": endpoints, "ports": ports,
     }));
+
     let new = template::complete(cx, kind, namespace, object);
     step.reads.push(ObjectKey::new(service.kind, namespace, name));
     step.read_namespace(namespace);

@@ -19,6 +19,7 @@ pub fn reconcile(cx: &Context<'_>, view: &View) -> Step {
     let entries = view.prefix(prefix.as_bytes(), None);
     let expired = entries.filter(|entry| is_expired(cx, entry)).take(MAX_DELETIONS);
     step.raw_deletes.extend(expired.filter_map(|entry| String::from_utf8(entry.key().to_vec()).ok()));
+
     let delay = if step.raw_deletes.len() == MAX_DELETIONS { SignedDuration::from_secs(1) } else { INTERVAL };
     step.wake = cx.now.wall.checked_add(delay).ok();
     step

@@ -55,8 +55,10 @@ impl Forecaster {
                 control.update_cache(entry.key(), Some(entry));
             }
         }
+
         control.eviction_paused = eviction_paused;
         control.is_simulation = true;
+
         let cache = &control.cache;
         let mut ready = BTreeMap::new();
         let mut terminating = Vec::new();
@@ -66,6 +68,7 @@ impl Forecaster {
             }
             terminating.extend(pod.object.is_deleting().then(|| key.clone()));
         }
+
         Forecaster { control, view, now, ready, terminating }
     }
 
@@ -79,11 +82,13 @@ impl Forecaster {
                 ..Default::default()
             };
         }
+
         let outcome = if given.quorum.holds {
             simulation::run(&mut self.control, &self.view, self.now, &given.node, &self.terminating)
         } else {
             self.without_quorum(&given.node)
         };
+
         let cache = &self.control.cache;
         let describe = |(pod, reason): &(Object, String)| {
             let Workload { namespace, kind, name } = workload(cache, pod);
@@ -92,6 +97,7 @@ impl Forecaster {
             let pod = if is_known { pod.name().into() } else { String::new() };
             PodForecast { namespace, name: pod, workload: format!("{kind}/{name}"), reason: reason.clone() }
         };
+
         let mut forecast = NodeForecast {
             pods: cache.pods_on(&given.node).filter(|(_, _, pod)| !pod.is_terminated()).count(),
             workloads: self.workloads(&given, &outcome),
@@ -99,6 +105,7 @@ impl Forecaster {
             displaced: outcome.displaced.iter().map(describe).collect(),
             ..given
         };
+
         forecast.risks = risks(&forecast);
         forecast
     }
@@ -114,6 +121,7 @@ impl Forecaster {
             let fenced = pods.filter(|(_, pod, _)| record.lease(&pod.object).is_some());
             outcome.displaced.extend(fenced.map(|(_, pod, _)| (pod.object.clone(), FROZEN.into())));
         }
+
         outcome
     }
 
@@ -128,9 +136,11 @@ impl Forecaster {
                 let Workload { namespace, kind, name } = workload.clone();
                 WorkloadForecast { kind, namespace, name, ready, surviving: ready, ..Default::default() }
             });
+
             forecast.surviving = forecast.surviving.saturating_sub(1);
             forecast.recovered = forecast.surviving;
         }
+
         for (pod, seconds) in &outcome.started {
             if let Some(forecast) = affected.get_mut(&workload(cache, pod)) {
                 forecast.recovered = forecast.ready.min(forecast.recovered + 1);
@@ -138,6 +148,7 @@ impl Forecaster {
                 forecast.replaced_after_seconds = Some(first);
             }
         }
+
         // The most specific reason is written last.
         for (pod, reason) in outcome.displaced.iter().chain(&outcome.waiting).chain(&outcome.unschedulable) {
             if let Some(forecast) = affected.get_mut(&workload(cache, pod))
@@ -146,17 +157,20 @@ impl Forecaster {
                 forecast.reason.clone_from(reason);
             }
         }
+
         // A DaemonSet is meant to lose the pod of a dead node.
         let is_notable = |forecast: &WorkloadForecast| {
             forecast.surviving == 0
                 || (forecast.recovered < forecast.ready && forecast.kind != DaemonSet::KIND.kind)
         };
         let mut notable: Vec<_> = affected.into_values().filter(is_notable).collect();
+
         for forecast in
             notable.iter_mut().filter(|forecast| !given.quorum.holds && forecast.reason.is_empty())
         {
             forecast.reason = NO_QUORUM.into();
         }
+
         notable
     }
 }
@@ -173,6 +187,7 @@ fn risks(forecast: &NodeForecast) -> Vec<String> {
         (risk::DATA, loses_data),
         (risk::INTERRUPTION, stopped().any(|workload| workload.recovered > 0)),
     ];
+
     risks.into_iter().filter(|(_, applies)| *applies).map(|(risk, _)| risk.into()).collect()
 }
 
@@ -190,5 +205,6 @@ fn workload(cache: &Cache, pod: &Object) -> Workload {
         None if containers::is(pod, containers::CONTAINER) => ("Container", pod.name()),
         None => (Pod::KIND.kind, pod.name()),
     };
+
     Workload { namespace: pod.namespace().into(), kind: kind.into(), name: name.into() }
 }

@@ -32,6 +32,7 @@ const MAX_NAME_BYTES: usize = 253;
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(cached) = cx.cached(key) else { return step };
+
     if cached.pod.is_some() && tracking::has_stale_finalizer(cx, &cached.object) {
         tracking::release(cx, key, cached, &mut step);
     } else if cached.object.is_deleting() {
@@ -47,6 +48,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     } else {
         forget_absent_owners(cx, key, cached, &mut step);
     }
+
     step
 }
 
@@ -73,6 +75,7 @@ fn forget_absent_owners(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step
             released.set_annotation(api::FENCING, "true");
         }
     }
+
     step.put(key.clone(), cached.kind, released);
 }
 
@@ -86,10 +89,12 @@ fn non_matching_controller<'a>(
     if *kind == PersistentVolumeClaim::KIND {
         return None;
     }
+
     let selecting =
         [Deployment::ID, ReplicaSet::ID, ReplicationController::ID, StatefulSet::ID, DaemonSet::ID, Job::ID];
     let selects = selecting.contains(&owner.kind.id()) && !owner.object.is_deleting();
     let selector = selects.then(|| queue::selector(owner)).flatten()?;
+
     (!selector.matches(object.labels())).then_some((key, owner))
 }
 
@@ -138,6 +143,7 @@ fn is_deadlocked(cx: &Context<'_>, start: &Cached) -> bool {
             }
         }
     }
+
     seen.contains(start.object.uid())
 }
 
@@ -173,6 +179,7 @@ fn release_dependents(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: 
         }
         return;
     }
+
     if finalizers.contains(&FOREGROUND) && (!is_blocked(cx, cached) || is_deadlocked(cx, cached)) {
         remove_finalizer(key, cached, FOREGROUND, step);
     }
@@ -193,6 +200,7 @@ fn orphan(cx: &Context<'_>, owner: &Cached, step: &mut Step) -> bool {
         }
         step.put(key.clone(), dependent.kind, without_owner(cx, dependent, owner));
     }
+
     true
 }
 
@@ -205,6 +213,7 @@ pub fn remove_finalizer(key: &ObjectKey, cached: &Cached, finalizer: &str, step:
     if object.finalizers().is_empty() && !is_deleted_elsewhere {
         return removal::finish(key, cached, step);
     }
+
     step.put(key.clone(), cached.kind, object);
 }
 

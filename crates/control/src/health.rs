@@ -175,6 +175,7 @@ pub fn set_condition(
         "lastHeartbeatTime": unchanged.map_or(&now, |old| old.last_heartbeat_time().json()),
         "lastTransitionTime": unchanged.map_or(&now, |old| old.last_transition_time().json()),
     });
+
     Node::edit(node).status().conditions().retain(|old| old.type_() != name).push(condition);
 }
 
@@ -188,9 +189,11 @@ mod tests {
             Object(json!({"spec": {"taints": [{"key": "mine", "effect": "NoSchedule"}]}, "status": {}}));
         let agent_down = with_health(&node, Health::AgentDown, Timestamp::UNIX_EPOCH);
         assert_eq!((Health::of(&agent_down), Health::of(&node)), (Health::AgentDown, Health::Healthy));
+
         let dead = with_health(&agent_down, Health::Dead, Timestamp::UNIX_EPOCH);
         assert_eq!((Health::of(&dead), dead.list("/spec/taints").len()), (Health::Dead, 3));
         assert!(unreachable_since(&dead).is_some());
+
         let healthy = with_health(&dead, Health::Healthy, Timestamp::UNIX_EPOCH);
         assert_eq!((Health::of(&healthy), &healthy.0["spec"]), (Health::Healthy, &node.0["spec"]));
     }

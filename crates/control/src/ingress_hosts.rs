@@ -124,6 +124,7 @@ pub fn withhold(
         marked.set_annotation(WITHHELD, &reason);
         withheld.push(marked);
     }
+
     withheld
 }
 

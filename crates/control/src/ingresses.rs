@@ -31,6 +31,7 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
             && conditions::is_true(node, "Ready")
             && conditions::is_true(node, READY)
     };
+
     let listeners: Vec<(&str, &str)> = all(Node::KIND)
         .filter(is_listening)
         .map(|node| {
@@ -38,11 +39,13 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
             (node.name(), super::nodes::external_address(cx.cache, node.name()).unwrap_or(first))
         })
         .collect();
+
     let mut step = Step::default();
     if cx.cached(&ObjectKey::new(IngressClass::KIND, "", CLASS)).is_none() {
         let class = json!({"metadata": {"name": CLASS}, "spec": {"controller": CONTROLLER}});
         create(cx, IngressClass::KIND, "", class, &mut step);
     }
+
     let service =
         cx.cached(&ObjectKey::new(Service::KIND, SERVICE.0, SERVICE.1)).map(|cached| &cached.object);
     match service {
@@ -52,18 +55,22 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
         }
         None => {}
     }
+
     let addresses: Vec<Value> = match service.and_then(balancer::given) {
         Some((address, _)) => vec![json!({"ip": address})],
         None => listeners.iter().map(|(_, address)| json!({"ip": address})).collect(),
     };
     let status = json!({"ingress": addresses});
+
     let update = |(key, cached): (&ObjectKey, &Cached)| {
         let was_served = cached.object.annotation(SERVED).is_some();
         let is_served = is_managed(&cached.object) && !addresses.is_empty();
+
         let is_current = *Ingress::of(&cached.object).status().load_balancer().json() == status;
         if was_served == is_served && (is_current || !is_served) {
             return None;
         }
+
         let mut step = Step::default();
         let mut object = cached.object.clone();
         if is_served {
@@ -73,6 +80,7 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
             object.edit_meta().annotations().key(SERVED).remove();
             Ingress::edit(&mut object).status().load_balancer().set_json(json!({}));
         }
+
         if let Some(class) = ingress::deciding_class(&object, all(IngressClass::KIND))
             && !ingress::is_ours(&object, all(IngressClass::KIND))
         {
@@ -84,13 +92,16 @@ pub fn reconcile(cx: &Context<'_>, only: Option<&ObjectKey>) -> Vec<Step> {
             );
             step.warn((Ingress::KIND, &object), "ClassChanged", message);
         }
+
         step.put_changed(key, cached, object);
         Some(step)
     };
+
     let statuses: Vec<Step> = match only {
         Some(key) => cx.cached(key).and_then(|cached| update((key, cached))).into_iter().collect(),
         None => cx.cache.of_kind(Ingress::KIND).filter_map(update).collect(),
     };
+
     std::iter::once(step).chain(statuses).collect()
 }
 
@@ -143,6 +154,7 @@ fn set_endpoints(cx: &Context<'_>, service: &Object, listeners: &[(&str, &str)],
         .map(|(name, address)| json!({"addresses": [address], "conditions": conditions, "nodeName": name}))
         .collect();
     let key = ObjectKey::new(EndpointSlice::KIND, SERVICE.0, SERVICE.1);
+
     match cx.cached(&key) {
         Some(cached) => step.put_changed(&key, cached, with_endpoints(cached, ports(), ready_endpoints)),
         None if service.is_deleting() => {}

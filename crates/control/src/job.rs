@@ -36,15 +36,18 @@ const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(job) = cx.cached(key).filter(|job| is_managed(&job.object)) else { return step };
+
     let is_live = is_live(cx, &job.object);
     if is_live {
         tracking::claim_pods(cx, job, &mut step);
     }
+
     if !step.writes.is_empty() {
         // Writing the Job merges this step and the next, which depends on it, into one transaction.
         step.put(key.clone(), job.kind, job.object.clone());
         return step;
     }
+
     let mut pods = Pods::collect(cx, job, &mut step);
     let mut object = job.object.clone();
     let mut rejection = None;
@@ -56,15 +59,19 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         update_start_time(cx, &mut object);
         rejection = advance(cx, job, &mut object, &mut pods, &mut step);
     }
+
     if step.writes.iter().any(|(written, _)| written == key) {
         return step;
     }
+
     let created = step.writes.iter().filter(|(key, _)| cx.cached(key).is_none()).count() as i64;
     write_status(&mut object, &pods, pods.active.len() as i64 + created);
     set_replica_failure(cx, job, &mut object, rejection.as_deref(), &mut step);
+
     if object == job.object && !step.writes.is_empty() {
         step.read(key.clone());
     }
+
     step.put_changed(key, job, object);
     step
 }
@@ -121,10 +128,12 @@ fn advance(
     step: &mut Step,
 ) -> Option<String> {
     update_suspended_condition(cx, job, object, step);
+
     // A pod failure policy verdict must be applied now: its pod is counted only in this step.
     if pods.backlog > 0 && pods.verdict.is_none() {
         return None;
     }
+
     let outcome = outcome::recorded(object).or_else(|| outcome::evaluate(cx, object, pods, step));
     if let Some(outcome) = outcome {
         let counts_as = if outcome.is_success { CountAs::Uncounted } else { CountAs::Failed };
@@ -133,10 +142,12 @@ fn advance(
         outcome.write(cx, job, object, is_finished, step);
         return None;
     }
+
     if is_suspended(object) {
         delete_active(cx, pods, usize::MAX, CountAs::Uncounted, step);
         return None;
     }
+
     delete_active(cx, pods, pods.surplus, CountAs::Uncounted, step);
     let waits_for_termination = awaits_termination(object) || pods.has_stopping_fenced_pod;
     let missing = desired_active(object, pods) - pods.active.len() as i64;
@@ -152,6 +163,7 @@ fn advance(
             delete_active(cx, pods, surplus, CountAs::Uncounted, step);
         }
     }
+
     None
 }
 
@@ -173,22 +185,28 @@ fn create(cx: &Context<'_>, job: &Cached, pods: &Pods<'_>, missing: i64, step: &
     if !cx.is_namespace_active(job.object.namespace()) {
         return;
     }
+
     step.read_namespace(job.object.namespace());
     let allowance = unscheduled_allowance(cx, job.object.uid());
+
     let limit = usize::try_from(missing.min(allowance)).unwrap_or(0);
     for index in pods.next(limit) {
         if !index.is_none_or(|index| is_index_backoff_over(cx, pods, index, step)) {
             continue;
         }
+
         let mut pod = new_pod(cx, job, pods, index);
         if !step.has_capacity() || step.admission.is_stalled {
             return;
         }
+
         tracking::track(cx, &mut pod.object);
         let Some(pod) = admission::admit(cx, job, pod, step) else { continue };
+
         step.record_pod((job.kind, &job.object), "SuccessfulCreate", "Created", &pod.object);
         step.put(pod.key, pod.kind, pod.object);
     }
+
     // Reported once, when the limit is reached.
     if (1..missing).contains(&allowance) {
         step.warn((job.kind, &job.object), "FailedCreate", unscheduled_limit_message());
@@ -242,15 +260,18 @@ fn delete_active(cx: &Context<'_>, pods: &mut Pods<'_>, limit: usize, counts_as:
         if !step.has_capacity() {
             break;
         }
+
         match counts_as {
             CountAs::Uncounted => removal::remove(cx, key, &tracking::untracked(cached), step),
             CountAs::Failed => removal::remove(cx, key, cached, step),
         }
+
         let is_deleted =
             step.writes.last().is_some_and(|(last, write)| last == *key && write.object.is_none());
         pods.terminating += i64::from(!is_deleted);
         stopped += 1;
     }
+
     pods.active.drain(..stopped);
 }
 
@@ -260,11 +281,13 @@ fn update_suspended_condition(cx: &Context<'_>, job: &Cached, object: &mut Objec
         (false, true) => (False, "JobResumed", "Job resumed"),
         _ => return,
     };
+
     step.record_event(
         (job.kind, &job.object),
         if status == True { "Suspended" } else { "Resumed" },
         message.into(),
     );
+
     conditions::set(object, &Condition { name: "Suspended", status, reason, message }, &cx.time());
 }
 
@@ -293,6 +316,7 @@ fn write_status(job: &mut Object, pods: &Pods<'_>, active: i64) {
     status.failed().set_or_omit(pods.failed);
     status.ready().set(pods.ready.min(active));
     status.terminating().set(pods.terminating);
+
     if let Some(progress) = &pods.progress {
         status.completed_indexes().set_or_omit(&progress.succeeded.to_string());
         status.failed_indexes().set_or_omit(&progress.failed.to_string());

@@ -153,15 +153,19 @@ impl Control {
             admissions: Admissions::default(),
             is_simulation: false,
         };
+
         // Definitions come first, because they name the kinds of other keys.
         let prefix = keys::prefix(CustomResourceDefinition::KIND, None);
         let others = view
             .prefix(keys::OBJECTS.as_bytes(), None)
             .filter(|entry| !entry.key().starts_with(prefix.as_bytes()));
+
         for entry in view.prefix(prefix.as_bytes(), None).chain(others).filter(is_wanted) {
             control.update_cache(entry.key(), Some(entry));
         }
+
         control.work_queue.queue.extend([Work::ExpireEvents, Work::Classes]);
+
         // The work that an object causes depends on other objects, so queue everything again now that all are loaded.
         control.queue_all();
         control
@@ -180,13 +184,16 @@ impl Control {
         self.outages.observe(change);
         self.work_queue.queue.extend(self.rebalancer.get_mut().observe(change).then_some(Work::Rebalance));
         self.work_queue.queue.extend(quota::affected_by(&self.cache, change).map(Work::Quota));
+
         if change.key().starts_with(key::MEMBERS.as_bytes()) {
             self.work_queue.queue.extend(queue::on_member(&self.cache));
             queue::on_unreachable_nodes(&self.cache, &mut self.work_queue.queue);
         }
+
         if change.key() == api::api_address::KEY.as_bytes() {
             self.work_queue.queue.extend(queue::on_api_address());
         }
+
         let in_flight = definitions::parse_key(&self.cache, change.key())
             .is_some_and(|(key, _)| self.pending_writes.contains(&key));
         if !in_flight {
@@ -201,11 +208,14 @@ impl Control {
         self.releases.prune(&self.pending_writes);
         self.work_queue.check_completed(now.millis, &self.pending_writes);
         self.set_eviction_paused(eviction_paused);
+
         if std::mem::replace(&mut self.version, view.version()) != view.version() {
             self.queue_all();
         }
+
         self.fire_due_timers(now);
         self.admissions.expire(now.millis);
+
         let mut draft = Draft::new(&self.pending_writes);
         let mut write_counts: BTreeMap<Work, u32> = BTreeMap::new();
         let mut is_throttled = false;
@@ -217,9 +227,11 @@ impl Control {
                 tracing::error!(?work, "controllers did not converge; retrying on the next change");
                 continue;
             }
+
             let steps = self.reconcile(view, now, &work);
             // An owner is reconciled once for each of its dependents; only a step that writes or requeues can be part of a loop.
             *count += u32::from(steps.iter().any(|step| step.requeue || !step.writes.is_empty()));
+
             for mut step in steps {
                 definitions::complete(&mut step, view);
                 if draft.is_full() || !draft.has_capacity(&step) {
@@ -229,10 +241,12 @@ impl Control {
                 is_throttled |= self.apply_step(step, &work, now, &mut draft) && is_throttled_work;
             }
         }
+
         let batches = self.pending_writes.submit(draft);
         if is_throttled {
             self.work_queue.submitted(now.millis, self.pending_writes.newest());
         }
+
         batches
     }
 
@@ -341,28 +355,36 @@ impl Control {
         if let Some(at) = step.wake {
             self.timers.insert((monotonic(now, at), work.clone()));
         }
+
         self.work_queue.set_throttled(work, !step.has_capacity());
         if step.requeue {
             self.work_queue.queue.insert(work.clone());
         }
+
         ownership::record(&mut step, &self.cache, now.wall);
         self.admissions.note(work, &mut step.admission);
+
         let is_blocked = self.pending_writes.conflicts_with(&step)
             || draft.recreates(&step)
             || draft.hides_result(&step, &self.cache);
         queue::delays::track(&mut self.cache, &mut self.work_queue.queue, work, &step, is_blocked);
+
         if step.writes.is_empty() && step.raw_deletes.is_empty() {
             return false;
         }
+
         if is_blocked {
             self.blocked.insert(work.clone());
             return false;
         }
+
         draft.add(&mut step, &self.cache);
         self.admissions.use_up(work, &step.admission);
+
         for (key, write) in step.writes {
             self.write(key, write);
         }
+
         true
     }
 
@@ -385,6 +407,7 @@ impl Control {
         let after = self.cache.get(key);
         let queue = &mut self.work_queue.queue;
         queue::on_change(&self.cache, key, before, after, queue);
+
         if let Some(cached) = after.or(before) {
             definitions::on_change(&self.cache, cached, queue);
             self.admissions.on_change(cached, queue);
@@ -398,6 +421,7 @@ impl Control {
         else {
             return;
         };
+
         let object =
             entry.and_then(|entry| Some((definitions::read(kind, entry.value())?, entry.mod_revision())));
         let before = match object {
@@ -405,6 +429,7 @@ impl Control {
             None => self.cache.remove(&key),
         };
         let after = self.cache.get(&key);
+
         if before.as_ref().map(|cached| &cached.object) != after.map(|cached| &cached.object) {
             self.on_change(&key, before.as_ref());
         }
@@ -416,6 +441,7 @@ impl Control {
         if !keys.is_empty() {
             self.work_queue.queue.append(&mut self.blocked);
         }
+
         for (key, planned) in keys {
             // A pod that is stored as it was planned need not be decoded again.
             let stored = view.get(key.as_str().as_bytes()).zip(planned);
@@ -425,8 +451,10 @@ impl Control {
                 self.cache.confirm(&key, entry.mod_revision());
                 continue;
             }
+
             let was_known = self.cache.custom_kind(key.as_str()).is_some();
             self.update_cache(key.as_str().as_bytes(), view.get(key.as_str().as_bytes()));
+
             // While the deletion of a definition was in flight, it was created again, and its new objects were skipped.
             if let Some(kind) = self.cache.custom_kind(key.as_str()).filter(|_| !was_known) {
                 let prefix = keys::prefix(kind, None);
@@ -453,6 +481,7 @@ impl Control {
                 self.fire_timer(work);
             }
         }
+
         while let Some((_, work)) = self.timers.first().filter(|(at, _)| *at <= now.millis).cloned() {
             self.timers.pop_first();
             self.fire_timer(work);

@@ -25,6 +25,7 @@ pub fn reconcile(cx: &Context<'_>, view: &View, name: &str) -> Vec<Step> {
     let Some(cached) = cx.cached(&key).filter(|cached| cached.object.is_deleting()) else {
         return Vec::new();
     };
+
     let content: Vec<(&ObjectKey, &Cached)> = content(cx, name);
     // A terminating pod may still need its configuration, credentials and network policies.
     let has_pods = content.iter().any(|(_, cached)| cached.pod.is_some());
@@ -32,11 +33,13 @@ pub fn reconcile(cx: &Context<'_>, view: &View, name: &str) -> Vec<Step> {
     let undeleted = deletable.filter(|(_, cached)| !cached.object.is_deleting());
     let mut steps: Vec<Step> =
         undeleted.take(MAX_DELETIONS).map(|(key, cached)| delete_object(cx, key, cached)).collect();
+
     if content.is_empty() && cached.object.finalizers().is_empty() {
         steps.push(delete_namespace(&key, view, name));
     } else if steps.iter().all(|step| step.writes.is_empty()) {
         steps.push(report_remaining(cx, &key, cached, &content));
     }
+
     steps
 }
 
@@ -51,6 +54,7 @@ fn report_remaining(
     let finalizers = format_counts(content.iter().flat_map(|(_, cached)| cached.object.finalizers()));
     let remaining = format!("Remaining resources: {kinds}");
     let finalizer_message = format!("Remaining finalizers: {finalizers}");
+
     let mut object = cached.object.clone();
     let mut set = |name, (status, reason, message)| {
         conditions::set(&mut object, &Condition { name, status, reason, message }, &cx.time());
@@ -61,6 +65,7 @@ fn report_remaining(
         (False, "ParsedGroupVersions", "All API versions are valid"),
     );
     set("NamespaceDeletionContentFailure", (False, "ContentDeleted", "No deletion has failed"));
+
     set(
         "NamespaceContentRemaining",
         if kinds.is_empty() {
@@ -69,6 +74,7 @@ fn report_remaining(
             (True, "SomeResourcesRemain", remaining.as_str())
         },
     );
+
     set(
         "NamespaceFinalizersRemaining",
         if finalizers.is_empty() {
@@ -77,6 +83,7 @@ fn report_remaining(
             (True, "SomeFinalizersRemain", finalizer_message.as_str())
         },
     );
+
     let mut step = Step::default();
     step.put_changed(key, cached, object);
     step

@@ -118,6 +118,7 @@ fn state(cache: &Cache, node: &str) -> &'static str {
 pub fn abandon(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, step: &mut Step) {
     let writes = step.writes.len();
     removal::remove(cx, key, cached, step);
+
     if step.writes.len() > writes {
         let text = format!("Node {} is {}: replacing the pod", pod.node, state(cx.cache, &pod.node));
         step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
@@ -135,6 +136,7 @@ fn evict(
 ) -> Option<Step> {
     let mut step = Step::default();
     let since = health::unreachable_since(&node.object).unwrap_or(cx.now.wall);
+
     // A pod that has not started has no work to continue.
     let seconds = if pod.phase == PodPhase::Pending { 0 } else { tolerated_seconds(&cached.object)? };
     let due = since.checked_add(SignedDuration::from_secs(seconds)).ok()?;
@@ -145,6 +147,7 @@ fn evict(
         () => {
             removal::remove(cx, key, &taints::disrupted(cx, cached), &mut step);
             step.read(self::key(&pod.node));
+
             let text = match Health::of(&node.object) {
                 Health::Stale => format!("Node {} is unfit: replacing the pod", pod.node),
                 _ => format!("The agent of node {} is unreachable: replacing the pod", pod.node),
@@ -152,6 +155,7 @@ fn evict(
             step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
         }
     }
+
     Some(step)
 }
 
@@ -163,6 +167,7 @@ fn too_many_agents_down(cache: &Cache) -> bool {
         total += 1;
         agent_down += usize::from(matches!(Health::of(&cached.object), Health::AgentDown | Health::Stale));
     }
+
     agent_down > (total / 3).max(2)
 }
 
@@ -187,6 +192,7 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
         let cleared = if is_evicting { Vec::new() } else { unfit::clear(cx, name) };
         return evictions.into_iter().chain(cleared).collect();
     }
+
     // A stale node's pods are as unmanaged as those of a node without an agent.
     let agent_down = node.filter(|_| matches!(health, Health::AgentDown | Health::Stale));
     let is_paused = agent_down.is_some() && (cx.eviction_paused || too_many_agents_down(cx.cache));
@@ -198,15 +204,18 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
             }
             return Some(step);
         }
+
         let owner = pod.controller.as_ref().and_then(|uid| cx.cache.by_uid(uid));
         let is_replaced = owner.is_some_and(|(_, owner)| {
             matches!(owner.kind.id(), ReplicaSet::ID | ReplicationController::ID | StatefulSet::ID | Job::ID)
         });
         let is_rescheduled = containers::is(&cached.object, containers::RESCHEDULE);
         let decision = failover::decide(cx, cached, pod, pod.deleting);
+
         if health == Health::Stale {
             unfit::explain(cx, pod_ref, decision, &mut step);
         }
+
         match (decision, agent_down) {
             (Decision::Abandon, _) if is_replaced && !pod.deleting => {}
             (Decision::Abandon, _) if pod.deleting => removal::remove(cx, key, cached, &mut step),
@@ -218,10 +227,12 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
                     mark_unready(cx, pod_ref, message, &mut step);
                     return Some(step);
                 }
+
                 step.read_namespace(namespace);
                 let text = format!("Node {name} is unreachable: starting the container on another node");
                 step.warn((cached.kind, &cached.object), "TaintManagerEviction", text);
                 step.read(self::key(name));
+
                 let moved = anonymous::with_new_claims(cx, rescheduled(cx, &cached.object), &mut step);
                 step.put_changed(key, cached, moved);
             }
@@ -241,12 +252,15 @@ pub fn reconcile(cx: &Context<'_>, name: &str, may_evict: EvictionCheck) -> Vec<
                     Decision::Stay(reason) => reason,
                     Decision::Abandon => Reason::Other,
                 };
+
                 let reason = if is_replaced || is_rescheduled { reason } else { Reason::Other };
                 mark_unready(cx, pod_ref, reason.explain(name), &mut step);
             }
         }
+
         Some(step)
     });
+
     steps.collect()
 }
 
@@ -257,14 +271,17 @@ pub fn mark_unready(cx: &Context<'_>, (key, cached, pod): PodRef<'_>, message: S
         let condition = Condition { name, status: False, reason: "NodeLost", message: &message };
         conditions::set(&mut updated, &condition, &cx.time());
     }
+
     // A removed node's address block is reassigned, and NetworkPolicies would mistake another pod for this one.
     if cx.view.get(format!("{MEMBERS}{}", pod.node).as_bytes()).is_none() {
         Pod::edit(&mut updated).status().pod_ip().remove();
         Pod::edit(&mut updated).status().pod_ips().remove();
     }
+
     if updated == cached.object {
         return;
     }
+
     step.read(self::key(&pod.node));
     step.put(key.clone(), cached.kind, updated);
     step.warn((cached.kind, &cached.object), "NodeNotReady", message);
@@ -278,5 +295,6 @@ fn rescheduled(cx: &Context<'_>, pod: &Object) -> Object {
     edit.metadata().creation_timestamp().set(&cx.time());
     edit.status().set_json(json!({"phase": "Pending"}));
     edit.spec().node_name().remove();
+
     new
 }

@@ -23,6 +23,7 @@ pub fn record(step: &mut Step, cache: &Cache, now: Timestamp) {
             }
             Some(old) => system::record(kind, old, new, now),
         });
+
         match write.object {
             Some((kind, new)) if is_outdated => {
                 step.write_size -= write.size;

@@ -91,6 +91,7 @@ impl PodInfo {
             PodPhase::Failed => PodPhase::Failed,
             _ => PodPhase::Pending,
         };
+
         let mut info = PodInfo {
             node: spec.node_name().to_string(),
             phase,
@@ -108,12 +109,15 @@ impl PodInfo {
             priority: spec.priority(),
             nominated_node: String::new(),
         };
+
         info.depends_on_pods =
             info.affinity_rules.is_some() || !spec.topology_spread_constraints().is_empty();
+
         if info.awaits_scheduling(spec) {
             info.nominated_node = Pod::of(pod).status().nominated_node_name().to_string();
             info.scheduling_class = Some(info.scheduling_class(pod));
         }
+
         info
     }
 
@@ -134,6 +138,7 @@ impl PodInfo {
         let parts = json!([rules, self.host_ports, self.extended, claims, network]);
         let is_container = api::containers::is(pod, api::containers::CONTAINER);
         let priority = (self.priority, spec.priority_class_name(), spec.preemption_policy(), is_container);
+
         format!("{} {:?} {parts} {priority:?} {}", self.group, self.requests, self.nominated_node)
     }
 
@@ -184,13 +189,16 @@ fn affinity_rules(pod: &Object) -> Option<String> {
     if !affinity.pod_affinity().exists() && !affinity.pod_anti_affinity().exists() {
         return None;
     }
+
     let mut reduced = Object::default();
     reduced.edit_meta().namespace().set(pod.namespace());
     Pod::edit(&mut reduced).spec().affinity().pod_affinity().set(affinity.pod_affinity());
     Pod::edit(&mut reduced).spec().affinity().pod_anti_affinity().set(affinity.pod_anti_affinity());
+
     if reduced.0.to_string().contains("atchLabelKeys") {
         reduced.edit_meta().labels().set(pod.meta().labels());
     }
+
     Some(reduced.0.to_string())
 }
 
@@ -233,6 +241,7 @@ fn requests(spec: PodSpec<'_>) -> Requests {
             peak = peak.max_with(&with_sidecars);
         }
     }
+
     let all = spec.containers().map(container_requests);
     all.fold(sidecars, |sum, next| sum.plus(&next)).max_with(&peak)
 }

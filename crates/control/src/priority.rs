@@ -42,6 +42,7 @@ pub fn admit(cx: &Context<'_>, pod: &mut Object) {
     if cx.version < features::HEALING {
         return;
     }
+
     match class_of(cx.cache, pod) {
         None if !Pod::of(pod).spec().priority_class_name().is_empty() => {
             Pod::edit(pod).spec().priority().remove();
@@ -60,6 +61,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         priority::resolve(&mut object, Some(class));
         step.put(key.clone(), pod.kind, object);
     }
+
     step
 }
 

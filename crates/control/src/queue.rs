@@ -101,11 +101,13 @@ impl WorkQueue {
                 self.deferred.push_back(work);
             }
         }
+
         let may_run = match self.throttle {
             Throttle::Idle => !is_throttled,
             Throttle::InProgress { .. } => false,
             Throttle::Pause { until } => !is_throttled && now >= until,
         };
+
         if may_run { self.deferred.pop_front().map(|work| (work, true)) } else { None }
     }
 
@@ -173,6 +175,7 @@ pub fn on_change(
     for version in versions_of(before, after) {
         on_version(cache, key, version, queue);
     }
+
     match cached.kind.id() {
         Pod::ID => {
             queue.extend(
@@ -184,6 +187,7 @@ pub fn on_change(
             queue.extend(api_services().into_iter().chain([Work::Schedule]));
             queue.extend(cache.of_kind(DaemonSet::KIND).map(|(key, _)| Work::DaemonSet(key.clone())));
             on_node(cache, cached.object.name(), queue);
+
             // A pod that was pinned to an unreachable node may now fit this one.
             if before.map(|node| node.object.labels()) != after.map(|node| node.object.labels()) {
                 on_unreachable_nodes(cache, queue);
@@ -222,13 +226,16 @@ pub fn on_change(
         }
         _ => {}
     }
+
     if after.is_none() && matches!(cached.kind.id(), Pod::ID | PersistentVolumeClaim::ID) {
         on_name_freed(cache, &cached.object, queue);
     }
+
     if after.is_none_or(|cached| cached.object.is_deleting()) || before.is_none() {
         let dependents = cache.dependents(cached.object.uid());
         queue.extend(dependents.map(|(key, _)| Work::Collect(key.clone())));
     }
+
     queue_terminating_namespace(cache, &cached.object, queue);
 }
 
@@ -246,6 +253,7 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
     {
         queue.insert(Work::Collect(key.clone()));
     }
+
     for owner in owner_uids(object) {
         if let Some((owner, cached)) = cache.by_uid(&owner) {
             queue.extend(controller(owner, cached));
@@ -254,13 +262,16 @@ fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Queue
             }
         }
     }
+
     queue.extend(controller(key, cached));
     volumes::on_version(cache, key, cached, queue);
+
     if matches!(cached.kind.id(), Node::ID | AddressPool::ID | IngressClass::ID)
         || api::ingress::is_service(object)
     {
         queue.insert(Work::Ingresses);
     }
+
     match cached.kind.id() {
         Node::ID | AddressPool::ID => {
             queue.insert(Work::Balancers);
@@ -348,6 +359,7 @@ fn on_pod_change(cache: &Cache, before: Option<&Cached>, after: Option<&Cached>,
     let scheduling_class = |pod: &Option<PodInfo>| pod.as_ref().and_then(|pod| pod.scheduling_class.clone());
     let needs_scheduling = new.as_ref().is_some_and(|pod| pod.scheduling_class.is_some())
         && scheduling_class(&new) != scheduling_class(&old);
+
     let occupies_node = |pod: &PodInfo| !pod.node.is_empty() && !pod.is_terminated();
     let freed = old.as_ref().is_some_and(occupies_node) && !new.as_ref().is_some_and(occupies_node);
     let labels = |version: Option<&Cached>| version.and_then(|cached| cached.object.labels().cloned());
@@ -355,17 +367,21 @@ fn on_pod_change(cache: &Cache, before: Option<&Cached>, after: Option<&Cached>,
         |pod: &Option<PodInfo>| pod.as_ref().filter(|pod| occupies_node(pod)).map(|pod| pod.node.clone());
     let changed = cache.has_dependent_pods()
         && (occupied_node(&old) != occupied_node(&new) || labels(before) != labels(after));
+
     // A nomination holds capacity, and a new priority can make a pod a victim.
     let released = old.as_ref().is_some_and(|old| {
         (!old.nominated_node.is_empty() && scheduling_class(&new).is_none())
             || new.as_ref().is_some_and(|new| new.priority != old.priority)
     });
+
     if needs_scheduling || changed || ((freed || released) && cache.has_unscheduled()) {
         queue.insert(Work::Schedule);
     }
+
     let node = new.map(|pod| pod.node).filter(|node| !node.is_empty());
     queue.extend(node.filter(|node| nodes::needs_pod_checks(cache, node)).map(Work::Node));
     queue_selecting_objects(cache, before, after, queue);
+
     for pod in versions_of(before, after) {
         queue_top_owner(cache, pod, queue);
     }
@@ -401,6 +417,7 @@ fn queue_selecting_objects(
             queue.insert(Work::DisruptionBudget(key.clone()));
         }
     }
+
     let services = versions_of(before, after).flat_map(|pod| cache.services_selecting(&pod.object));
     queue.extend(services.cloned().map(Work::Endpoints));
 }

@@ -59,6 +59,7 @@ pub fn charge(
     if let Some(missing) = pods.find_map(|pod| quota::unspecified(quota, pod)) {
         return Err(format!("failed quota: {}: must specify {missing}", quota.name()));
     }
+
     let mut charged = None;
     let mut exceeded = Vec::new();
     for (name, most) in hard(quota) {
@@ -67,6 +68,7 @@ pub fn charge(
                 .filter(|object| in_scope(kind, object))
                 .map_or(0, |object| meter.usage(name, kind, object).0)
         };
+
         let demands = writes
             .iter()
             .map(|write| usage(write.kind, write.new).saturating_sub(usage(write.kind, write.old)));
@@ -74,25 +76,31 @@ pub fn charge(
         if demand <= 0 {
             continue;
         }
+
         let plus_demand = |used: Quantity| Quantity(used.0.saturating_add(demand));
         let recorded = ResourceQuota::of(quota).status().used().quantity(name);
+
         let used =
             recorded.filter(|used| plus_demand(*used) <= most).unwrap_or_else(|| recount(name, recorded));
         if plus_demand(used) > most {
             exceeded.push((name, [Quantity(demand), used, most]));
         }
+
         // The value has to change: writing the same bytes would not make a concurrent write conflict.
         let total = plus_demand(used.max(recorded.unwrap_or_default()));
         let charged = charged.get_or_insert_with(|| quota.clone());
         ResourceQuota::edit(charged).status().used().key(name).set_json(quota::format(name, total));
     }
+
     if exceeded.is_empty() {
         return Ok(charged);
     }
+
     let [requested, used, limited] = [0, 1, 2].map(|column| {
         let items = exceeded.iter().map(|(name, all)| format!("{name}={}", quota::format(name, all[column])));
         items.collect::<Vec<_>>().join(",")
     });
+
     Err(format!("exceeded quota: {}, requested: {requested}, used: {used}, limited: {limited}", quota.name()))
 }
 
@@ -119,6 +127,7 @@ impl<'a> Census<'a> {
             let count = view.prefix(prefix.as_bytes(), None).count();
             return Quantity(if quota::is_unscoped(quota) { count as i128 * 1000 } else { 0 });
         };
+
         let objects = self.objects.entry(kind.plural).or_insert_with(|| match self.simulated {
             Some(cache) => cache
                 .in_namespace(kind, self.namespace)
@@ -126,6 +135,7 @@ impl<'a> Census<'a> {
                 .collect(),
             None => view.prefix(prefix.as_bytes(), None).filter_map(decode).map(Cow::Owned).collect(),
         });
+
         let in_scope = objects.iter().filter(|object| quota::is_in_scope(quota, kind, object));
         Quantity(in_scope.map(|object| self.meter.usage(name, kind, object).0).fold(0, i128::saturating_add))
     }
@@ -144,6 +154,7 @@ pub(crate) fn affected_by(cache: &Cache, change: &Change) -> Option<String> {
     let mut quotas =
         cache.in_namespace(ResourceQuota::KIND, namespace).map(|(_, cached)| &cached.object).peekable();
     quotas.peek()?;
+
     let is_of = |kind: &Kind| key.starts_with(&keys::prefix(kind, None));
     let is_affected = match (&change.before, &change.after) {
         _ if is_of(ResourceQuota::KIND) => true,
@@ -162,6 +173,7 @@ pub(crate) fn affected_by(cache: &Cache, change: &Change) -> Option<String> {
             .filter_map(|(name, _)| quota::resource_of(name))
             .any(|(group, plural)| key.starts_with(&keys::prefix_of_resource(group, plural, namespace))),
     };
+
     is_affected.then(|| namespace.into())
 }
 
@@ -170,14 +182,17 @@ pub(crate) fn reconcile(cx: &Context<'_>, namespace: &str) -> Vec<Step> {
     if cx.version < features::EXTENSIONS {
         return Vec::new();
     }
+
     let meter = meter(cx.view, cx.now.wall);
     let simulated = cx.is_simulation.then_some(cx.cache);
     let mut census = Census { simulated, ..Census::new(cx.view, &meter, namespace) };
+
     // A planned charge is for objects that the store does not have yet. The count is repeated once it has.
     let is_stored = |key: &ObjectKey, quota: &Object| {
         cx.is_simulation || cx.view.get(key.as_str().as_bytes()).and_then(decode).as_ref() == Some(quota)
     };
     let quotas = cx.cache.in_namespace(ResourceQuota::KIND, namespace);
+
     let steps = quotas.filter(|(key, cached)| is_stored(key, &cached.object)).map(|(key, cached)| {
         let quota = &cached.object;
         let mut updated = cached.object.clone();
@@ -186,12 +201,15 @@ pub(crate) fn reconcile(cx: &Context<'_>, namespace: &str) -> Vec<Step> {
         let mut status = edit.status();
         status.hard().set_or_omit(ResourceQuota::of(quota).spec().hard());
         status.used().remove();
+
         for (name, _) in hard(quota).filter(|(name, _)| quota::resource_of(name).is_some()) {
             status.used().key(name).set_json(quota::format(name, census.usage(quota, name)));
         }
+
         step.wake = census.next_release();
         step.put_changed(key, cached, updated);
         step
     });
+
     steps.collect()
 }

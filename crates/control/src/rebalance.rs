@@ -91,7 +91,9 @@ impl Rebalancer {
         if cx.version < features::HEALING {
             return step;
         }
+
         self.settling.update(cx);
+
         let next = match (Move::in_progress(cx), self.watched.take()) {
             (Some(current), _) => self.advance(cx, &current, &mut step),
             (None, Some(watched)) => {
@@ -101,9 +103,11 @@ impl Rebalancer {
             (None, None) if cx.now.millis < self.not_before => Some(self.not_before),
             (None, None) => self.start(cx, &mut step),
         };
+
         let delay =
             next.map(|at| SignedDuration::from_millis(at.saturating_sub(cx.now.millis).cast_signed()));
         step.wake = delay.and_then(|delay| cx.now.wall.checked_add(delay).ok());
+
         step
     }
 
@@ -116,6 +120,7 @@ impl Rebalancer {
             Progress::Finished => drop(self.attempts.remove(set)),
             Progress::Failed => drop(self.attempts.insert(set.into(), MAX_ATTEMPTS)),
         }
+
         self.pause(cx, MOVE_INTERVAL_MS)
     }
 
@@ -141,10 +146,12 @@ impl Rebalancer {
         if !receivers.is_empty() && !cx.eviction_paused {
             let (movable, skipped) = self.survey(cx, Purpose::Balance);
             let balance = Balance::read(cx, &receivers);
+
             let mut options = Goal::ALL.iter().flat_map(|goal| movable.iter().map(move |set| (*goal, *set)));
             if let Some(choice) = options.find_map(|(goal, set)| balance.choose(cx, set, goal)) {
                 return self.begin(cx, &choice, step);
             }
+
             is_deferred |=
                 skipped.iter().any(|skip| skip.reason.is_temporary() && balance.is_uneven(cx, skip.set));
         }
@@ -252,12 +259,15 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
             eligibility::survey(&cx, Purpose::Balance).0.into_iter().map(eligibility::key_of).collect();
         (sets, Balance::read(&cx, &all_targets(&cx)))
     };
+
     for (goal, set) in Goal::ALL.iter().flat_map(|goal| sets.iter().map(move |set| (*goal, set))) {
         loop {
             let cx = control.context(view, now);
             let Some(choice) = cx.cached(set).and_then(|set| balance.choose(&cx, set, goal)) else { break };
+
             let (key, cached, pod) = choice.pod;
             balance.record(pod, &choice.target);
+
             let key = key.clone();
             let mut moved = cached.object.clone();
             let revision = cached.revision;
@@ -266,6 +276,7 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
             control.cache.put(key, Pod::KIND, moved, revision);
         }
     }
+
     let cx = control.context(view, now);
     let (_, skipped) = eligibility::survey(&cx, Purpose::Balance);
     let uneven = skipped.iter().filter(|skip| balance.is_uneven(&cx, skip.set));
@@ -275,6 +286,7 @@ pub fn plan(view: &View, now: Now, network: ClusterNetwork) -> RebalancePlan {
     let mut listed: BTreeSet<(String, String)> =
         plan.moves.iter().map(|one| (one.namespace.clone(), one.deployment.clone())).collect();
     plan.skipped.retain(|skip| listed.insert((skip.namespace.clone(), skip.deployment.clone())));
+
     plan
 }
 

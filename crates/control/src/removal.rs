@@ -28,6 +28,7 @@ pub fn remove(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: &mut Ste
     } else {
         return;
     }
+
     // If the node has returned in the meantime, the transaction fails.
     step.reads.extend(cached.pod.as_ref().filter(|_| is_lost).map(|pod| nodes::key(&pod.node)));
 }
@@ -43,11 +44,13 @@ pub fn finish(key: &ObjectKey, cached: &Cached, step: &mut Step) {
     if cached.kind != Service::KIND {
         return;
     }
+
     let spec = Service::of(&cached.object).spec();
     let address = spec.cluster_ip();
     if !address.is_empty() && address != "None" {
         step.raw_deletes.push(format!("{CLUSTER_IP_PREFIX}{address}"));
     }
+
     let ports = spec.ports().map(ServicePort::node_port);
     step.raw_deletes.extend(ports.filter(|port| *port > 0).map(|port| format!("{NODE_PORT_PREFIX}{port}")));
 }
@@ -57,14 +60,17 @@ fn terminating(cached: &Cached, grace: i64, now: Timestamp) -> Object {
     if cached.kind.counts_generation {
         object.edit_meta().generation().set(cached.object.generation() + 1);
     }
+
     let deadline = now.checked_add(SignedDuration::from_secs(grace)).unwrap_or(Timestamp::MAX);
     object.edit_meta().deletion_timestamp().set(&rfc3339(deadline));
     object.edit_meta().deletion_grace_period_seconds().set(grace);
+
     if cached.kind == Namespace::KIND {
         Namespace::edit(&mut object).status().phase().set(NamespacePhase::Terminating);
     } else if cached.kind == CustomResourceDefinition::KIND {
         api::definitions::mark_terminating(&mut object, &rfc3339(now));
     }
+
     object
 }
 
@@ -72,6 +78,7 @@ fn terminating(cached: &Cached, grace: i64, now: Timestamp) -> Object {
 fn grace_seconds(cx: &Context<'_>, cached: &Cached) -> i64 {
     let object = &cached.object;
     let Some(pod) = &cached.pod else { return 0 };
+
     let grace = Pod::of(object).spec().termination_grace_period_seconds().unwrap_or(30).max(0);
     if pod.node.is_empty() {
         0

@@ -56,6 +56,7 @@ pub(crate) fn permits_eviction(cx: &Context<'_>, pod: PodRef<'_>, step: &mut Ste
         let message =
             format!("The pod is not evicted, because its replacement cannot be created: {obstacle}");
         step.warn((pod.1.kind, &pod.1.object), "EvictionBlocked", message.clone());
+
         // The step writes nothing, so the event is reported like that of any refusal.
         step.admission.event = step.events.pop();
         step.admission.refusal = Some(message);

@@ -52,16 +52,19 @@ pub fn count_pods(cx: &Context<'_>, uid: &str, min_ready_seconds: i64) -> PodCou
             counts.ready += count.ready;
         }
     }
+
     if min_ready_seconds == 0 {
         counts.available = counts.ready;
         return counts;
     }
+
     for (_, _, pod) in cx.cache.pods_of(uid).filter(|(_, _, pod)| is_serving(cx, pod)) {
         match pod.available_from(min_ready_seconds, cx.now.wall) {
             Some(at) if at > cx.now.wall => counts.next = Some(counts.next.map_or(at, |next| next.min(at))),
             _ => counts.available += 1,
         }
     }
+
     counts
 }
 
@@ -101,6 +104,7 @@ pub fn set_replica_failure(
         None if step.admission.is_waiting => return,
         None => return conditions::remove(updated, REPLICA_FAILURE),
     };
+
     let status = True;
     let reason = "FailedCreate";
     let condition = Condition { name: REPLICA_FAILURE, status, reason, message };
@@ -113,24 +117,30 @@ pub fn set_replica_failure(
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(set) = cx.cached(key) else { return step };
+
     // A set that is about to be garbage-collected creates no more pods.
     let is_live = !set.object.is_deleting() && !garbage::is_collectable(cx, &set.object);
     let created = if is_live { manage_replicas(cx, set, &mut step) } else { 0 };
+
     let counts = counts_after(cx, set, &step, created);
     if let Some(at) = counts.next {
         step.wake_at(at);
     }
+
     let mut updated = set.object.clone();
     write_status(&mut updated, counts);
+
     let is_below_desired = is_live && counts.active < Workload::of(&set.object).spec().replicas();
     let is_at_limit = created >= unscheduled_allowance(cx, set.object.uid());
     let failure = is_below_desired
         .then(|| template_rejection(cx, set).or_else(|| is_at_limit.then(unscheduled_limit_message)));
     set_replica_failure(cx, set, &mut updated, failure.flatten().as_deref(), &mut step);
+
     // A step that creates or deletes pods must write or compare the set, even if its status is unchanged.
     if updated == set.object && !step.writes.is_empty() {
         step.read(key.clone());
     }
+
     step.put_changed(key, set, updated);
     step
 }
@@ -148,6 +158,7 @@ fn manage_replicas(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
         if !step.has_capacity() {
             break;
         }
+
         if missing < 0 || !lost_pods::may_return(cx, info) {
             nodes::abandon(cx, pod, step);
             missing += i64::from(info.is_active());
@@ -222,6 +233,7 @@ fn adopt(cx: &Context<'_>, set: &Cached, step: &mut Step) -> i64 {
             adopted += 1;
         }
     }
+
     adopted
 }
 
@@ -256,10 +268,12 @@ fn delete_surplus(cx: &Context<'_>, set: &Cached, surplus: usize, step: &mut Ste
     let per_node: BTreeMap<&str, i64> =
         cx.cache.counts(set.object.uid()).map(|(node, count)| (node, count.active)).collect();
     active.sort_by_cached_key(|(key, cached, pod)| deletion_rank(cx, set, (key, cached, pod), &per_node));
+
     for (key, cached, _) in active.into_iter().take(surplus) {
         if !step.has_capacity() {
             return;
         }
+
         removal::remove(cx, key, cached, step);
         step.record_pod((set.kind, &set.object), "SuccessfulDelete", "Deleted", &cached.object);
     }
@@ -312,6 +326,7 @@ fn counts_after(cx: &Context<'_>, set: &Cached, step: &Step, created: i64) -> Po
     let min_ready_seconds = ReplicaSet::of(&set.object).spec().min_ready_seconds();
     let mut counts = count_pods(cx, set.object.uid(), min_ready_seconds);
     counts.active += created;
+
     for (key, write) in &step.writes {
         let Some(pod) = cx.cached(key).and_then(|cached| cached.pod.as_ref()) else { continue };
         let is_controlled = pod.controller.as_ref().is_some_and(|uid| uid.as_str() == set.object.uid());
@@ -319,12 +334,14 @@ fn counts_after(cx: &Context<'_>, set: &Cached, step: &Step, created: i64) -> Po
         if !is_controlled || !pod.is_active() || !is_removed {
             continue;
         }
+
         counts.active -= 1;
         if pod.is_ready() && !nodes::is_lost(cx.cache, &pod.node) {
             counts.ready -= 1;
             counts.available -= i64::from(is_available(cx, pod, min_ready_seconds));
         }
     }
+
     counts
 }
 

@@ -38,16 +38,19 @@ impl<'a> History<'a> {
     pub fn read(cx: &Context<'a>, owner: &'a Cached, status: &mut Object) -> History<'a> {
         let owned = cx.cache.controlled(owner.object.uid(), ControllerRevision::KIND);
         let owned = owned.map(|(key, cached)| (key, cached, cached.object.clone()));
+
         let all = cx.cache.in_namespace(ControllerRevision::KIND, owner.object.namespace());
         let orphans = all.filter(|(_, cached)| cached.object.controller_uid().is_none());
         let orphans = orphans.filter(|(_, cached)| queue::selects(owner, &cached.object));
         let orphans = orphans.map(|(key, cached)| (key, cached, template::adopted(&cached.object, owner)));
         let all = owned.chain(orphans).filter(|(_, cached, _)| !cached.object.is_deleting());
+
         let revisions =
             all.map(|(key, cached, object)| Revision { key: key.clone(), cached: Some(cached), object });
         let mut history = History { owner, revisions: revisions.collect(), current: 0 };
         history.revisions.sort_by_key(|revision| (number(&revision.object), revision.key.clone()));
         history.choose_current(cx, status);
+
         history
     }
 
@@ -66,8 +69,10 @@ impl<'a> History<'a> {
             self.revisions.push(new);
             self.revisions.len() - 1
         });
+
         let others = self.revisions.iter().enumerate().filter(|(index, _)| *index != self.current);
         let highest = others.map(|(_, revision)| number(&revision.object)).max().unwrap_or(0);
+
         // A revision that is rolled back to becomes the newest.
         let current = &mut self.revisions[self.current].object;
         if number(current) <= highest {
@@ -79,6 +84,7 @@ impl<'a> History<'a> {
         let owner = &self.owner.object;
         let prefix: String = owner.name().chars().take(MAX_PREFIX_LENGTH).collect();
         let template = Workload::of(owner).spec().template();
+
         let mut collisions = Workload::of(status).status().collision_count();
         let (key, name, hash) = loop {
             let hash = template::hash(template, collisions);
@@ -87,9 +93,11 @@ impl<'a> History<'a> {
             if cx.cached(&key).is_none() {
                 break (key, name, hash);
             }
+
             collisions += 1;
             Workload::edit(status).status().collision_count().set(collisions);
         };
+
         let mut object = Object(json!({"metadata": {"name": name}, "data": data, "revision": 0}));
         let mut metadata = object.edit_meta();
         metadata.labels().set(template.metadata().labels());
@@ -97,6 +105,7 @@ impl<'a> History<'a> {
         metadata.annotations().set_if_present(owner.meta().annotations());
         metadata.annotations().key(APPLIED).remove();
         metadata.owner_references().push(template::controller_reference(self.owner));
+
         let new = template::complete(cx, ControllerRevision::KIND, owner.namespace(), object);
         Revision { key, cached: None, object: new.object }
     }
@@ -136,6 +145,7 @@ impl<'a> History<'a> {
             |index: usize| index != self.current && !is_used(self.label_value(&self.revisions[index]));
         let old: Vec<usize> = (0..self.revisions.len()).filter(|index| is_old(*index)).collect();
         let pruned = &old[..old.len().saturating_sub(limit)];
+
         for (index, revision) in self.revisions.iter().enumerate() {
             match revision.cached {
                 Some(cached) if pruned.contains(&index) => removal::remove(cx, &revision.key, cached, step),

@@ -87,15 +87,19 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
         let first = pods.next()?;
         Some((priority::of(cx, first.1), size, first, pods))
     });
+
     let awaited = cx.cache.awaited_priority();
     let mut groups: Vec<_> = classes.filter(|group| Some(group.0) >= awaited).collect();
     if groups.is_empty() {
         return Vec::new();
     }
+
     // Within a priority, small groups are scheduled first.
     groups.sort_by_key(|(priority, size, ..)| (Reverse(*priority), *size));
+
     let mut pass = Pass::new(cx);
     pass.nominated_nodes = groups.iter().map(|(_, _, first, _)| first.2.nominated_node.as_str()).collect();
+
     for equals in groups.chunk_by_mut(|a, b| a.0 == b.0) {
         let classes = equals.iter_mut().map(|(_, _, first, rest)| (*first, rest));
         let (nominees, others): (Vec<_>, Vec<_>) =
@@ -103,20 +107,24 @@ pub fn run(cx: &Context<'_>) -> Vec<Step> {
         let nominees: Vec<_> =
             nominees.into_iter().flat_map(|(first, rest)| once(first).chain(rest)).collect();
         pass.place_nominees(&nominees);
+
         for (first, rest) in others {
             // The pods of the remaining classes are not even looked up.
             if pass.is_full() {
                 break;
             }
+
             for pods in pass.split_by_labels(once(first).chain(rest).collect()).iter() {
                 pass.place_group(pods);
             }
         }
     }
+
     let has_more = pass.unschedulable.len() >= MAX_UNSCHEDULABLE || !pass.preemptions.steps.is_empty();
     let later = cx.now.wall.checked_add(SignedDuration::from_secs(1)).ok().filter(|_| has_more);
     let wake = later.into_iter().chain(pass.wake).min();
     let rest = Step { requeue: pass.placed.len() >= MAX_PLACED, wake, ..Step::default() };
+
     pass.placed.into_iter().chain(pass.preemptions.steps).chain(pass.unschedulable).chain([rest]).collect()
 }
 
@@ -128,12 +136,14 @@ impl<'a> Group<'a> {
         let claims = Claims::read(pass, &first)?;
         let active = |(node, count): (&str, Count)| (node.to_string(), count.active);
         let mut spread: BTreeMap<String, i64> = pass.cx.cache.counts(&info.group).map(active).collect();
+
         // Pods of the same group may have been scheduled earlier in this pass.
         for (cached, index) in &pass.assumed {
             if cached.pod.as_ref().is_some_and(|pod| pod.group == info.group) {
                 *spread.entry(pass.nodes[*index].name.to_string()).or_default() += 1;
             }
         }
+
         let candidates = match pinned_node(pod) {
             None => 0..pass.nodes.len(),
             Some(name) => pass.by_name.get(name).map_or(0..0, |index| *index..index + 1),
@@ -142,13 +152,16 @@ impl<'a> Group<'a> {
         let is_plain = info.claims.is_empty()
             && !spec.node_selector().exists()
             && !spec.affinity().node_affinity().exists();
+
         let feasible = candidates.map(|index| (index, &pass.nodes[index])).filter_map(|(index, node)| {
             if is_plain && node.is_open() {
                 return Some((index, 0, 0));
             }
+
             let is_accepted = node.rejection_reason(pod).is_none() && claims.rejection_reason(node).is_none();
             is_accepted.then(|| (index, node.soft_taints(pod), node.preferred(pod)))
         });
+
         let feasible = feasible.collect();
         let pod_rules = PodRules::read(pass, pod, info);
         let network = addresses::network_of(pass.cx, pod);
@@ -190,9 +203,11 @@ impl<'a> Pass<'a> {
             nominated_nodes: BTreeSet::new(),
             wake: None,
         };
+
         for (text, nodes) in cx.cache.affinity_counts() {
             pass.placed_rules.insert(text, PlacedRules::new(text, nodes.clone()));
         }
+
         pass
     }
 
@@ -222,14 +237,17 @@ impl<'a> Pass<'a> {
         if pods.first().is_some_and(|(_, _, pod)| !pod.claims.is_empty()) {
             return pods.into_iter().map(|pod| vec![pod]).collect();
         }
+
         let depends_on_pods = pods.first().is_some_and(|(_, _, pod)| pod.depends_on_pods);
         if self.placed_rules.is_empty() && !depends_on_pods {
             return vec![pods];
         }
+
         let mut groups: BTreeMap<String, Vec<PodRef<'a>>> = BTreeMap::new();
         for pod in pods {
             groups.entry(json!(pod.1.object.labels()).to_string()).or_default().push(pod);
         }
+
         groups.into_values().collect()
     }
 
@@ -249,10 +267,12 @@ impl<'a> Pass<'a> {
                 );
             }
         };
+
         let mut rest = pods;
         loop {
             // A nomination can allow further placements, as under a spread constraint.
             rest = &rest[self.place(rest, &mut group)..];
+
             let Some(next) = rest.first().filter(|_| !self.is_full()) else { return };
             let may_preempt = self.may_preempt(&group);
             if !may_preempt || !self.preempt(*next, &mut group) {
@@ -262,6 +282,7 @@ impl<'a> Pass<'a> {
                 }
                 return self.mark_unschedulable(rest, &message);
             }
+
             rest = &rest[1..];
         }
     }
@@ -277,6 +298,7 @@ impl<'a> Pass<'a> {
             if position == 0 || !group.pod_rules.is_empty() {
                 ranking = Ranking::new(group.feasible.iter().map(|node| score(self, group, *node)).collect());
             }
+
             let Some(best) = ranking.best().filter(|_| !self.is_full()) else { return position };
             let index = group.feasible[best].0;
             let step = self.assign(pod.0, pod.1, index, &group.claims);
@@ -285,6 +307,7 @@ impl<'a> Pass<'a> {
             group.add(&self.nodes[index]);
             ranking.update_best(score(self, group, group.feasible[best]));
         }
+
         pods.len()
     }
 
@@ -292,6 +315,7 @@ impl<'a> Pass<'a> {
     fn assume(&mut self, (_, cached, pod): PodRef<'a>, index: usize) {
         self.loads[index].add(pod);
         self.assumed.push((cached, index));
+
         if let Some(text) = &pod.affinity_rules {
             let rules =
                 self.placed_rules.entry(text).or_insert_with(|| PlacedRules::new(text, BTreeMap::new()));
@@ -325,12 +349,14 @@ impl<'a> Pass<'a> {
         {
             return None;
         }
+
         // Pods without spread constraints are spread within their group, with less weight than anti-affinity.
         let doubled = 2 * spread.get(node.name).copied().unwrap_or(0) + 1;
         let spread_count =
             if pod_rules.has_soft_spread() { pod_rules.spread_count(node) } else { Some(doubled) };
         let resources = score::resources(node, load, pod);
         let tie_breaker = score::tie_breaker(&pod.group, node.name);
+
         Some(ScoreInputs {
             taints,
             preferred,
@@ -346,16 +372,20 @@ impl<'a> Pass<'a> {
         let mut placed = cached.object.clone();
         Pod::edit(&mut placed).spec().node_name().set(node.name);
         Pod::edit(&mut placed).status().nominated_node_name().remove();
+
         let condition = Condition { name: "PodScheduled", status: True, reason: "", message: "" };
         conditions::set(&mut placed, &condition, &self.cx.time());
+
         let mut step = Step::default();
         let text = format!("Successfully assigned {}/{} to {}", placed.namespace(), placed.name(), node.name);
         step.record_event((cached.kind, &cached.object), "Scheduled", text);
         step.read(node.key.clone());
         step.put(key.clone(), cached.kind, placed);
+
         for binding in claims.bind(self.cx, node, &mut step) {
             self.bindings.insert(binding.claim.0.clone(), Binding { is_provisioned: false, ..binding });
         }
+
         step
     }
 
@@ -369,6 +399,7 @@ impl<'a> Pass<'a> {
             let mut pending = cached.object.clone();
             Pod::edit(&mut pending).status().nominated_node_name().remove();
             conditions::set(&mut pending, &condition, &self.cx.time());
+
             let mut step = Step::default();
             step.warn((cached.kind, &cached.object), "FailedScheduling", message.into());
             step.put((*key).clone(), cached.kind, pending);
@@ -387,6 +418,7 @@ impl<'a> Pass<'a> {
         if self.nodes.is_empty() {
             return "no nodes available to schedule pods".into();
         }
+
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         let network = addresses::network_of(self.cx, &cached.object);
         for (index, (node, load)) in self.nodes.iter().zip(&self.loads).enumerate() {
@@ -399,13 +431,16 @@ impl<'a> Pass<'a> {
             if reasons.is_empty() && self.lacks_address(index, network.as_ref()) {
                 reasons.push(addresses::NO_FREE_ADDRESS.into());
             }
+
             for reason in reasons {
                 *counts.entry(reason).or_default() += 1;
             }
         }
+
         let mut parts: Vec<String> =
             counts.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
         parts.sort();
+
         let sentence = format!("0/{} nodes are available: {}.", self.nodes.len(), parts.join(", "));
         [vec![sentence], claims.hints(self, pending)].concat().join(" ")
     }

@@ -22,6 +22,7 @@ pub fn needs_address(service: &Object) -> bool {
     let status = Service::of(service).status();
     let is_externally_assigned =
         service.annotation(HOLDER).is_none() && !status.load_balancer().ingress().is_empty();
+
     spec.type_() == ServiceType::LoadBalancer
         && spec.load_balancer_class().is_none_or(str::is_empty)
         && !is_externally_assigned

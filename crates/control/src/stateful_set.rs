@@ -43,18 +43,22 @@ struct Reconciler<'a> {
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(set) = cx.cached(key) else { return step };
+
     if set.object.is_deleting() || garbage::is_collectable(cx, &set.object) {
         return step;
     }
+
     let mut object = set.object.clone();
     let reconciler = Reconciler::new(cx, set, &mut object);
     let failure = reconciler.advance(&mut step);
     reconciler.history.write(cx, |label| reconciler.uses(label), &mut step);
     reconciler.write_status(&mut object, &mut step);
     set_replica_failure(cx, set, &mut object, failure.as_deref(), &mut step);
+
     if object == set.object && !step.writes.is_empty() {
         step.read(key.clone());
     }
+
     step.put_changed(key, set, object);
     step
 }
@@ -139,19 +143,23 @@ impl<'a> Reconciler<'a> {
     fn advance(&self, step: &mut Step) -> Option<String> {
         self.abandon_lost_pods(step);
         self.adopt(step);
+
         // Abandoning or adopting pods changes the pod list, so the rest waits for the next step.
         if !step.writes.is_empty() {
             return None;
         }
+
         for (ordinal, (_, pod, info)) in &self.pods {
             if !step.has_capacity() {
                 return None;
             }
+
             claims::update_owners(self.cx, self.set, pod, self.is_desired(*ordinal), step);
             if info.phase == PodPhase::Pending && info.is_active() {
                 claims::create(self.cx, self.set, pod.object.name(), step);
             }
         }
+
         let mut failure = None;
         let mut allowance = unscheduled_allowance(self.cx, self.set.object.uid());
         for action in order::next(&self.slots(step), self.rules()) {
@@ -169,6 +177,7 @@ impl<'a> Reconciler<'a> {
                 },
             }
         }
+
         failure
     }
 
@@ -210,6 +219,7 @@ impl<'a> Reconciler<'a> {
         let mut ordinals: Vec<i64> = self.pods.keys().copied().chain(desired).collect();
         ordinals.sort_unstable();
         ordinals.dedup();
+
         let mut slot = |ordinal| {
             let pod = self.pods.get(&ordinal);
             let is_stale = is_rolling && pod.is_some_and(|pod| revision(pod.1) != self.target(ordinal));
@@ -225,6 +235,7 @@ impl<'a> Reconciler<'a> {
                     }),
             }
         };
+
         ordinals.into_iter().map(&mut slot).collect()
     }
 
@@ -268,16 +279,19 @@ impl<'a> Reconciler<'a> {
         let name = format!("{}-{ordinal}", self.set.object.name());
         let target = self.target(ordinal);
         let mut template = self.history.template(target)?;
+
         let mut edit = PodTemplateSpec::edit_json(&mut template);
         for (label, value) in
             [(revisions::LABEL, target), (POD_NAME_LABEL, &name), (POD_INDEX_LABEL, &ordinal.to_string())]
         {
             edit.metadata().labels().key(label).set(value);
         }
+
         edit.spec().hostname().set(&name);
         edit.spec()
             .subdomain()
             .set_if_present(Some(self.spec().service_name()).filter(|name| !name.is_empty()));
+
         let volumes = claims::volumes(self.set, &name, edit.view().spec());
         edit.spec().volumes().set_json(volumes);
         Some(template)
@@ -299,20 +313,24 @@ impl<'a> Reconciler<'a> {
                 "pod {name} exists and does not belong to this StatefulSet: delete or rename it"
             )));
         }
+
         let template = self.pod_template(ordinal).ok_or(None)?;
         if let Some(rejection) =
             pod_security::of_template(self.cx, namespace, PodTemplateSpec::new(&template))
         {
             return Err(Some(rejection));
         }
+
         if !self.cx.is_namespace_active(namespace) || !claims::create(self.cx, self.set, &name, step) {
             return Err(None);
         }
+
         let new = self.new_pod(PodTemplateSpec::new(&template), &name);
         let new = admission::admit(self.cx, self.set, new, step).ok_or(None)?;
         self.record_event("SuccessfulCreate", "create", &name, step);
         step.read_namespace(namespace);
         step.put(new.key, new.kind, new.object);
+
         Ok(())
     }
 
@@ -331,6 +349,7 @@ impl<'a> Reconciler<'a> {
         let before = self.stable_revision();
         let update = self.history.current();
         let is_rolling = self.spec().update_strategy().type_() != StrategyType::OnDelete;
+
         let has_all_replicas = pods.len() as i64 >= self.replicas();
         let is_new = |(state, revision): &(State, &str)| is_ready(*state) && *revision == update;
         if before.is_empty() || (is_rolling && has_all_replicas && pods.iter().all(is_new)) {
@@ -350,11 +369,13 @@ impl<'a> Reconciler<'a> {
         let with_revision =
             |label: &str| pods.iter().filter(|pod| pod.0 != State::Terminating && pod.1 == label).count();
         let collisions = Workload::of(object).status().collision_count();
+
         let mut edit = StatefulSet::edit(object);
         let mut status = edit.status();
         status.replicas().set(pods.len() as i64);
         status.ready_replicas().set_or_omit(count(&is_ready) as i64);
         status.available_replicas().set(count(&|state| state == State::Available) as i64);
+
         status.current_replicas().set_or_omit(with_revision(current) as i64);
         status.updated_replicas().set_or_omit(with_revision(update) as i64);
         status.current_revision().set(current);

@@ -36,9 +36,11 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
         Node::of(&node.object).spec().taints().filter(|taint| is_no_execute(*taint)).collect();
     let mut steps = Vec::new();
     let mut needs_time_added = false;
+
     if taints.is_empty() {
         return steps;
     }
+
     let pods = cx.cache.pods_on(node.object.name());
     for (pod_key, pod, _) in pods.filter(|(_, _, pod)| pod.is_active()) {
         let deadlines = taints.iter().filter_map(|taint| match toleration(&pod.object, *taint) {
@@ -52,6 +54,7 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
                 Some((since.checked_add(SignedDuration::from_secs(seconds)).ok()?, *taint))
             }
         });
+
         let Some((deadline, taint)) = deadlines.min_by_key(|(deadline, _)| *deadline) else { continue };
         let mut step = Step::default();
         if deadline > cx.now.wall {
@@ -59,6 +62,7 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
         } else {
             removal::remove(cx, pod_key, &disrupted(cx, pod), &mut step);
             step.read(key.clone());
+
             let name = taint.key();
             let text = format!(
                 "Node {} has the taint {name}, which the pod does not tolerate or no longer tolerates",
@@ -66,11 +70,14 @@ pub fn evict(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Vec<Step> {
             );
             step.warn((pod.kind, &pod.object), "TaintManagerEviction", text);
         }
+
         steps.push(step);
     }
+
     if needs_time_added {
         steps.push(set_time_added(cx, key, node));
     }
+
     steps
 }
 
@@ -81,6 +88,7 @@ fn set_time_added(cx: &Context<'_>, key: &ObjectKey, node: &Cached) -> Step {
             taint.time_added().set(&cx.time());
         }
     }
+
     let mut step = Step::default();
     step.put_changed(key, node, object);
     step

@@ -28,12 +28,14 @@ pub fn complete(cx: &Context<'_>, kind: &'static Kind, namespace: &str, mut obje
     edit.metadata().uid().set(&cx.random.uid());
     edit.metadata().creation_timestamp().set(&cx.time());
     edit.metadata().generation().set_if_present(kind.counts_generation.then_some(1));
+
     // A copy of a template, as in a ReplicaSet, keeps the spelling of its original.
     match kind.id() {
         _ if cx.version < features::EXTENSIONS => defaults::apply_legacy(kind.type_name, &mut object.0),
         Pod::ID | api::typed::Job::ID => api::canonical::apply(kind.type_name, &mut object.0),
         _ => defaults::apply(kind.type_name, &mut object.0),
     }
+
     NewObject { key: ObjectKey::new(kind, namespace, object.name()), kind, object }
 }
 
@@ -94,15 +96,18 @@ pub fn named_pod(
     metadata.generate_name().set(prefix);
     metadata.owner_references().push(controller_reference(owner));
     metadata.finalizers().set_if_present(template.metadata().finalizers());
+
     let mut new = complete(cx, Pod::KIND, owner.object.namespace(), object);
     if cx.version >= features::ACCESS_CONTROL {
         let name = service_accounts::requested_by(&new.object);
         let account = cx.cached(&ObjectKey::new(ServiceAccount::KIND, owner.object.namespace(), name));
         service_accounts::admit(&mut new.object, account.map(|cached| &cached.object), cx.random.next());
     }
+
     super::priority::admit(cx, &mut new.object);
     let status = first_status::of_pod(&new.object);
     Pod::edit(&mut new.object).status().set_json(status);
+
     new
 }
 

@@ -38,6 +38,7 @@ enum BindingState<'a> {
 pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(cached) = cx.cached(key) else { return ephemeral::create(cx, key) };
+
     if cached.object.is_deleting() {
         let is_used = cx.cache.pods_claiming(key).any(|(_, _, pod)| !pod.node.is_empty());
         if cached.object.finalizers().contains(&CLAIM_PROTECTION) && !is_used {
@@ -45,13 +46,16 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
         }
         return step;
     }
+
     let mut claim = cached.object.clone();
     let is_new = binding::add_finalizer(&mut claim, CLAIM_PROTECTION);
+
     if class::name_of(&claim).is_none()
         && let Some(name) = class::default(cx.cache)
     {
         PersistentVolumeClaim::edit(&mut claim).spec().storage_class_name().set(name);
     }
+
     match binding_state(cx, key, &claim) {
         BindingState::Bindable(planned) => {
             planned.write(&mut step);
@@ -77,6 +81,7 @@ pub fn reconcile_claim(cx: &Context<'_>, key: &ObjectKey) -> Step {
             }
         }
     }
+
     step.put_changed(key, cached, claim);
     step
 }
@@ -89,6 +94,7 @@ fn binding_state<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object) -> Bi
     if let Some(planned) = nfs::provision(cx, key, claim) {
         return BindingState::Bindable(Box::new(planned));
     }
+
     let class = Class::of(cx.cache, claim);
     let mut placed = cx.cache.pods_claiming(key).map(|(_, _, pod)| pod.node.as_str());
     let node = placed.find(|node| !node.is_empty());
@@ -96,14 +102,17 @@ fn binding_state<'a>(cx: &'a Context<'_>, key: &ObjectKey, claim: &Object) -> Bi
         let text = "waiting for first consumer to be created before binding";
         return BindingState::Pending(false, "WaitForFirstConsumer", text.into());
     }
+
     let mut candidates = matching::candidates(cx.cache, claim).into_iter();
     if let Some(volume) = candidates.find(|(_, volume)| placement::can_access(cx.cache, &volume.object, node))
     {
         return BindingState::Bindable(Box::new(binding::bind_existing(cx, (key, claim), volume)));
     }
+
     if let Some((warning, reason, message)) = class.provisioning_error(claim) {
         return BindingState::Pending(warning, reason, message);
     }
+
     match placement::choose(cx.cache, node) {
         Some(location) => {
             BindingState::Bindable(Box::new(binding::provision(cx, (key, claim), class, location)))
@@ -162,6 +171,7 @@ fn expanded(cx: &Context<'_>, claim: &Object, key: ObjectKey, volume: &Cached, s
             .set_if_present(requests.get("storage"));
         step.put(key, volume.kind, expanded.clone());
     }
+
     expanded
 }
 
@@ -169,6 +179,7 @@ fn expanded(cx: &Context<'_>, claim: &Object, key: ObjectKey, volume: &Cached, s
 pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(cached) = cx.cached(key) else { return step };
+
     let mut volume = cached.object.clone();
     let spec = PersistentVolume::of(&cached.object).spec();
     let claim =
@@ -178,13 +189,17 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
         uid if cx.cached(&claim).is_some_and(|claim| claim.object.uid() == uid) => VolumePhase::Bound,
         _ => VolumePhase::Released,
     };
+
     // The claim's deletion may still be only planned. Comparing it keeps the volume unless that deletion is applied.
     step.read(claim);
     binding::set_phase(&mut volume, phase, &cx.time());
+
     let is_provisioned = directory::provisioned_path(&volume).is_some();
     let has_delete_policy = spec.persistent_volume_reclaim_policy() == ReclaimPolicy::Delete;
+
     if !volume.is_deleting() {
         binding::add_finalizer(&mut volume, VOLUME_PROTECTION);
+
         if phase == VolumePhase::Released
             && has_delete_policy
             && (is_provisioned || nfs::is_provisioned(&volume))
@@ -193,12 +208,15 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
         } else {
             step.put_changed(key, cached, volume);
         }
+
         return step;
     }
+
     if phase == VolumePhase::Bound {
         step.put_changed(key, cached, volume);
         return step;
     }
+
     // The directories of a node that was removed from the cluster can no longer be deleted.
     let is_node_member = directory::volume_node(&volume)
         .is_some_and(|name| view.get(format!("{MEMBERS}{name}").as_bytes()).is_some());
@@ -206,10 +224,12 @@ pub fn reconcile_volume(cx: &Context<'_>, view: &View, key: &ObjectKey) -> Step 
         name != VOLUME_PROTECTION
             && (name != DIRECTORY_FINALIZER || (is_provisioned && has_delete_policy && is_node_member))
     });
+
     if volume.finalizers().is_empty() {
         removal::finish(key, cached, &mut step);
     } else {
         step.put_changed(key, cached, volume);
     }
+
     step
 }

@@ -23,6 +23,7 @@ impl Columns {
         let name =
             json!({"name": "Name", "type": "string", "format": "name", "description": "Name", "priority": 0});
         let mut columns = Columns { definitions: vec![name], paths: Vec::new() };
+
         for column in declared.map_or(&age[..], Vec::as_slice) {
             let text = |field: &str| column[field].as_str().filter(|text| !text.is_empty());
             let path = text("jsonPath").unwrap_or("");
@@ -30,11 +31,13 @@ impl Columns {
                 "name": column["name"], "type": column["type"], "format": text("format").unwrap_or(""),
                 "description": text("description").unwrap_or(path), "priority": column["priority"].as_i64().unwrap_or(0),
             }));
+
             let costly =
                 path.matches('?').count() + path.matches('(').count() / 2 + 3 * path.matches("..").count();
             let query = api::jsonpath::query(path).filter(|_| costly <= MAX_COSTLY_STEPS);
             columns.paths.push(query.and_then(|query| JsonPath::parse(&query).ok()));
         }
+
         columns
     }
 
@@ -56,6 +59,7 @@ impl Columns {
                 _ => Value::Null,
             }
         });
+
         std::iter::once(json!(object.name())).chain(declared).collect()
     }
 }

@@ -21,8 +21,10 @@ pub fn check(expressions: &[(String, String)]) -> Vec<Cause> {
             }
             why => format!("compilation failed: {why}"),
         };
+
         Some(Cause::invalid(field, &source.as_str().into(), &why))
     };
+
     on_large_stack(|| expressions.iter().filter_map(check).collect())
 }
 
@@ -40,12 +42,15 @@ pub fn hold(expressions: &[String], request: &Value) -> Result<bool, String> {
                 Err(Error::Failed(why)) => outcome = Err(format!("{source}: {why}")),
                 Err(Error::TooExpensive) => outcome = Err(format!("{source}: the cost limit is exceeded")),
             }
+
             if outcome == Ok(false) {
                 break;
             }
         }
+
         Vec::new()
     });
+
     failures.into_iter().next().map_or(outcome, |failure| Err(failure.message))
 }
 
@@ -60,6 +65,7 @@ mod tests {
         let request = json!({"name": "a", "object": {"spec": {"replicas": 2}}});
         let hold = |all: &[&str]| hold(&all.iter().map(|one| one.to_string()).collect::<Vec<_>>(), &request);
         assert_eq!(hold(&["object.spec.replicas > 1", "oldObject == null && request.name == 'a'"]), Ok(true));
+
         assert_eq!(hold(&["object.absent == 1", "false"]), Ok(false));
         assert_eq!(
             hold(&["'replicas' in object.spec && object.spec.exists(key, object.spec[key] == 2)"]),
@@ -78,6 +84,7 @@ mod tests {
                 .unwrap()
                 .contains("not supported")
         );
+
         assert!(["1 + 1", "self.a", "object.f()", "("].into_iter().all(|source| message(source).is_some()));
     }
 }

@@ -21,6 +21,7 @@ pub fn accept(mut review: Value, uid: &str, wanted: &str, objects: &mut [&mut Ob
     if response["result"]["status"] != "Success" {
         return Err(response["result"]["message"].as_str().unwrap_or("it did not report success").into());
     }
+
     let converted = match response["convertedObjects"].take() {
         Value::Array(items) if items.len() == objects.len() => items,
         _ => return Err(format!("it did not return {} objects", objects.len())),
@@ -33,6 +34,7 @@ pub fn accept(mut review: Value, uid: &str, wanted: &str, objects: &mut [&mut Ob
         if new.api_version() != wanted || identity(&new) != identity(object) {
             return Err(format!("it did not return {} \"{}\" in {wanted}", object.kind(), object.name()));
         }
+
         let mut changed = std::mem::replace(new.metadata_mut(), std::mem::take(object.metadata_mut()));
         for field in ["labels", "annotations"] {
             match changed.remove(field) {
@@ -43,8 +45,10 @@ pub fn accept(mut review: Value, uid: &str, wanted: &str, objects: &mut [&mut Ob
                 Some(_) => return Err(format!("it returned invalid {field}")),
             };
         }
+
         **object = new;
     }
+
     Ok(())
 }
 
@@ -63,10 +67,12 @@ mod tests {
             let mut object = stored.clone();
             accept(review, "u", "a.test/v2", &mut [&mut object]).map(|()| object.0)
         };
+
         let converted =
             convert("a.test/v2", json!({"name": "a", "generation": 9, "labels": {"b": "c"}})).unwrap();
         assert_eq!(converted["metadata"], json!({"name": "a", "generation": 2, "labels": {"b": "c"}}));
         assert_eq!(converted["new"], 1);
+
         assert!(
             convert("a.test/v1", json!({"name": "a"})).is_err()
                 && convert("a.test/v2", json!({"name": "b"})).is_err()

@@ -21,22 +21,27 @@ pub fn check(old: Option<&Object>, new: &Object) -> Vec<Cause> {
             "must be spec.names.plural+\".\"+spec.group",
         ));
     }
+
     check_group(spec, &mut causes);
     if !["Cluster", "Namespaced"].contains(&spec.scope()) {
         causes.push(Cause::not_supported("spec.scope", spec.scope(), &["Cluster", "Namespaced"]));
     }
+
     versions::check(old, new, &mut causes);
     check_names(spec, &mut causes);
     check_conversion(spec, &mut causes);
+
     if spec.preserve_unknown_fields() {
         let why =
             "cannot be true: set x-kubernetes-preserve-unknown-fields in spec.versions[*].schema instead";
         causes.push(Cause::invalid("spec.preserveUnknownFields", &json!(true), why));
     }
+
     check_stored_versions(new, &mut causes);
     if old.is_none_or(|old| old.annotation(APPROVAL) != new.annotation(APPROVAL)) {
         causes.extend(check_approval(spec.group(), new.annotation(APPROVAL).unwrap_or("")));
     }
+
     if let Some(old) = old {
         let is_established = status::is_true(old, status::ESTABLISHED);
         let fixed =
@@ -52,6 +57,7 @@ pub fn check(old: Option<&Object>, new: &Object) -> Vec<Cause> {
             }
         }
     }
+
     causes
 }
 
@@ -60,6 +66,7 @@ fn check_group(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cause>) 
     let names = spec.names();
     let same_resource = Registry::builtin().by_plural(group, names.plural());
     let same_kind = api::kinds::builtin().find(|kind| (kind.group, kind.kind) == (group, names.kind()));
+
     // cert-manager's definitions take over the stored objects, so they must describe the same kinds.
     let fits = group == CERT_MANAGER
         && same_resource == same_kind
@@ -74,6 +81,7 @@ fn check_group(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cause>) 
         }
         None => return,
     };
+
     causes.push(Cause::invalid("spec.group", &json!(group), problem));
 }
 
@@ -95,14 +103,17 @@ fn check_names(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cause>) 
         ("kind", names.kind()),
         ("listKind", names.list_kind()),
     ];
+
     for (field, name) in single {
         check_label(&format!("spec.names.{field}"), name, causes);
     }
+
     for (field, list) in [("shortNames", names.short_names()), ("categories", names.categories())] {
         for (index, name) in list.enumerate() {
             check_label(&format!("spec.names.{field}[{index}]"), name, causes);
         }
     }
+
     if !names.kind().is_empty() && names.kind() == names.list_kind() {
         causes.push(Cause::invalid("spec.names.listKind", &json!(names.kind()), "must differ from the kind"));
     }
@@ -112,18 +123,22 @@ fn check_conversion(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cau
     // Kubernetes reports these fields under their names in v1beta1.
     const CLIENT: &str = "spec.conversion.webhookClientConfig";
     const VERSIONS: &str = "spec.conversion.conversionReviewVersions";
+
     let strategy = spec.conversion().strategy();
     let webhook = spec.conversion().webhook();
     let client = webhook.client_config();
+
     let mut versions = webhook.conversion_review_versions();
     if strategy != "Webhook" {
         if strategy != "None" {
             causes.push(Cause::not_supported("spec.conversion.strategy", strategy, &["None", "Webhook"]));
         }
+
         let given = [(CLIENT, client.exists()), (VERSIONS, !versions.is_empty())];
         let given = given.into_iter().filter(|(_, is_set)| *is_set);
         return causes.extend(given.map(|(field, _)| Cause::forbidden(field, "needs the strategy Webhook")));
     }
+
     match client.url() {
         url if url.is_some() == client.service().exists() => {
             causes.push(Cause::required(CLIENT, "exactly one of url or service is required"));
@@ -138,6 +153,7 @@ fn check_conversion(spec: CustomResourceDefinitionSpec<'_>, causes: &mut Vec<Cau
         }
         _ => {}
     }
+
     if versions.is_empty() {
         causes.push(Cause::required(VERSIONS, ""));
     } else if !versions.any(|version| ["v1", "v1beta1"].contains(&version)) {
@@ -159,6 +175,7 @@ fn check_stored_versions(definition: &Object, causes: &mut Vec<Cause>) {
             "must include the storage version",
         ));
     }
+
     for (index, name) in
         stored().enumerate().filter(|(_, name)| definitions::version(definition, name).is_none())
     {

@@ -68,13 +68,16 @@ impl Schema {
             validate::Validator::default().validate(&self.root, old, new, &root, &mut causes);
             validate::embedded_resources(&self.root, new, &root, &mut causes);
             unique::check(&self.root, old, new, &mut causes);
+
             if self.root.has_rules && causes.prevent_rules() {
                 causes.unplaced("validation rules were skipped; correct the other errors to run them");
             } else {
                 rule_run::Runner::new(true).run(&self.root, old, new, &root, &mut causes);
             }
+
             causes.into_vec()
         };
+
         if self.root.has_rules { on_large_stack(run) } else { run() }
     }
 }

@@ -63,6 +63,7 @@ pub fn translate(request: Value, context: &Context<'_>) -> Result<Translation, S
     let (mut config, warnings) = leftovers::parse(request)?;
     let name = names::of_object(context.name)?;
     let image = set(&mut config.image).ok_or("the request names no image")?;
+
     let short = name.chars().take(63).collect::<String>().trim_end_matches(['-', '.']).replace('.', "-");
     let mut pod = Object(json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
@@ -70,12 +71,14 @@ pub fn translate(request: Value, context: &Context<'_>) -> Result<Translation, S
     }));
     labels::store(&mut pod, config.labels.take().unwrap_or_default());
     pod.set_annotation(CONTAINER, "true");
+
     if name != context.name {
         pod.set_annotation(NAME, context.name);
     }
     if let Some(node) = context.node {
         pod.set(&["spec", "nodeName"], json!(node));
     }
+
     let result = Translation {
         pod,
         volumes: Vec::new(),
@@ -83,12 +86,14 @@ pub fn translate(request: Value, context: &Context<'_>) -> Result<Translation, S
         warnings,
         needs_new_nodes: false,
     };
+
     let mut draft = Draft { context, host: config.host_config.take().unwrap_or_default(), config, result };
     lifecycle::translate(&mut draft)?;
     sandbox::translate(&mut draft)?;
     volumes::translate(&mut draft)?;
     process::translate(&mut draft)?;
     leftovers::report(&mut draft)?;
+
     Ok(draft.result)
 }
 
@@ -124,6 +129,7 @@ impl Draft<'_> {
         if self.context.reschedule {
             return Err(format!("{flag} ties the container to the node of {word}: omit --reschedule"));
         }
+
         match (other.text("/spec/nodeName"), self.result.pod.text("/spec/nodeName")) {
             ("", _) => return Err(format!("{flag}: container {word} has no node yet: start it first")),
             (node, "") => self.spec()["nodeName"] = json!(node),
@@ -132,6 +138,7 @@ impl Draft<'_> {
             }
             _ => {}
         }
+
         Ok(other)
     }
 }

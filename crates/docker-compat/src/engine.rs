@@ -37,19 +37,23 @@ pub fn details(mut details: Value) -> Value {
     for fields in details.as_object_mut() {
         fields.retain(|name, _| name != "Node" && name != "Namespace");
     }
+
     let networks =
         entries(&details["NetworkSettings"]["Networks"]).map(|(name, one)| (network_name(name), one.clone()));
     details["NetworkSettings"]["Networks"] = networks.collect();
     details["HostConfig"]["NetworkMode"] = json!(network_name(text(&details["HostConfig"]["NetworkMode"])));
+
     let exposed = entries(&details["Config"]["ExposedPorts"]).filter(|_| details["State"]["Running"] == true);
     for port in exposed.map(|(port, _)| port.clone()).collect::<Vec<_>>() {
         details["NetworkSettings"]["Ports"]
             .as_object_mut()
             .map(|ports| ports.entry(port).or_insert(Value::Null));
     }
+
     details["Driver"] = json!("overlay2");
     details["LogPath"] = json!("");
     details["ExecIDs"] = Value::Null;
+
     details
 }
 
@@ -63,6 +67,7 @@ pub fn summary(details: &Value, status: &str) -> Value {
         });
         published.chain(bindings.is_null().then(|| json!({"PrivatePort": number(port), "Type": protocol})))
     });
+
     let command: Vec<&str> =
         [&details["Path"]].into_iter().chain(items(&details["Args"])).map(text).collect();
     json!({

@@ -44,15 +44,18 @@ fn detailed(name: &str, key: &'static str, value: impl ToString) -> Action {
 pub fn between(before: Option<&Object>, after: Option<&Object>, time: Timestamp) -> Vec<Event> {
     let [before, after] = [before, after].map(|pod| pod.filter(|pod| containers::is(pod, CONTAINER)));
     let events = |pod, actions: Vec<Action>| actions.into_iter().map(move |action| event(pod, action, time));
+
     if let (Some(before), Some(after)) = (before, after)
         && before.uid() == after.uid()
     {
         return events(after, changed(before, after)).collect();
     }
+
     let removed = before.into_iter().flat_map(|pod| {
         let died = is_running(pod).then(|| detailed("die", "exitCode", KILLED));
         events(pod, died.into_iter().chain([plain("destroy")]).collect())
     });
+
     removed.chain(after.map(|pod| event(pod, plain("create"), time))).collect()
 }
 
@@ -63,6 +66,7 @@ fn event(pod: &Object, (action, detail): Action, time: Timestamp) -> Event {
     attributes.insert("image".into(), pod.text("/spec/containers/0/image").into());
     attributes.insert("name".into(), names::shown(&pod.0).into());
     attributes.extend(detail.map(|(key, value)| (key.into(), value)));
+
     let namespace = pod.namespace().into();
     let node = Pod::of(pod).spec().node_name().into();
     Event { action, id: containers::id(&pod.0), attributes, namespace, node, time }
@@ -89,18 +93,21 @@ fn progress(pod: &Object) -> i64 {
 fn changed(before: &Object, after: &Object) -> Vec<Action> {
     let mut actions = Vec::new();
     let request = Request::of(after);
+
     if names::shown(&before.0) != names::shown(&after.0) {
         actions.push(detailed("rename", "oldName", format!("/{}", names::shown(&before.0))));
     }
     if request != Request::of(before) && request.signal != 0 && is_running(before) {
         actions.push(detailed("kill", "signal", request.signal));
     }
+
     runs(before, after, &request.verb, &mut actions);
     let was_paused = lifecycle::is_paused(before);
     let is_paused = lifecycle::is_paused(after);
     if was_paused != is_paused && is_running(after) && progress(before) == progress(after) {
         actions.push(plain(if is_paused { "pause" } else { "unpause" }));
     }
+
     let [old, new] = [before, after].map(|pod| lifecycle::health(pod).map(|health| health.status));
     if let Some(status) = new.filter(|new| new != "starting" && old.as_ref() != Some(new))
         && is_running(after)
@@ -108,6 +115,7 @@ fn changed(before: &Object, after: &Object) -> Vec<Action> {
     {
         actions.push(plain(&format!("health_status: {status}")));
     }
+
     actions
 }
 
@@ -116,6 +124,7 @@ fn runs(before: &Object, after: &Object, verb: &str, actions: &mut Vec<Action>) 
     let first = progress(before);
     let last = progress(after);
     let requested = i64::from(containers::run(after));
+
     // A rescheduled container begins with the number of its predecessor's run.
     let first = if first == 0 { 2 * requested } else { first };
     for step in first.max(last - MOST_STEPS) + 1..=last {
@@ -123,6 +132,7 @@ fn runs(before: &Object, after: &Object, verb: &str, actions: &mut Vec<Action>) 
         let is_latest = attempt == (last - 1) / 2;
         let exit =
             if is_latest { last_exit(after) } else { lifecycle::status(after).last_state().terminated() };
+
         if step % 2 == 1 {
             if step == last || exit.reason() != "ContainerCannotRun" {
                 actions.push(plain("start"));
@@ -130,6 +140,7 @@ fn runs(before: &Object, after: &Object, verb: &str, actions: &mut Vec<Action>) 
             }
             continue;
         }
+
         actions.extend((exit.reason() == "OOMKilled").then(|| plain("oom")));
         actions.push(detailed("die", "exitCode", exit.exit_code()));
         actions.extend((verb == "stop" || verb == "restart" && attempt < requested).then(|| plain("stop")));
@@ -187,6 +198,7 @@ impl Filter {
             })?;
             filter.0.entry(key.into()).or_default().push(value.into());
         }
+
         Ok(filter)
     }
 
@@ -234,6 +246,7 @@ mod tests {
     fn a_restart_and_a_stop_have_the_events_that_they_have_in_docker() {
         let pod = &mut created();
         assert_eq!(after(pod, |pod| report(pod, 0, running(), json!({}))), "start");
+
         pod.set_annotation(containers::RUN, "1");
         assert_eq!(after(pod, |pod| Request::record(pod, "restart", 15)), "kill 15");
         assert_eq!(after(pod, |pod| report(pod, 1, running(), exited(0, ""))), "die 0 stop start restart");
@@ -258,11 +271,13 @@ mod tests {
         let mut new = created();
         report(&mut old, 0, running(), json!({}));
         new.0["metadata"]["uid"] = json!("other");
+
         let events = between(Some(&old), Some(&new), Timestamp::UNIX_EPOCH);
         assert_eq!(
             events.iter().map(|event| &event.action).collect::<Vec<_>>(),
             ["die", "destroy", "create"]
         );
+
         new.set_annotation(CONTAINER, "false");
         assert_eq!(between(None, Some(&new), Timestamp::UNIX_EPOCH), []);
     }
@@ -271,15 +286,18 @@ mod tests {
     fn filters_need_one_value_of_each_key_and_all_labels() {
         let event = event(&created(), plain("health_status: healthy"), Timestamp::UNIX_EPOCH);
         let matches = |texts: &str| Filter::parse(texts.split(' ')).map(|filter| filter.matches(&event));
+
         for texts in [
             "event=die event=health_status container=web",
             "container=abc image=app type=container label=app",
         ] {
             assert_eq!(matches(texts), Ok(true), "{texts}");
         }
+
         for texts in ["label=app=shop label=tier", "image=ap", "type=network", "container=web event=start"] {
             assert_eq!(matches(texts), Ok(false), "{texts}");
         }
+
         assert!(matches("colour=red").is_err() && matches("event").is_err());
     }
 }

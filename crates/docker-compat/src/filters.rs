@@ -20,6 +20,7 @@ impl Filters {
             };
             let pair =
                 text.split_once('=').filter(is_valid).map(|(field, value)| (field.into(), value.into()));
+
             pair.ok_or_else(|| {
                 format!(
                     "invalid --filter {text:?}: use FIELD=VALUE, where FIELD is one of: {}",
@@ -27,6 +28,7 @@ impl Filters {
                 )
             })
         });
+
         pairs.collect::<Result<_, _>>().map(Filters)
     }
 
@@ -44,6 +46,7 @@ impl Filters {
             };
             texts.extend(values.ok_or_else(wrong)?.into_iter().map(|value| format!("{field}={value}")));
         }
+
         Filters::parse(&texts, known)
     }
 
@@ -129,6 +132,7 @@ mod tests {
     fn pruning_spares_what_a_filter_excludes() {
         let labels = Map::from_iter([("keep".into(), "".into())]);
         let now = "2026-01-02T00:00:00Z".parse().unwrap();
+
         let object = json!({"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}});
         let allows = |document| {
             Filters::of_request(&document, &OF_PRUNE).map(|all| all.allow_pruning(&labels, &object, now)).ok()

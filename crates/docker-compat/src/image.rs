@@ -80,6 +80,7 @@ pub fn inspect(ImageDetails { image, names, config, .. }: &ImageDetails) -> Valu
         .filter(|name| !is_dangling(name))
         .map(|name| familiar_name(text(name, "/spec/reference")))
         .collect();
+
     let digest =
         |name: &Value| format!("{}@{}", familiar(text(name, "/spec/reference")).0, registry_digest(name));
     let digests: std::collections::BTreeSet<String> = names.iter().map(digest).collect();
@@ -105,6 +106,7 @@ pub fn summary(names: &[Value], config: &Value) -> Value {
     let labels =
         config.is_object().then(|| config["config"]["Labels"].as_object().cloned().unwrap_or_default());
     let details = inspect(&ImageDetails { image, names: names.to_vec(), ..ImageDetails::default() });
+
     json!({
         "Id": details["Id"], "ParentId": "", "RepoTags": details["RepoTags"], "RepoDigests": details["RepoDigests"],
         "Created": created, "Size": details["Size"], "SharedSize": -1, "Labels": labels, "Containers": -1,
@@ -127,10 +129,12 @@ pub fn steps(details: &ImageDetails) -> Vec<(Value, i64)> {
     let layers = details.manifest["layers"].as_array().map_or(&[][..], Vec::as_slice);
     let mut sizes = layers.iter().map(|layer| layer["size"].as_i64().unwrap_or(0));
     let history = details.config["history"].as_array().cloned().unwrap_or_default();
+
     // Some builders record no history for their layers.
     let unlisted =
         layers.len().saturating_sub(history.iter().filter(|step| step["empty_layer"] != true).count());
     let all = history.into_iter().chain(std::iter::repeat_n(Value::Null, unlisted));
+
     all.map(|step| {
         let size = if step["empty_layer"] == true { 0 } else { sizes.next().unwrap_or(0) };
         (step, size)
@@ -146,5 +150,6 @@ pub fn history(details: &ImageDetails) -> Vec<Value> {
             "CreatedBy": text(&step, "/created_by"), "Tags": null, "Size": size, "Comment": text(&step, "/comment"),
         })
     });
+
     rows.collect()
 }

@@ -60,6 +60,7 @@ pub fn volume(claim: &Value, bound: &Value) -> Value {
     let rule = &spec["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
     let is_one =
         rule["key"] == "kubernetes.io/hostname" && rule["operator"] == "In" && rule["values"][1].is_null();
+
     json!({
         "Name": names::shown(claim), "Driver": "local", "Scope": "local", "Mountpoint": place.unwrap_or(""),
         "CreatedAt": claim["metadata"]["creationTimestamp"], "Labels": labels::of(claim), "Options": api::nfs::options_of(claim),
@@ -81,6 +82,7 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
     let (word, _) = state::state(pod, status, context.now);
     let running = &status["state"]["running"];
     let is_up = matches!(word, "running" | "paused");
+
     let ended = &status[if word == "restarting" { "lastState" } else { "state" }]["terminated"];
     let mut state = json!({
         "Status": word, "Running": is_up, "Restarting": word == "restarting", "Paused": word == "paused", "Dead": false,
@@ -89,6 +91,7 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
         "OOMKilled": ended["reason"] == "OOMKilled", "FinishedAt": ended["finishedAt"].as_str().unwrap_or(NEVER),
         "StartedAt": running["startedAt"].as_str().or(ended["startedAt"].as_str()).unwrap_or(NEVER),
     });
+
     if let Some(mut health) = lifecycle::health(pod) {
         // Its last report says nothing about the present.
         if word == "unknown" {
@@ -96,8 +99,10 @@ pub fn container(pod: &Object, context: &Context<'_>) -> Value {
         }
         state["Health"] = json!(health);
     }
+
     let command = command(spec, context.image).concat();
     let process = Process::of(pod).unwrap_or_default();
+
     let is_device = |mount: &Value| process.devices.iter().any(|device| mount["name"] == device.volume);
     let mounts = items(&spec["volumeMounts"]).filter(|mount| !is_device(mount));
     let mounts: Vec<Value> = mounts.map(|mount| mounted(pod, mount, context)).collect();
@@ -124,10 +129,13 @@ fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value
         [Some(user), None] => user.to_string(),
         _ => containers::user(pod).unwrap_or(text(&image["User"])).into(),
     };
+
     let mut all = image["Labels"].as_object().cloned().unwrap_or_default();
     all.extend(labels::of(&pod.0));
+
     let mut exposed = image["ExposedPorts"].as_object().cloned().unwrap_or_default();
     exposed.extend(items(&spec["ports"]).map(|port| (port_key(port), json!({}))));
+
     let hostname = containers::said(pod, containers::HOSTNAME).or(pod.0["spec"]["hostname"].as_str());
     let mut config = json!({
         "Image": spec["image"], "Env": variables, "Entrypoint": entry, "Cmd": arguments, "User": user, "Labels": all,
@@ -137,12 +145,14 @@ fn config(pod: &Object, spec: &Value, process: &Process, image: &Value) -> Value
         "ExposedPorts": Some(exposed).filter(|ports| !ports.is_empty()),
         "StopTimeout": pod.int("/spec/terminationGracePeriodSeconds"),
     });
+
     if let Some(signal) = process.stop_signal.as_deref().or(image["StopSignal"].as_str()) {
         config["StopSignal"] = json!(signal);
     }
     if let Some(check) = HealthCheck::of(pod).ok().filter(|check| !check.test.is_empty()) {
         config["Healthcheck"] = json!(check);
     }
+
     config
 }
 
@@ -173,6 +183,7 @@ fn network_settings(pod: &Object, spec: &Value, is_up: bool, context: &Context<'
         });
         (endpoint.network.clone(), settings)
     });
+
     let first = all.first().cloned().unwrap_or_default();
     json!({
         "IPAddress": first.address, "IPPrefixLen": first.prefix_length, "Gateway": first.gateway, "MacAddress": first.mac,
@@ -192,6 +203,7 @@ fn mounted(pod: &Object, mount: &Value, context: &Context<'_>) -> Value {
         None if found["emptyDir"]["medium"] == "Memory" => ("tmpfs", "", ""),
         None => ("volume", text(&named["Mountpoint"]), ""),
     };
+
     let is_writable = mount["readOnly"] != true;
     json!({
         "Type": kind, "Name": text(&named["Name"]), "Source": source, "Destination": mount["mountPath"],

@@ -26,6 +26,7 @@ pub fn store(object: &mut Object, labels: impl IntoIterator<Item = (String, Stri
             (false, _) => drop(others.insert(key, value)),
         }
     }
+
     if !others.is_empty() {
         object.set_annotation(OTHERS, &json!(others).to_string());
     }
@@ -39,6 +40,7 @@ pub fn of(object: &Value) -> Map<String, Value> {
     all.retain(|key, _| !key.contains("skein.dev/") && !key.contains("kubernetes.io/"));
     all.extend::<Map<String, Value>>(others.unwrap_or_default());
     all.extend(of("labels"));
+
     all
 }
 
@@ -55,6 +57,7 @@ mod tests {
             "tls.domains[0].main=a",
             &format!("{}=b", "k".repeat(80)),
         ];
+
         let labels = parse(&texts.map(String::from));
         let mut object = Object(json!({}));
         store(&mut object, labels.clone());

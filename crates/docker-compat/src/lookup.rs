@@ -20,6 +20,7 @@ pub fn find<'a>(
     if let Some(pod) = shown.or_else(|| pods.clone().find(|pod| is_named(pod, word))) {
         return Ok(Some(pod));
     }
+
     let mut matching = pods.filter(|pod| word.len() >= 2 && containers::id(pod).starts_with(word));
     match (matching.next(), matching.next()) {
         (Some(_), Some(_)) => Err(format!("ambiguous ID prefix {word}: it matches several containers")),
@@ -39,11 +40,13 @@ mod tests {
         let pods =
             [pod("web", "web-old", "ab-1"), pod("a-c40bf6cc", "A", "ab-2"), pod("db-x1y2z", "db", "cd-3")];
         let uid = |word| find(pods.iter(), word).map(|found| found.map(containers::id));
+
         for (word, id) in
             [("web-old", "ab1"), ("/A", "ab2"), ("a-c40bf6cc", "ab2"), ("db-x1y2z", "cd3"), ("cd", "cd3")]
         {
             assert_eq!(uid(word), Ok(Some(id.into())), "{word}");
         }
+
         assert_eq!(uid("web"), Ok(None));
         assert!(uid("ab").unwrap_err().contains("ambiguous"));
     }

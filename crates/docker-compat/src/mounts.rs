@@ -49,6 +49,7 @@ impl Mount {
         if !target.starts_with('/') || clean == "/" {
             return Err(format!("invalid mount target {target:?}: it must be an absolute path below /"));
         }
+
         Ok(Mount {
             source,
             target: clean,
@@ -80,6 +81,7 @@ impl Mount {
         {
             return Err(format!("{key} needs type={own}"));
         }
+
         let text = || value.filter(|text| !text.is_empty()).ok_or_else(|| format!("{key} needs a value"));
         let invalid = |valid: &str| format!("{key}={} is not supported: use {valid}", value.unwrap_or(""));
         let switch = || match value {
@@ -87,6 +89,7 @@ impl Mount {
             Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(false),
             _ => Err(invalid("true or false")),
         };
+
         let one_of = |valid: &[&str]| match text()? {
             text if valid.contains(&text) => Ok(text),
             _ => Err(invalid(&valid.join(" or "))),
@@ -130,6 +133,7 @@ impl Mount {
                 ));
             }
         }
+
         Ok(())
     }
 }
@@ -143,6 +147,7 @@ pub fn volume(text: &str, directory: &str) -> Result<Mount, String> {
         [source, target, options] => (Some(*source), *target, *options),
         _ => return Err(format!("-v {text:?} is not a valid volume: use SOURCE:TARGET or SOURCE:TARGET:ro")),
     };
+
     let source = match source {
         None => Source::Anonymous,
         Some(path) if path.starts_with(['/', '.', '~']) => {
@@ -150,6 +155,7 @@ pub fn volume(text: &str, directory: &str) -> Result<Mount, String> {
         }
         Some(name) => Source::Named(volume_name(name)?),
     };
+
     let mut mount = Mount::new(source, target)?;
     for option in options.split(',') {
         match option {
@@ -165,6 +171,7 @@ pub fn volume(text: &str, directory: &str) -> Result<Mount, String> {
             }
         }
     }
+
     Ok(mount)
 }
 
@@ -177,6 +184,7 @@ fn of_fields(text: &str, directory: &str) -> Result<Mount, String> {
     let mut kind = "volume".to_string();
     let mut source = None;
     let mut target = None;
+
     let mut options = Vec::new();
     let fields = fields(text)?;
     for field in fields.iter().map(|field| field.trim()).filter(|field| !field.is_empty()) {
@@ -192,6 +200,7 @@ fn of_fields(text: &str, directory: &str) -> Result<Mount, String> {
             (key, _) => options.push((key.to_string(), value)),
         }
     }
+
     of_parts(&kind, source, target, &options, directory)
 }
 
@@ -211,11 +220,14 @@ fn of_parts(
         ("tmpfs", Some(_)) => return Err("type=tmpfs takes no source".into()),
         _ => return Err(format!("type={kind} is not supported: use bind, volume or tmpfs")),
     };
+
     let mut mount = Mount::new(source, target.ok_or("target=/PATH is missing")?)?;
     options.iter().try_for_each(|(key, value)| mount.set(kind, key, *value))?;
+
     if !mount.options.is_empty() {
         api::nfs::volume_spec(&mount.options)?;
     }
+
     Ok(mount)
 }
 
@@ -233,9 +245,11 @@ pub(crate) fn of_request(mount: &models::Mount) -> Result<Mount, String> {
             Some(mode) if key == "tmpfs-mode" => vec![format!("{:o}", mode.as_i64().unwrap_or(0))],
             Some(value) => vec![text(value)],
         };
+
         let values = values.into_iter().filter(|value| !matches!(value.as_str(), "" | "0" | "false" | "[]"));
         options.extend(values.map(|value| (key, value)));
     }
+
     let options: Vec<_> =
         options.iter().map(|(key, value)| (key.to_string(), Some(value.as_str()))).collect();
     let kind = fields["Type"].as_str().unwrap_or("volume");
@@ -245,6 +259,7 @@ pub(crate) fn of_request(mount: &models::Mount) -> Result<Mount, String> {
     } else {
         of_parts(kind, source, mount.target.as_deref(), &options, "/")
     };
+
     parsed.map_err(|why| format!("mount at {:?}: {why}", mount.target.as_deref().unwrap_or("")))
 }
 
@@ -291,9 +306,11 @@ impl Mount {
                 json!({"Type": "volume", "VolumeOptions": options})
             }
         };
+
         if let Source::Named(name) = &self.source {
             item["Source"] = json!(name);
         }
+
         item["Target"] = json!(self.target);
         item["ReadOnly"] = json!(self.read_only);
         item
@@ -321,6 +338,7 @@ fn fields(text: &str) -> Result<Vec<String>, String> {
             _ => field.push(letter),
         }
     }
+
     fields.push(field);
     if is_quoted { Err("a quote is not closed".into()) } else { Ok(fields) }
 }
@@ -347,6 +365,7 @@ pub fn tmpfs(text: &str) -> Result<Mount, String> {
             }
         }
     }
+
     Ok(mount)
 }
 
@@ -373,6 +392,7 @@ pub fn absolute(path: &str, directory: &str) -> String {
             part => found.push(part),
         }
     }
+
     found.to_string_lossy().into_owned()
 }
 
@@ -396,9 +416,11 @@ mod tests {
                 "{text}"
             );
         }
+
         for bad in ["data:b", "My Data:/b", "a:/b:x", "a:/b:ro:c", "data:/", "data:/a/..", ""] {
             assert!(volume(bad, "/home").is_err(), "{bad}");
         }
+
         for (mode, wanted) in [("rshared", BIDIRECTIONAL), ("slave", "HostToContainer"), ("rprivate", "None")]
         {
             assert_eq!(volume(&format!("/a:/b:ro,{mode}"), "/").unwrap().propagation, Some(wanted));
@@ -413,20 +435,26 @@ mod tests {
                 of_request(&serde_json::from_value(parsed.to_request()).unwrap()).as_ref(),
                 Ok(&parsed)
             );
+
             parsed
         };
+
         for text in ["ro", "readonly", "ReadOnly=True", "ro=1", "readonly=t", "ro=0,readonly"] {
             assert!(parsed(text).read_only, "{text}");
         }
+
         assert!(["ro=0", "readonly=False", "src=a"].iter().all(|text| !parsed(text).read_only));
         let part = parsed("src=s,volume-subpath=./a/b/,volume-nocopy,volume-label=k=v,volume-driver=local");
         assert_eq!((part.sub_path.as_deref(), part.no_copy), (Some("a/b"), true));
         assert_eq!(part.labels, ["k=v"]);
+
         let nfs = parsed(r#"src=s,volume-opt=type=nfs,volume-opt=device=:/a,"volume-opt=o=addr=nas,soft""#);
         assert_eq!(nfs.options["o"], "addr=nas,soft");
+
         let bind = |must_exist| Source::Host { path: "/a,b".into(), must_exist };
         assert_eq!(parsed(r#"type=bind,"src=/a,b",bind-propagation=rslave"#).source, bind(true));
         assert_eq!(parsed(r#"type=bind,"src=/a,b",bind-create-src"#).source, bind(false));
+
         let memory = parsed("type=tmpfs,tmpfs-size=1m,tmpfs-mode=0700");
         assert_eq!((memory.size, &memory.tmpfs), (Some(1 << 20), &vec!["mode=700".to_string()]));
         assert_eq!(tmpfs("/b:size=1m,mode=700,nosuid"), Ok(memory));
@@ -457,6 +485,7 @@ mod tests {
             let error = mount(&format!("dst=/b,{text}"), "/").unwrap_err();
             assert!(error.contains(words), "{text}: {error}");
         }
+
         assert!(mount("source=a", "/").unwrap_err().contains("target=/PATH"));
         assert!(tmpfs("/b:uid=x").unwrap_err().contains(r#""uid=x""#));
     }

@@ -36,20 +36,24 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
     refuse_restrictions(&request["Options"])?;
     let mut take = |pointer: &str| request.pointer_mut(pointer).map(Value::take).filter(is_set);
     let name = take("/Name").ok_or("the request names no network")?;
+
     if let Some(driver) = take("/Driver").filter(|driver| driver != "bridge" && driver != "overlay") {
         return Err(format!(
             "the network driver {driver} is not supported: use bridge or overlay, or run the container with --network host"
         ));
     }
+
     if take("/IPAM/Config/1").is_some() || take("/EnableIPv6").is_some() {
         return Err("a network has exactly one subnet, which is IPv4: omit --ipv6 and further subnets".into());
     }
+
     let given = [
         ("cidr", "/IPAM/Config/0/Subnet"),
         ("gateway", "/IPAM/Config/0/Gateway"),
         ("internal", "/Internal"),
         ("vni", "/VNI"),
     ];
+
     let spec: Map<String, Value> =
         given.into_iter().filter_map(|(field, from)| Some((field.into(), take(from)?))).collect();
     let mut network = Object(
@@ -57,6 +61,7 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
     );
     let given = request["Labels"].as_object().into_iter().flatten();
     labels::store(&mut network, given.map(|(key, value)| (key.clone(), value.as_str().unwrap_or("").into())));
+
     let ignored = [
         ("/Options", "--opt"),
         ("/IPAM/Options", "--ipam-opt"),
@@ -66,6 +71,7 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
         ("/ConfigOnly", "--config-only"),
         ("/ConfigFrom", "--config-from"),
     ];
+
     let ignored = ignored
         .into_iter()
         .filter(|(pointer, _)| request.pointer(pointer).is_some_and(is_set))
@@ -75,6 +81,7 @@ pub fn create(mut request: Value) -> Result<(Object, Vec<String>), String> {
         .filter(|name| !matches!(*name, "" | "default"))
         .map(|_| "--ipam-driver");
     let ipv4 = (request["EnableIPv4"] == false).then_some("--ipv4=false");
+
     Ok((
         network,
         ignored
@@ -92,6 +99,7 @@ fn refuse_restrictions(options: &Value) -> Result<(), String> {
         ("enable_icc", "true", "put the containers in separate networks"),
         ("enable_ip_masquerade", "true", "make the network internal"),
     ];
+
     for (name, usual, remedy) in all {
         if options[format!("{BRIDGE}{name}")].as_str().is_some_and(|value| value != usual && value != "1") {
             return Err(format!(
@@ -99,6 +107,7 @@ fn refuse_restrictions(options: &Value) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -116,8 +125,10 @@ pub fn inspect(network: &Object, pods: &[Object]) -> Value {
             "Name": names::shown(&pod.0), "Namespace": pod.namespace(), "Node": pod.text("/spec/nodeName"),
             "IPv4Address": format!("{address}/{}", cidr.length()), "IPv6Address": "", "MacAddress": mac.unwrap_or_default(),
         });
+
         Some((containers::id(&pod.0), shown))
     });
+
     let fields = [("Subnet", "/spec/cidr"), ("Gateway", "/spec/gateway")]
         .map(|(name, from)| (name, network.text(from)));
     let config: BTreeMap<&str, &str> = fields.into_iter().filter(|(_, text)| !text.is_empty()).collect();
@@ -142,6 +153,7 @@ pub fn connect(pod: &mut Object, usual: &str, endpoint: Endpoint) -> Result<(), 
         if all.iter().any(|known| known.network == endpoint.network) {
             return Err(format!("container {name} is already connected to network {}", endpoint.network));
         }
+
         all.push(endpoint);
         Ok(())
     })
@@ -162,14 +174,17 @@ fn change(
 ) -> Result<(), String> {
     let mut sandbox = Sandbox::of(pod)?;
     let name = names::shown(&pod.0);
+
     if Pod::of(pod).spec().host_network() {
         return Err(format!("container {name} uses the host's network: recreate it without --network host"));
     }
+
     if sandbox.network_of.is_some() {
         return Err(format!(
             "container {name} shares the network of another container: change that one's networks"
         ));
     }
+
     // It stays in the network of its address, even if its namespace has moved to another.
     let has_address = |one: &sandbox::Attached| sandbox.networks.is_none() && !one.address.is_empty();
     let actual =
@@ -178,6 +193,7 @@ fn change(
     edit(&mut all, name)?;
     sandbox.networks = Some(all);
     sandbox.store(pod);
+
     Ok(())
 }
 
@@ -190,6 +206,7 @@ mod tests {
         let ipam = json!({"Driver": "default", "Config": [{"Subnet": "10.50.0.0/16", "Gateway": "10.50.0.254", "IPRange": "10.50.1.0/24"}]});
         let request =
             json!({"Name": "n", "Internal": true, "IPAM": ipam, "Labels": {"path": "/a b"}, "Options": {}});
+
         let (network, warnings) = create(request).unwrap();
         assert_eq!(
             network.0["spec"],
@@ -197,6 +214,7 @@ mod tests {
         );
         assert_eq!(warnings, ["--ip-range is not supported and has no effect"]);
         assert_eq!(inspect(&network, &[])["Labels"], json!({"path": "/a b"}));
+
         let isolated = json!({"Name": "n", "Options": {"com.docker.network.bridge.enable_icc": "false"}});
         for wrong in [
             json!({"Name": "n", "Driver": "macvlan"}),
@@ -214,15 +232,18 @@ mod tests {
         let mut pod = Object(json!({"metadata": metadata, "spec": {}}));
         let back = endpoint("back", json!({"Aliases": ["db"]})).unwrap().0;
         connect(&mut pod, "team", back.clone()).unwrap();
+
         let all = Sandbox::of(&pod).unwrap().networks.unwrap();
         assert_eq!(
             json!(all),
             json!([{"network": "team", "aliases": ["web"]}, {"network": "back", "aliases": ["db"]}])
         );
         assert!(connect(&mut pod, "team", back).unwrap_err().contains("already connected"));
+
         for name in ["team", "back"] {
             disconnect(&mut pod, "team", name).unwrap();
         }
+
         assert!(disconnect(&mut pod, "team", "team").unwrap_err().contains("not connected"));
     }
 }

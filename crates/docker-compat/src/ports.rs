@@ -42,12 +42,14 @@ pub(crate) fn translate(
         let (protocol, number) = key(text)?;
         all.insert((protocol, 0, number), publish_all.then(PortBinding::default));
     }
+
     for (text, list) in bindings {
         let (protocol, number) = key(&text)?;
         all.extend(
             list.into_iter().flatten().enumerate().map(|(nth, one)| ((protocol, nth, number), Some(one))),
         );
     }
+
     let mut ports = Vec::new();
     let mut open = Vec::new();
     for ((protocol, _, number), binding) in all {
@@ -59,6 +61,7 @@ pub(crate) fn translate(
                     .map_err(|_| format!("invalid host address {address:?} for port {number}"))?;
                 port["hostIP"] = json!(address);
             }
+
             let wanted = match host_port.as_deref().unwrap_or("") {
                 "" | "0" => FREE,
                 text => range(text).ok_or_else(|| format!("invalid host port {text:?} for port {number}"))?,
@@ -68,8 +71,10 @@ pub(crate) fn translate(
                 _ => open.push((ports.len(), wanted)),
             }
         }
+
         ports.push(port);
     }
+
     Ok((json!(ports), OpenPorts(open)))
 }
 
@@ -110,11 +115,14 @@ impl OpenPorts {
                     range.end()
                 )
             })?;
+
             if let Some(port) = pod.0.pointer_mut(&format!("/spec/containers/0/ports/{index}")) {
                 port["hostPort"] = json!(number);
             }
+
             chosen.push(number);
         }
+
         Ok(chosen)
     }
 }
@@ -128,6 +136,7 @@ mod tests {
         let bindings =
             json!({"80/tcp": [{"HostPort": "8000-8002"}], "81": [{"HostPort": "8001"}], "53/udp": [{}]});
         let exposed = ["80/tcp".to_string(), "90/tcp".into()];
+
         let (ports, open) = translate(serde_json::from_value(bindings).unwrap(), &exposed, false).unwrap();
         let pod = Object(json!({"spec": {"containers": [{"ports": ports}]}}));
         let allocated = |taken: &[u16]| {
@@ -136,6 +145,7 @@ mod tests {
                 .map(|_| of_host(&pod).collect::<Vec<_>>())
         };
         assert_eq!(allocated(&[8000, 61_001]), Ok(vec![8002, 8001, 61_002]));
+
         assert!(allocated(&[8000, 8002]).unwrap_err().contains("from 8000 to 8002"));
         assert_eq!(pod.list("/spec/containers/0/ports")[2], json!({"containerPort": 90, "protocol": "TCP"}));
     }

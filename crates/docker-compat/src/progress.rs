@@ -55,6 +55,7 @@ pub fn status_of(pod: &Value) -> Status {
     let blocked = |message: &Value, or: &str| {
         Status::Blocked(message.as_str().filter(|message| !message.is_empty()).unwrap_or(or).into())
     };
+
     match waiting["reason"].as_str().unwrap_or("") {
         _ if is_lost(pod) => Status::Blocked(format!(
             "node {} is unreachable: wait until it is back, when a requested start or stop takes effect. To give up the container, use 'skein rm -f'",

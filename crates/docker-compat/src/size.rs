@@ -12,6 +12,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
         Some('t') => (&number[..number.len() - 1], 40),
         _ => (number, 0),
     };
+
     let number: f64 = number.trim_end().parse().map_err(|_| wrong())?;
     let count = number * (1u64 << shift) as f64;
     if count >= 1.0 && count < i64::MAX as f64 { Ok(count as u64) } else { Err(wrong()) }

@@ -115,6 +115,7 @@ impl Service {
                 find(stored, kind, volume.pointer(pointer)?.as_str()?)?.resource_version()
             })
         });
+
         let versions = versions.collect::<Vec<_>>().join(",");
         if !versions.is_empty() {
             self.workload.0["spec"]["template"]["metadata"]["annotations"][FILE_VERSIONS] = json!(versions);
@@ -140,13 +141,16 @@ pub fn check_name(name: &str) -> Result<String, String> {
 pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String> {
     let mut project = Keys::of_project(project);
     project.take("name");
+
     let mut stack = Stack::default();
     let resources = resources::translate(&mut project, context, &mut stack.shared)?;
     let files = files::translate(&mut project, context, &mut stack.files)?;
+
     let mut all = project.entries("services");
     if all.is_empty() {
         return Err("the file has no services: if they all have profiles, add --profile".into());
     }
+
     let dependencies: Vec<_> = all.iter_mut().map(|(_, keys)| dependencies(keys)).collect();
     let awaited = dependencies.iter().flatten().filter(|one| one.condition == Condition::Completed);
     let awaited: BTreeSet<String> = awaited.map(|one| one.service.clone()).collect();
@@ -156,6 +160,7 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
         let draft =
             Draft { context, resources: &resources, files: &files, name: &name, keys, deploy, tie: None };
         let service = draft.finish(awaited.contains(&name), dependencies);
+
         let service = service.map_err(|why| format!("service {name}: {why}"))?;
         if let Some(other) = services.iter().find(|other| other.workload.name() == service.workload.name()) {
             return Err(format!(
@@ -163,12 +168,15 @@ pub fn translate(project: Value, context: &Context<'_>) -> Result<Stack, String>
                 other.name
             ));
         }
+
         services.push(service);
     }
+
     ports::check_unique(&services)?;
     groups::align(&mut services, &resources.nfs_claims, context)?;
     stack.services = in_order(services)?;
     stack.warnings = project.finish();
+
     Ok(stack)
 }
 
@@ -178,6 +186,7 @@ impl Draft<'_> {
         for key in ["profiles", "env_file", "label_file", "extends"] {
             self.keys.take(key);
         }
+
         let image =
             self.keys.text("image").unwrap_or_else(|| format!("{}-{}", self.context.name, plain(self.name)));
         let build = build::translate(&mut self, &image);
@@ -186,11 +195,13 @@ impl Draft<'_> {
             Some("never") => "never",
             _ => "missing",
         };
+
         self.keys.accept("pull_policy", &["always", "never", "missing", "if_not_present", "build"]);
         let ports = ports::translate(&mut self)?;
         let mut pod = request::pod(&mut self, &image, ports.on_host)?;
         health::translate(&mut pod);
         files::mount(&mut self, &mut pod)?;
+
         let workload = workload::translate(&mut self, pod, is_awaited)?;
         let published = ports::service(&self, ports.on_all_nodes, &workload);
         Ok(Service { name: self.name.into(), image, build, pull, dependencies, workload, published })
@@ -219,12 +230,15 @@ fn dependencies(service: &mut Keys) -> Vec<Dependency> {
             Some("service_completed_successfully") => Condition::Completed,
             _ => Condition::Started,
         };
+
         // Compose adds it for each link.
         if links.iter().any(|link| link.as_str().and_then(|link| link.split(':').next()) == Some(&name)) {
             keys.take("restart");
         }
+
         Dependency { service: name, condition, is_required: keys.take("required") != false }
     });
+
     all.collect()
 }
 
@@ -235,9 +249,11 @@ fn in_order(mut rest: Vec<Service>) -> Result<Vec<Service>, String> {
         let is_free =
             |service: &mut Service| service.dependencies.iter().all(|one| !waiting.contains(&one.service));
         ordered.extend(rest.extract_if(.., is_free));
+
         if rest.len() == waiting.len() {
             return Err(format!("depends_on has a cycle among {}", Vec::from_iter(waiting).join(", ")));
         }
     }
+
     Ok(ordered)
 }

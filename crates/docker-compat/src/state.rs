@@ -40,6 +40,7 @@ pub fn state(pod: &Object, status: &Value, now: Timestamp) -> (&'static str, Str
     if is_lost(&pod.0) {
         return ("unknown", "Unknown: its node is unreachable".into());
     }
+
     if state["running"].is_object() {
         let up = format!("Up {}", since(&state["running"]["startedAt"]));
         let is_probed = pod.0["spec"]["containers"][0]["readinessProbe"].is_object();
@@ -51,8 +52,10 @@ pub fn state(pod: &Object, status: &Value, now: Timestamp) -> (&'static str, Str
             None if status["ready"] == true => "healthy".into(),
             None => "unhealthy".into(),
         };
+
         return ("running", format!("{up} ({note})"));
     }
+
     let reason = state["waiting"]["reason"].as_str().unwrap_or("Created");
     match status["lastState"]["terminated"]["exitCode"].as_i64() {
         Some(code) => (

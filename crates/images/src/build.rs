@@ -90,6 +90,7 @@ pub fn build(
     let recipe = &Recipe::of(wish)?;
     let ignore = Ignore::parse(&wish.ignore)
         .map_err(|why| LineError { line: 0, why: format!(".dockerignore: {why}") })?;
+
     let context = Node::root(&[wish.context.as_str().into()], ignore).map_err(whole)?;
     let empty = store.scratch().map_err(whole)?;
     let mut build = Build { wish, recipe, store, sums, machine, context, empty, built: BTreeMap::new() };
@@ -98,14 +99,17 @@ pub fn build(
         draft = build.stage(*index)?;
         build.built.insert(*index, draft.clone());
     }
+
     for (name, value) in wish.labels.iter() {
         draft.insert("Labels", name, json!(value));
     }
+
     if let Some(path) = &wish.export {
         build
             .export(&draft, Path::new(path))
             .map_err(|error| LineError { line: 0, why: format!("--output: {error}") })?;
     }
+
     draft.seal(store).map_err(whole)
 }
 
@@ -132,8 +136,10 @@ impl Build<'_> {
                 stage.steps.len() + 1,
                 words.join(" ")
             );
+
             self.machine.tell(BuildEvent::Step(title)).map_err(|error| step.wrong(error))
         };
+
         tell(1, &stage.from)?;
         let mut draft = self.draft(&stage.base).map_err(|error| stage.from.wrong(error))?;
         for trigger in draft.begin() {
@@ -143,10 +149,12 @@ impl Build<'_> {
                 self.step(&mut draft, &step).map_err(|error| failed(error.to_string()))?;
             }
         }
+
         for (number, step) in (2..).zip(&stage.steps) {
             tell(number, step)?;
             self.step(&mut draft, step).map_err(|error| step.wrong(error))?;
         }
+
         Ok(draft)
     }
 
@@ -166,6 +174,7 @@ impl Build<'_> {
                 (keyword == "WORKDIR").then(|| self.make_workdir(draft)).transpose()?
             }
         };
+
         Ok(draft.push(json!({"created_by": step.text}), made)?)
     }
 
@@ -216,6 +225,7 @@ impl Build<'_> {
             self.machine.tell(BuildEvent::Cached(true))?;
             return Ok(made);
         }
+
         let made = Made { layer: make()?, created: self.machine.now() };
         self.machine.remember(&key, &made);
         Ok(made)

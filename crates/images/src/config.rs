@@ -78,12 +78,14 @@ pub(crate) fn parse_signal(text: &str) -> Option<i32> {
     if let Ok(number) = text.parse::<i32>() {
         return (1..=64).contains(&number).then_some(number);
     }
+
     let name = text.to_ascii_uppercase();
     let name = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
     if let Some(above) = name.strip_prefix("SIGRTMIN") {
         let above = if above.is_empty() { 0 } else { above.strip_prefix('+')?.parse().ok()? };
         return (0..=REAL_TIME.1 - REAL_TIME.0).contains(&above).then_some(REAL_TIME.0 + above);
     }
+
     name.parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32)
 }
 
@@ -97,6 +99,7 @@ mod tests {
         let config = ImageConfig::parse(&Digest::of(text), text).unwrap();
         assert_eq!(config.command, ["a"]);
         assert_eq!((config.stop_signal, config.volumes), (Some(3), vec!["/data".to_owned()]));
+
         let found = ["SIGRTMIN+3", "rtmin", "RTMIN+31", "RTMIN-1", "RTMIN+"].map(parse_signal);
         assert_eq!(found, [Some(37), Some(34), None, None, None]);
     }

@@ -42,11 +42,13 @@ impl Digest {
         if hex.len() != 64 || !hex.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) {
             return Err(invalid());
         }
+
         let mut bytes = [0; 32];
         for (byte, pair) in bytes.iter_mut().zip(hex.as_bytes().chunks(2)) {
             let pair = std::str::from_utf8(pair).map_err(|_| invalid())?;
             *byte = u8::from_str_radix(pair, 16).map_err(|_| invalid())?;
         }
+
         Ok(Self(bytes))
     }
 }
@@ -93,6 +95,7 @@ mod tests {
         let good = Digest::of(b"").to_string();
         assert_eq!(good, "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855");
         assert_eq!(good.parse::<Digest>().unwrap().to_string(), good);
+
         for bad in ["", "sha256:", "sha256:../../etc", &good.to_uppercase(), &good[..70], "md5:00"] {
             assert!(bad.parse::<Digest>().is_err(), "{bad}");
         }

@@ -65,6 +65,7 @@ pub struct Heredoc {
 pub fn parse(text: &str) -> Result<Vec<Instruction>, LineError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let escape = escape(text)?;
+
     let says = |(_, line): &(usize, &str)| !line.trim().is_empty() && !line.trim_start().starts_with('#');
     let mut lines = (1..).zip(text.lines());
     let mut all = Vec::new();
@@ -76,14 +77,17 @@ pub fn parse(text: &str) -> Result<Vec<Instruction>, LineError> {
             whole += continued;
             piece = lines.find(says).map_or("", |(_, next)| next);
         }
+
         let read = Instruction::read(
             (whole + piece).trim(),
             line,
             escape,
             &mut lines.by_ref().map(|(_, text)| text),
         );
+
         all.push(read.map_err(|why| LineError { line, why })?);
     }
+
     Ok(all)
 }
 
@@ -100,6 +104,7 @@ fn escape(text: &str) -> Result<char, LineError> {
             _ => break,
         }
     }
+
     Ok('\\')
 }
 
@@ -115,6 +120,7 @@ impl Instruction {
         let (keyword, known) = found.ok_or_else(|| {
             format!("unknown instruction {word:.40}: if it continues the previous line, end that line with {escape}")
         })?;
+
         let mut flags = Vec::new();
         while !known.is_empty() && rest.starts_with("--") {
             let (flag, after) = words::first(&rest[2..], escape);
@@ -125,15 +131,19 @@ impl Instruction {
                     known.join(", --")
                 ));
             }
+
             flags.push((name.into(), value.into()));
             rest = after;
         }
+
         if rest.is_empty() {
             return Err(format!("{keyword} requires at least one argument"));
         }
+
         let has_heredocs = matches!(keyword, "RUN" | "COPY" | "ADD" | "ONBUILD");
         let openers = words::split(rest, escape).into_iter().filter(|_| has_heredocs).filter_map(opener);
         let heredocs = openers.map(|opener| Heredoc::read(opener, below)).collect::<Result<_, _>>()?;
+
         Ok(Instruction { line, keyword, flags, rest: rest.into(), heredocs, text: text.into(), escape })
     }
 
@@ -171,6 +181,7 @@ impl Heredoc {
     fn read<'a>(opener: &str, below: &mut impl Iterator<Item = &'a str>) -> Result<Heredoc, String> {
         let written = opener.strip_prefix('-').unwrap_or(opener);
         let name = written.replace(['"', '\''], "");
+
         let mut body = String::new();
         for line in below {
             let line = if opener.starts_with('-') { line.trim_start_matches('\t') } else { line };
@@ -179,6 +190,7 @@ impl Heredoc {
             }
             body.extend([line, "\n"]);
         }
+
         Err(format!("unterminated heredoc: {name} must be on a line of its own"))
     }
 }

@@ -87,11 +87,13 @@ impl Unsynced {
         for file in self.file_systems.values() {
             nix::unistd::syncfs(file)?;
         }
+
         for ((device, _), file) in &self.files {
             if !self.file_systems.contains_key(device) {
                 sync_file(file)?;
             }
         }
+
         Ok(())
     }
 }

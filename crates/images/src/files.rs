@@ -21,12 +21,15 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 pub(crate) fn write_beside(path: &Path, bytes: &[u8], mode: u32) -> io::Result<(File, PathBuf)> {
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
     name.push(format!(".{}.new", std::process::id()));
+
     let new = path.with_file_name(name);
     let mut options = OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).mode(mode).open(&new)?;
+
     // The umask must not decide what a container may read.
     file.set_permissions(fs::Permissions::from_mode(mode))?;
     file.write_all(bytes)?;
+
     Ok((file, new))
 }
 
@@ -48,12 +51,14 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 pub fn read_bounded(reader: impl Read, max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     reader.take(max + 1).read_to_end(&mut bytes)?;
+
     if bytes.len() as u64 > max {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!("the file is larger than {max} bytes"),
         ));
     }
+
     Ok(bytes)
 }
 
@@ -90,12 +95,14 @@ pub fn names(path: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
+
     let mut names = Vec::new();
     for entry in entries {
         if let Ok(name) = entry?.file_name().into_string() {
             names.push(name);
         }
     }
+
     names.sort();
     Ok(names)
 }

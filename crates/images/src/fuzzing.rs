@@ -83,6 +83,7 @@ pub(crate) fn manifests() -> Vec<Vec<u8>> {
 pub(crate) fn check_manifest(bytes: &[u8]) -> Result<bool, String> {
     let pushed = Document::parse(bytes, "").map(|document| document.blobs().count());
     let Ok(manifest) = Manifest::parse(&digest(), bytes) else { return Ok(false) };
+
     let written = serde_json::to_vec(&manifest).map_err(|error| error.to_string())?;
     match Manifest::parse(&digest(), &written) {
         Ok(_) if pushed.is_ok_and(|blobs| blobs > manifest.layers.len() + 1) => {
@@ -111,6 +112,7 @@ pub(crate) fn archives() -> Vec<Vec<u8>> {
         vec![layer.clone(), ("c", config().to_string()), ("manifest.json", layers.to_string())],
         vec![layer, ("l/json", config().to_string()), ("repositories", json!({"a": {"1": "l"}}).to_string())],
     ];
+
     all.iter().filter_map(|files| packed(files)).collect()
 }
 
@@ -123,6 +125,7 @@ fn packed(files: &[(&str, String)]) -> Option<Vec<u8>> {
         header.set_cksum();
         archive.append_data(&mut header, path, text.as_bytes()).ok()?;
     }
+
     archive.into_inner().ok()
 }
 
@@ -130,10 +133,12 @@ pub(crate) fn check_archive(bytes: &[u8]) -> Result<bool, String> {
     let thread = format!("{:?}", std::thread::current().id()).replace(['(', ')'], "-");
     let place = std::env::temp_dir().join(format!("skein-fuzz-{}-{thread}", std::process::id()));
     let store = ImageStore::open(&place).map_err(|error| error.to_string())?;
+
     // An archive without its blobs is read to the end and then rejected. A corrupt one is rejected earlier.
     let loaded = store.load_archive(bytes, None);
     let staged = std::fs::read_dir(place.join("staging")).map_err(|error| error.to_string())?.count();
     std::fs::remove_dir_all(&place).map_err(|error| error.to_string())?;
+
     match loaded {
         _ if staged > 0 => Err(format!("{staged} staging files are left")),
         Err(ArchiveError::MissingBlob(_)) | Ok(_) => Ok(true),
@@ -156,26 +161,32 @@ pub(crate) fn layers() -> Vec<Vec<u8>> {
         (tar::EntryType::Regular, "d/.wh.file", "", ""),
         (tar::EntryType::Regular, "d/.wh..wh..opq", "", ""),
     ];
+
     for (kind, path, text, target) in kinds {
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(kind);
         header.set_size(text.len() as u64);
         header.set_mode(0o755);
+
         if !target.is_empty() {
             let _ = header.set_link_name(target);
         }
+
         let _ = archive.append_pax_extensions([("SCHILY.xattr.user.a", b"b".as_slice())]);
         let _ = archive.append_data(&mut header, path, text.as_bytes());
     }
+
     let sparse = [("major", "1"), ("minor", "0"), ("name", "d/sparse"), ("realsize", "3000")];
     let sparse = sparse.map(|(key, value)| (format!("GNU.sparse.{key}"), value));
     let _ = archive.append_pax_extensions(sparse.iter().map(|(key, value)| (key.as_str(), value.as_bytes())));
     let data = format!("{:\0<512}text", "1\n2000\n4\n");
     let mut header = tar::Header::new_gnu();
     header.set_size(data.len() as u64);
+
     let _ = archive.append_data(&mut header, "d/GNUSparseFile.1/sparse", data.as_bytes());
     let plain = archive.into_inner().unwrap_or_default();
     let compressed = zstd::encode_all(plain.as_slice(), 1).unwrap_or_default();
+
     vec![plain, compressed]
 }
 
@@ -188,6 +199,7 @@ pub(crate) fn check_layer(bytes: &[u8]) -> Result<bool, String> {
     let root = place.join("root");
     let failed = |error: std::io::Error| error.to_string();
     std::fs::create_dir_all(&root).map_err(failed)?;
+
     let taken = decompress(bytes).is_ok_and(|tar| unpack_at_most(tar, &root, &[], LAYER_BYTES).is_ok());
     let beside = std::fs::read_dir(&place).map_err(failed)?.count();
     std::fs::remove_dir_all(&place).map_err(failed)?;

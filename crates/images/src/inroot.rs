@@ -42,6 +42,7 @@ pub fn read_in_root(root: impl AsFd, path: &Path, max: u64) -> io::Result<Option
     if !file.metadata()?.is_file() {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "not a regular file"));
     }
+
     files::read_bounded(file, max).map(Some)
 }
 
@@ -52,14 +53,17 @@ pub fn make_dirs_in_root(root: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         done => return done,
     }
+
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return open_in_root(root, Path::new(""), flags);
     };
+
     let parent = make_dirs_in_root(root.as_fd(), parent)?;
     match mkdirat(&parent, name, Mode::from_bits_truncate(0o755)) {
         Ok(()) | Err(Errno::EEXIST) => {}
         Err(error) => return Err(error.into()),
     }
+
     open_in_root(root, path, flags)
 }
 
@@ -71,9 +75,11 @@ pub fn real_directory(root: impl AsFd, name: &str) -> io::Result<()> {
         Err(Errno::EEXIST) => {}
         Err(error) => return Err(error.into()),
     }
+
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     openat2(root.as_fd(), name, OpenHow::new().flags(flags).resolve(resolve))?;
+
     Ok(())
 }
 

@@ -81,9 +81,11 @@ impl<R: Read> Read for Bounded<'_, R> {
         if most == 0 && !buffer.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "read limit exceeded"));
         }
+
         let most = most.min(buffer.len());
         let read = self.inner.read(&mut buffer[..most])?;
         self.left.set(self.left.get().map(|left| left - read as u64));
+
         Ok(read)
     }
 }
@@ -110,6 +112,7 @@ pub(crate) fn unpack_at_most(
         }
         unpack.entry(path, records, header, target, &mut data)
     })?;
+
     unpack.tree.finish().map_err(|(path, source)| LayerError::Write { path, source })
 }
 
@@ -121,6 +124,7 @@ type Visit<'a> =
 fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
     let left = Cell::new(None);
     let heads = RefCell::new(Vec::new());
+
     let tar = Bounded { inner: padding::Padded::new(tar, &left), left: &left };
     let mut archive = tar::Archive::new(Heads { inner: tar, wanted: &left, heads: &heads });
     let mut entries = archive.entries().map_err(LayerError::Damaged)?;
@@ -129,6 +133,7 @@ fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
         // The previous entry's data is consumed, so this limit covers the next header, names and attributes.
         left.set(Some(BEFORE_DATA_MAX));
         heads.borrow_mut().clear();
+
         let Some(entry) = entries.next() else { break };
         let too_long = left.get() == Some(0);
         let mut entry = entry.map_err(|error| {
@@ -138,17 +143,20 @@ fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
                 LayerError::Damaged(error)
             }
         })?;
+
         left.set(None);
         let heads = heads.borrow();
         let records = Records::of_heads(&heads).map_err(LayerError::Damaged)?;
         let path = records.get("GNU.sparse.name").or(records.get("path"));
         let path = path.map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec);
         after = PathBuf::from(OsString::from_vec(path));
+
         let header = entry.header().clone();
         let target = entry.link_name_bytes().map(|name| name.into_owned());
         visit(&after, &records, &header, target.as_deref(), &mut entry)?;
         io::copy(&mut entry.take(BYTES_MAX), &mut io::sink()).map_err(LayerError::Damaged)?;
     }
+
     Ok(())
 }
 
@@ -179,22 +187,28 @@ impl Unpack<'_> {
         if matches!(kind, EntryType::XGlobalHeader) {
             return Ok(());
         }
+
         let inside = normalise(path)?;
         if inside.iter().next().is_some_and(is_of_aufs) {
             return Ok(());
         }
+
         let meta = Meta::of_entry(header, records).map_err(LayerError::Damaged)?;
         let Some(name) = inside.file_name() else { return self.root_entry(kind, meta) };
+
         let at = |source: io::Error| LayerError::Write { path: path.to_owned(), source };
         let refused = |what| LayerError::Refused { path: path.to_owned(), what };
         let parent = inside.parent().unwrap_or(Path::new(""));
+
         if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
             return self.whiteout(parent, hidden).map_err(at);
         }
+
         let place = self.tree.place(parent).map_err(at)?;
         let parent = &place.directory;
         let mut directory = None;
         self.devices.remove(&inside);
+
         match kind {
             EntryType::Directory => {
                 make::directory(parent, name).map_err(at)?;
@@ -208,6 +222,7 @@ impl Unpack<'_> {
                         .and_then(|mut whole| make::file(parent, name, &meta, &mut whole, self.left)),
                 }
                 .map_err(at)?;
+
                 if self.left == 0 {
                     return Err(LayerError::TooLarge);
                 }
@@ -220,11 +235,13 @@ impl Unpack<'_> {
             EntryType::Link => {
                 let target =
                     link_target(target, records).ok_or_else(|| refused("is a link without a target"))?;
+
                 let target = normalise(Path::new(&target))?;
                 if self.devices.contains(&target) {
                     self.devices.insert(inside);
                     return Ok(());
                 }
+
                 self.hard_link(parent, name, &target).map_err(|error| match error.kind() {
                     io::ErrorKind::NotFound => {
                         refused("is a link to a file that is not in this layer or a lower one")
@@ -239,6 +256,7 @@ impl Unpack<'_> {
             }
             _ => return Err(refused("has an unknown type")),
         }
+
         self.tree.made(place.path.join(name), directory);
         Ok(())
     }
@@ -249,6 +267,7 @@ impl Unpack<'_> {
             let what = "replaces the root but is not a directory";
             return Err(LayerError::Refused { path: PathBuf::from("/"), what });
         }
+
         self.tree.made(PathBuf::new(), Some(meta));
         Ok(())
     }
@@ -267,6 +286,7 @@ impl Unpack<'_> {
         if matches!(hidden, b"" | b"." | b"..") || hidden.starts_with(b".wh.") {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "is an invalid whiteout"));
         }
+
         self.tree.hide(parent, OsStr::from_bytes(hidden))
     }
 }
@@ -282,6 +302,7 @@ fn normalise(path: &Path) -> Result<PathBuf, LayerError> {
     if path.as_os_str().len() > PATH_MAX || path.as_os_str().as_bytes().contains(&0) {
         return Err(refused("has an invalid file name"));
     }
+
     let mut inside = PathBuf::new();
     for (depth, component) in path.components().enumerate() {
         match component {
@@ -291,6 +312,7 @@ fn normalise(path: &Path) -> Result<PathBuf, LayerError> {
             Component::ParentDir | Component::Prefix(_) => return Err(refused("points outside the layer")),
         }
     }
+
     Ok(inside)
 }
 

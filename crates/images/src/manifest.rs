@@ -69,6 +69,7 @@ impl Manifest {
         let digest = *digest;
         let manifest: Self =
             serde_json::from_slice(bytes).map_err(|source| ManifestError::Malformed { digest, source })?;
+
         let media_type = manifest.media_type.clone();
         if !matches!(media_type.as_str(), "" | OCI_MANIFEST | DOCKER_MANIFEST) {
             return Err(ManifestError::NotAManifest { digest, media_type });
@@ -76,10 +77,12 @@ impl Manifest {
         if manifest.layers.len() > LAYERS_MAX {
             return Err(ManifestError::TooManyLayers { digest, count: manifest.layers.len() });
         }
+
         if let Some(layer) = manifest.layers.iter().find(|layer| !is_supported_layer(&layer.media_type)) {
             let media_type = layer.media_type.clone();
             return Err(ManifestError::UnsupportedLayer { digest, layer: layer.digest, media_type });
         }
+
         Ok(manifest)
     }
 

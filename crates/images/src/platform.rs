@@ -47,6 +47,7 @@ mod tests {
                 "platform": {"os": parts[0], "architecture": parts[1], "variant": parts.get(2)}});
             serde_json::from_value(json).unwrap()
         };
+
         let manifests: Vec<Descriptor> = offered.iter().map(manifest).collect();
         let best = candidates(&manifests, architecture).first()?.digest;
         offered.iter().copied().find(|platform| Digest::of(platform.as_bytes()) == best)
@@ -57,6 +58,7 @@ mod tests {
         let all = ["windows/amd64", "linux/386", "linux/amd64/v4", "linux/amd64/v2", "linux/amd64"];
         let found = [5, 4, 3, 2, 1].map(|count| best(&all[..count], "amd64"));
         assert_eq!(found, [Some(all[4]), Some(all[3]), Some(all[2]), Some(all[1]), None]);
+
         let all = ["unknown/unknown", "linux/arm/v6", "linux/arm/v7", "linux/arm64/v9", "linux/arm64/v8"];
         let found = [5, 4, 3, 2, 1].map(|count| best(&all[..count], "arm64"));
         assert_eq!(found, [Some(all[4]), Some(all[3]), Some(all[2]), Some(all[1]), None]);

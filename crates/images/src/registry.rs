@@ -222,6 +222,7 @@ impl Registry {
     fn of(reference: &Reference, places: Vec<Place>, keys: &[Key]) -> Result<Registry, RegistryError> {
         let name = reference.registry().to_string();
         let path = reference.path().to_string();
+
         let mut servers = Vec::new();
         for place in places {
             let http = Http::new(&place.tls)?;
@@ -235,6 +236,7 @@ impl Registry {
                 anonymous_tokens: Mutex::default(),
             });
         }
+
         let digest = reference.digest().map(String::from);
         let wanted = digest.clone().unwrap_or_else(|| reference.tag().into());
         Ok(Registry { name, path, wanted, digest, servers, pushes: false, neighbours: BTreeSet::new() })
@@ -258,6 +260,7 @@ impl Registry {
                 Err(error) if error.is_denial() => None,
                 Err(error) => return Err(error),
             };
+
         match said.and_then(|digest| digest.to_str().ok()?.parse().ok()) {
             Some(digest) => Ok(digest),
             None => Ok(self.document(&self.wanted).await?.digest),
@@ -270,6 +273,7 @@ impl Registry {
         if self.digest.as_ref().is_some_and(|digest| *digest != root.digest.to_string()) {
             return Err(self.nonsense("the manifest does not match the requested digest"));
         }
+
         let mut all = Vec::new();
         for architecture in architectures {
             match self.follow(root.clone(), architecture).await? {
@@ -277,6 +281,7 @@ impl Registry {
                 found => all.extend(found),
             }
         }
+
         if all.is_empty() {
             let registry = self.name.clone();
             let path = self.path.clone();
@@ -286,6 +291,7 @@ impl Registry {
                 platform: architectures.join(", linux/"),
             });
         }
+
         Ok(all)
     }
 
@@ -305,13 +311,16 @@ impl Registry {
                 let Document { digest: manifest, bytes: document, .. } = document;
                 return Ok(Some(Found { architecture, manifest, document, index, blobs }));
             };
+
             let Some(&next) = platform::candidates(&manifests, architecture).first() else { return Ok(None) };
             index = index.or(Some(document.digest));
             document = self.document(&next.digest.to_string()).await?;
+
             if document.digest != next.digest {
                 return Err(self.nonsense("the manifest does not match the digest in the index"));
             }
         }
+
         Err(self.nonsense("the indexes are nested too deeply"))
     }
 
@@ -329,6 +338,7 @@ impl Registry {
             let before = got;
             let broke = self.blob_from((digest, size), &mut got, to, so_far).await.err();
             breaks = if got - before >= http::LEAST { 0 } else { breaks + 1 };
+
             match broke {
                 Some(error) if error.is_passing() => {
                     if breaks >= BREAKS {
@@ -341,6 +351,7 @@ impl Registry {
                 None => {}
             }
         }
+
         Ok(())
     }
 
@@ -353,24 +364,29 @@ impl Registry {
     ) -> Result<(), RegistryError> {
         let range = (*got > 0).then(|| (RANGE, format!("bytes={got}-")));
         let answer = self.ask(&Method::GET, &format!("blobs/{digest}"), range.as_slice(), false).await?;
+
         // A server without range support restarts from the beginning, so skip the bytes already received.
         let mut known = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { *got };
         let mut body = http::Paced::new(answer.into_body(), &self.name);
         while let Some(mut bytes) = body.piece().await? {
             let skipped = known.min(bytes.len() as u64);
             known -= skipped;
+
             let bytes = bytes.split_off(usize::try_from(skipped).unwrap_or(usize::MAX));
             *got += bytes.len() as u64;
+
             if *got > size {
                 return Err(self.nonsense(&format!(
                     "{digest} is larger than the {size} bytes declared in the manifest"
                 )));
             }
+
             so_far.store(*got, Ordering::Relaxed);
             if !bytes.is_empty() && to.send(bytes).await.is_err() {
                 return Ok(());
             }
         }
+
         Ok(())
     }
 
@@ -400,6 +416,7 @@ impl Registry {
                 _ => return answer,
             }
         }
+
         self.ask_each(method, what, headers, resolving).await
     }
 
@@ -425,6 +442,7 @@ impl Registry {
                 },
             }
         }
+
         Err(last.unwrap_or_else(|| self.nonsense("its hosts.toml lists no server to pull from")))
     }
 
@@ -456,9 +474,11 @@ impl Registry {
         if answer.status() != StatusCode::UNAUTHORIZED {
             return self.checked(server, answer, question.what).await;
         }
+
         let Some(challenge) = challenge::of(answer.headers()) else {
             return Err(self.refusal(server, answer, question.what).await);
         };
+
         // A user may have several credentials for one registry. The first denial is the most specific.
         let mut denial = None;
         for key in server.keys.iter().map(Some).chain([None]) {
@@ -466,12 +486,15 @@ impl Registry {
                 let Some(authorization) = self.authorization(server, &challenge, key).await? else {
                     return Ok(None);
                 };
+
                 let answer = self.send(server, url, question, Some(authorization.clone())).await?;
                 if !matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
                     *server.taken.lock() = Some(authorization);
                 }
+
                 self.checked(server, answer, question.what).await.map(Some)
             };
+
             match attempt.await {
                 Ok(Some(answer)) => return Ok(answer),
                 Ok(None) => {}
@@ -481,6 +504,7 @@ impl Registry {
                 Err(error) => return Err(error),
             }
         }
+
         Err(denial.unwrap_or_else(|| self.denied(server)))
     }
 
@@ -513,12 +537,14 @@ fn as_index(document: &Document) -> Result<Option<Index>, ManifestError> {
         media_type: String,
         manifests: Option<serde::de::IgnoredAny>,
     }
+
     let malformed = |source| ManifestError::Malformed { digest: document.digest, source };
     let kind: Kind = serde_json::from_slice(&document.bytes).map_err(malformed)?;
     let said = if kind.media_type.is_empty() { &document.media_type } else { &kind.media_type };
     if kind.manifests.is_none() && ![manifest::OCI_INDEX, manifest::DOCKER_INDEX].contains(&said.as_str()) {
         return Ok(None);
     }
+
     serde_json::from_slice(&document.bytes).map(Some).map_err(malformed)
 }
 

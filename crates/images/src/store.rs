@@ -69,10 +69,12 @@ impl ImageStore {
             next: AtomicU64::new(0),
             unpacking: Mutex::default(),
         };
+
         files::remove_tree(&store.staging).map_err(at("clear", &store.staging))?;
         for directory in [&data.join("blobs"), &store.blobs, &store.layers, &store.staging] {
             crate::durable::create_directory(directory, 0o700).map_err(at("make", directory))?;
         }
+
         Ok(store)
     }
 
@@ -150,6 +152,7 @@ impl ImageStore {
             self.quarantine(digest);
             return Err(ManifestError::Damaged(*digest));
         }
+
         bytes.map_err(|source| ManifestError::Unreadable { digest: *digest, source })
     }
 
@@ -170,6 +173,7 @@ impl ImageStore {
                 collected.bytes += size;
             }
         }
+
         for name in files::names(&self.blobs).map_err(at("list", &self.blobs))? {
             let damaged = name.strip_suffix(blob::DAMAGED).and_then(|hex| Digest::from_hex(hex).ok());
             if damaged.is_some_and(|digest| !blobs.contains(&digest)) {
@@ -177,6 +181,7 @@ impl ImageStore {
                 files::remove_file(&path).map_err(at("remove", &path))?;
             }
         }
+
         for name in files::names(&self.layers).map_err(at("list", &self.layers))? {
             let layer = self.layers.join(&name);
             if !layers.contains(&name) && is_older(&layer, min_age, now) {
@@ -184,6 +189,7 @@ impl ImageStore {
                 collected.layers.push(name);
             }
         }
+
         Ok(collected)
     }
 
@@ -198,6 +204,7 @@ impl ImageStore {
                 layers.extend(unpack::layer_ids(&config.diff_ids).flat_map(|ids| ids.names()));
             }
         }
+
         (blobs, layers)
     }
 

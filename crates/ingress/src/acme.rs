@@ -64,9 +64,11 @@ impl Session {
         let (head, body) = request.into_parts();
         let url = head.uri.clone();
         let is_post = head.method == Method::POST;
+
         if url.scheme_str() != Some("https") {
             return Err(format!("the ACME server refers to {url}, which does not use HTTPS").into());
         }
+
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         let response = self.http.send(request).await.map_err(|error| {
             let advice = if error.to_string().contains("certificate") {
@@ -76,6 +78,7 @@ impl Session {
             };
             format!("the request to {url} failed: {error}; {advice}")
         })?;
+
         let status = response.status();
         if let Some(time) = http::retry_after(&response, clock::wall().as_second()) {
             self.retry_after.fetch_max(time, Relaxed);
@@ -83,12 +86,14 @@ impl Session {
                 self.throttled_until.fetch_max(time, Relaxed);
             }
         }
+
         // instant-acme expects a problem document after a POST, and ignores the status of a GET.
         let document: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         if !(status.is_success() || is_post && document["type"].is_string()) {
             let detail = document["detail"].as_str().map(|detail| format!(": {detail}")).unwrap_or_default();
             return Err(format!("{url} returned {status}{detail}").into());
         }
+
         Ok(response.map(Full::new).into())
     }
 }
@@ -122,6 +127,7 @@ impl Account {
         {
             return Ok((Account { account: builder.from_credentials(stored).await?, session }, None));
         }
+
         let contact = (!issuer.email().is_empty()).then(|| format!("mailto:{}", issuer.email()));
         let contact = contact.as_deref();
         let new = NewAccount {
@@ -129,6 +135,7 @@ impl Account {
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
+
         let (account, credentials) = builder.create(&new, issuer.server().into(), None).await?;
         let data = json!({ACCOUNT: STANDARD.encode(serde_json::to_vec(&credentials)?)});
         Ok((Account { account, session }, Some(data)))
@@ -156,6 +163,7 @@ impl Account {
                 challenge.set_ready().await?;
             }
         }
+
         let status = order.poll_ready(&POLLING).await;
         if !matches!(status, Ok(OrderStatus::Ready)) {
             if !self.session.is_throttled() {
@@ -163,6 +171,7 @@ impl Account {
             }
             return Err(format!("the ACME order has status {:?}", status?).into());
         }
+
         let key = order.finalize().await?;
         let chain = order.poll_certificate(&POLLING).await?;
         Ok(json!({"tls.crt": STANDARD.encode(chain), "tls.key": STANDARD.encode(key)}))
@@ -178,6 +187,7 @@ impl Account {
                 return order;
             }
         }
+
         self.account.new_order(&NewOrder::new(&names)).await
     }
 }
@@ -195,5 +205,6 @@ async fn check_authorizations(order: &mut Order) -> Result<(), Failure> {
             .into());
         }
     }
+
     Ok(())
 }

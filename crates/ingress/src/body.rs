@@ -62,6 +62,7 @@ impl Body for Upload {
         let Upload { source: Some((body, progress)), limit, .. } = self.get_mut() else {
             return Poll::Ready(None);
         };
+
         let fail = |status| progress.fault.get_or_init(|| status).canonical_reason().unwrap_or("");
         Poll::Ready(ready!(Pin::new(body).poll_frame(cx)).map(|frame| {
             let frame = frame.map_err(|_| fail(StatusCode::BAD_REQUEST))?;

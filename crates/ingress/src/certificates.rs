@@ -30,6 +30,7 @@ pub fn of(secret: &Object) -> Result<Arc<CertifiedKey>, String> {
 fn pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
     let [chain, key] = [chain, key].map(|file| file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file));
     let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>().ok();
+
     let chain = chain.filter(|chain| !chain.is_empty()).ok_or("tls.crt contains no PEM certificates")?;
     let key =
         PrivateKeyDer::from_pem_slice(key).map_err(|_| "tls.key contains no unencrypted PEM private key")?;
@@ -38,6 +39,7 @@ fn pair(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, String> {
         chain,
         key.map_err(|_| "tls.key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")?,
     );
+
     match pair.keys_match() {
         Err(rustls::Error::InconsistentKeys(_)) => {
             Err("tls.key does not match the first certificate in tls.crt".into())

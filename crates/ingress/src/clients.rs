@@ -80,11 +80,13 @@ impl Table {
         let own = self.by_address.entry(address).or_default();
         self.by_count.remove(&(own.len(), address));
         self.total -= own.len();
+
         match socket {
             Some(socket) => own.insert(id, socket),
             None => own.remove(&id),
         };
         self.total += own.len();
+
         match own.len() {
             0 => drop(self.by_address.remove(&address)),
             count => drop(self.by_count.insert((count, address))),
@@ -104,6 +106,7 @@ impl Table {
     fn shed(&mut self, newcomer: IpAddr) -> Option<()> {
         // Every slot belongs to a connection that is already closing.
         let Some(&(count, heaviest)) = self.by_count.last() else { return Some(()) };
+
         let is_heavier = count > self.by_address.get(&newcomer).map_or(0, BTreeMap::len) + 1;
         let heavy = self.by_count.iter().rev().take(ADDRESSES);
         let (address, id, socket) = heavy
@@ -112,6 +115,7 @@ impl Table {
             .or_else(|| (is_heavier && count > self.total / 4).then(|| self.idlest(heaviest, true))?)?;
         let _ = SockRef::from(&socket.stream).shutdown(Shutdown::Both);
         self.set(address, id, None);
+
         Some(())
     }
 }
@@ -142,8 +146,10 @@ impl Clients {
             active_ms: AtomicU64::new(0),
             requests: Requests::default(),
         });
+
         let mut table = self.table();
         table.next_id += 1;
+
         let id = table.next_id;
         table.set(address, id, Some(socket.clone()));
         (Connection(socket), Entry { clients: self.clone(), address, id })
@@ -166,6 +172,7 @@ impl Entry {
         };
         let mut table = self.clients.table();
         let socket = table.by_address.get(&self.address).and_then(|own| own.get(&self.id)).cloned();
+
         table.set(self.address, self.id, None);
         table.set(address, self.id, socket);
         self.address = address;
@@ -225,6 +232,7 @@ fn read(tcp: &TcpStream, to: &mut ReadBuf<'_>) -> io::Result<usize> {
         short = (0 < length && length < room).then_some(length);
         if short.is_some() { Err(ErrorKind::WouldBlock.into()) } else { Ok(length) }
     });
+
     short.map_or(result, Ok)
 }
 
@@ -266,6 +274,7 @@ mod tests {
         let clients = Clients::default();
         let slots = Arc::new(Semaphore::new(4));
         let [light, heavy, new] = [1, 2, 3].map(|last| IpAddr::from([127, 0, 0, last]));
+
         let mut peers = Vec::new();
         for address in [light, heavy, heavy, heavy] {
             peers.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
@@ -276,6 +285,7 @@ mod tests {
                 connection.read_u8().await
             });
         }
+
         assert_eq!(clients.table().shed(heavy), None, "its own connections were just used");
         assert!(timeout(MIN_IDLE / 2, clients.slot(&slots, new)).await.unwrap().is_some());
         assert_eq!(peers[1].read(&mut [0]).await.unwrap(), 0);
@@ -294,19 +304,24 @@ mod tests {
                 let response = hyper::Response::builder().status(status).body(()).unwrap();
                 connection.requests().begin().until_end_of(response)
             });
+
             // The response to an upgrade ends at once.
             (entry, peer, response.filter(|_| status != Some(101)))
         };
+
         let [heavy, new] = [1, 99].map(|last| IpAddr::from([127, 0, 0, last]));
         let held = [open(1, Some(101)).await, open(1, Some(200)).await, open(1, None).await];
         assert_eq!(clients.table().shed(new), Some(()));
+
         let left: Vec<u64> = clients.table().by_address[&heavy].keys().copied().collect();
         assert_eq!(left, [held[0].0.id, held[1].0.id]);
         assert_eq!(clients.table().shed(heavy), None, "an address does not displace its own requests");
+
         let mut others = Vec::new();
         for last in 2..8 {
             others.push(open(last, Some(200)).await);
         }
+
         assert_eq!(clients.table().shed(new), None, "no address has more than a quarter");
         others.clear();
         assert_eq!(clients.table().shed(new), Some(()));

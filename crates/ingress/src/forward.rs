@@ -43,6 +43,7 @@ impl Pool {
             self.endpoints.split_at(self.turn.fetch_add(1, Relaxed) % self.endpoints.len().max(1));
         let mut failure = StatusCode::SERVICE_UNAVAILABLE;
         let mut tries = 0..MAX_ENDPOINTS_TRIED;
+
         for endpoint in first.iter().chain(later) {
             let is_lost = || {
                 endpoint.is_lost.load(Relaxed)
@@ -51,8 +52,10 @@ impl Pool {
             if is_lost() || tries.next().is_none() {
                 continue;
             }
+
             entry.endpoint = Some(endpoint.name.clone());
             failure = StatusCode::BAD_GATEWAY;
+
             // The failure of a reused connection does not mean that the endpoint is down, so retry once on a
             // new one.
             let mut reused = endpoint.reuse(if may_retry { IDLE } else { SAFE_IDLE_TIME });
@@ -74,6 +77,7 @@ impl Pool {
                         }
                     },
                 };
+
                 let retry_copy = may_retry.then(|| copy(&request));
                 let progress_marker = || {
                     let should_abort = may_retry && is_lost() || endpoint.is_dead(dialer);
@@ -81,19 +85,23 @@ impl Pool {
                 };
                 let outcome =
                     await_with_progress(pin!(lease.send(request)), settings.answer, progress_marker).await;
+
                 if let Some(fault) = progress.as_ref().and_then(|body| body.fault.get()) {
                     return Err(*fault);
                 }
+
                 request = match outcome {
                     Some(Ok(response)) => return Ok((response, lease)),
                     Some(Err(mut error)) => error.take_message().or(retry_copy).ok_or(failure)?,
                     None => retry_copy.filter(|_| is_lost()).ok_or(StatusCode::GATEWAY_TIMEOUT)?,
                 };
+
                 if is_lost() {
                     break;
                 }
             }
         }
+
         Err(failure)
     }
 }
@@ -110,9 +118,11 @@ async fn await_with_progress<F: Future>(
         if let Ok(done) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
             return Some(done);
         }
+
         let now = progress_marker()?;
         (last, waited) = (now, if now == last { waited + PROGRESS_INTERVAL } else { Duration::ZERO });
     }
+
     None
 }
 

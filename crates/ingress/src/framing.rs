@@ -63,6 +63,7 @@ impl Framing {
                     let end = rest.iter().position(|byte| *byte == b'\n');
                     self.line.extend_from_slice(&rest[..end.unwrap_or(rest.len())]);
                     at += end.unwrap_or(rest.len());
+
                     if self.line.len() > LONGEST_HEAD {
                         self.place = Place::Broken;
                     } else if end.is_some() {
@@ -72,12 +73,14 @@ impl Framing {
                     }
                 }
             }
+
             self.place = match self.place {
                 Place::Body(0) => Place::Between,
                 Place::Chunk(0) => Place::ChunkEnd,
                 place => place,
             };
         }
+
         at
     }
 
@@ -147,12 +150,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+
         if !self.signs.is_upgraded.load(Relaxed) {
             let new = &mut buffer.filled_mut()[before..];
             let right = self.framing.take(new);
             new[right..].fill(0);
+
             if self.framing.place == Place::Broken {
                 self.signs.is_broken.store(true, Relaxed);
+
                 // Append a blank line, because hyper parses a head again only once it appears complete.
                 buffer.put_slice(
                     &b"\r\n\r\n"
@@ -160,6 +166,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Strict<S> {
                 );
             }
         }
+
         Poll::Ready(Ok(()))
     }
 }
@@ -190,6 +197,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Strict<S> {
         if lingers.is_none() {
             ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
         }
+
         if framing.place != Place::Between && !signs.is_upgraded.load(Relaxed) {
             let end = lingers.get_or_insert_with(|| Box::pin(tokio::time::sleep(LINGER)));
             let mut room = [0; 8192];
@@ -201,6 +209,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Strict<S> {
                 }
             }
         }
+
         Poll::Ready(Ok(()))
     }
 }

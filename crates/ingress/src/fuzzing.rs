@@ -21,12 +21,14 @@ fn check_framing(bytes: &[u8]) -> Result<bool, String> {
     // Where an overlong line is cut off does depend on the reads.
     let bytes = &bytes[..bytes.len().min(LONGEST_HEAD)];
     let valid = Framing::default().take(bytes);
+
     for size in [1, 2, 7] {
         let mut framing = Framing::default();
         if bytes.chunks(size).map(|part| framing.take(part)).sum::<usize>() != valid {
             return Err(format!("the framing differs in reads of {size} bytes"));
         }
     }
+
     Ok(valid == bytes.len())
 }
 

@@ -39,6 +39,7 @@ pub fn end_to_end(headers: &mut HeaderMap, goes: impl Fn(&str) -> bool) {
             "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
         ) || named.iter().any(|named| named.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
     };
+
     let gone: Vec<HeaderName> =
         headers.keys().filter(|name| is_local(name.as_str()) || goes(name.as_str())).cloned().collect();
     for name in gone.iter() {
@@ -70,10 +71,12 @@ pub fn for_backend(head: &mut Parts, authority: HeaderValue, origin: &Origin, se
         headers.get(UPGRADE).filter(is_harmless).filter(|_| head.version == Version::HTTP_11).cloned();
     let trailers = headers.get(TE).filter(|te| *te == "trailers").cloned();
     let claimed = joined(headers, &FOR, b", ").or_else(|| headers.get(&FOR).cloned());
+
     // HTTP/2 may split `Cookie` into several fields, but HTTP/1 requires one.
     let cookie = joined(headers, &COOKIE, b"; ");
     end_to_end(headers, is_ours_to_say);
     headers.reserve(6);
+
     let mut put =
         |name: &HeaderName, value: Option<HeaderValue>| drop(value.map(|value| headers.insert(name, value)));
     put(&HOST, Some(settings.host.as_ref().unwrap_or(&authority).clone()));
@@ -81,6 +84,7 @@ pub fn for_backend(head: &mut Parts, authority: HeaderValue, origin: &Origin, se
     put(&REAL_IP, Some(origin.address_text.clone()));
     put(&ASKED_HOST, Some(origin.authority.clone().unwrap_or(authority)));
     put(&PROTO, Some(HeaderValue::from_static(origin.scheme())));
+
     put(&PORT, Some(origin.port()));
     put(&PREFIX, settings.prefix.clone());
     put(&CLAIMED, claimed);

@@ -44,6 +44,7 @@ pub fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     socket.set_tcp_user_timeout(Some(CLIENT_TIMEOUT))?;
     socket.bind(&address.into())?;
     socket.listen(4096)?;
+
     Ok(socket.into())
 }
 
@@ -57,6 +58,7 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
             continue;
         };
         let Some(_place) = CLIENTS.slot(&proxy.places, peer.ip()).await else { continue };
+
         let (mut stream, mut entry) = CLIENTS.track(stream, peer.ip());
         let proxy = proxy.clone();
         let tls = tls.clone();
@@ -68,11 +70,14 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
                     Err(error) => return log_rejection(peer.ip(), error),
                 }
             }
+
             if let Some(header) = header {
                 entry.reassign(header.source);
             }
+
             let origin = Origin::of_connection(peer.ip(), has_tls, header);
             let client = Arc::new(Client { origin, signs: Arc::default(), _place, _entry: entry });
+
             // Boxed separately, so that a plain connection does not allocate the TLS state.
             let _ = match tls {
                 Some(tls) => Box::pin(secure(proxy, client, stream, tls)).await,
@@ -85,6 +90,7 @@ pub async fn serve(proxy: Arc<Proxy>, listener: std::net::TcpListener, has_tls: 
 /// Logs at most one warning per minute.
 fn log_rejection(peer: IpAddr, error: HeaderError) {
     static LAST_MINUTE: AtomicU64 = AtomicU64::new(0);
+
     let minute = clock::wall().as_second().unsigned_abs() / 60;
     // TCP health checks only connect and close.
     if error != HeaderError::Closed && LAST_MINUTE.swap(minute, Relaxed) != minute {
@@ -103,6 +109,7 @@ fn acceptor(proxy: Arc<Proxy>) -> Result<TlsAcceptor, rustls::Error> {
         builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_cert_resolver(proxy);
     config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
     config.ticketer = rustls::crypto::ring::Ticketer::new()?;
+
     Ok(Arc::new(config).into())
 }
 
@@ -140,6 +147,7 @@ async fn speak(
         let counted = in_flight.begin();
         async move { Ok::<_, Infallible>(counted.until_end_of(proxy.answer(request, &client).await)) }
     });
+
     if !is_http2 {
         let mut builder = http1::Builder::new();
         builder
@@ -147,14 +155,17 @@ async fn speak(
             .header_read_timeout(CLIENT_TIMEOUT)
             .max_buf_size(LONGEST_HEAD)
             .title_case_headers(true);
+
         let stream = TokioIo::new(Strict::new(stream, client.signs.clone()));
         return drop(builder.serve_connection(stream, service).with_upgrades().await);
     }
+
     let mut builder = http2::Builder::new(Streams { unread: clients::are_limited().then_some(UNREAD) });
     builder
         .timer(TokioTimer::new())
         .keep_alive_interval(CLIENT_TIMEOUT)
         .max_header_list_size(LONGEST_HEAD as u32);
+
     let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
     let mut seen = 0;
     let mut finished = 0;
@@ -162,9 +173,11 @@ async fn speak(
     while timeout(CLIENT_TIMEOUT, &mut connection).await.is_err() {
         // The unread end of a response would hold up a graceful shutdown forever.
         idle = if in_flight.was_busy(&mut finished) { Duration::ZERO } else { idle + CLIENT_TIMEOUT };
+
         if idle >= UNREAD && clients::are_limited() {
             return;
         }
+
         match requests.load(Relaxed) {
             0 => return,
             count if count == seen => connection.as_mut().graceful_shutdown(),

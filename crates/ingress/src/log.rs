@@ -81,10 +81,12 @@ impl Drop for Entry {
             .said
             .each_ref()
             .map(|said| said.as_ref().map_or(&b"-"[..], HeaderValue::as_bytes).escape_ascii());
+
         let [owner, endpoint] = [&self.owner, &self.endpoint].map(|name| name.as_deref().unwrap_or("-"));
         let path = uri.path_and_query().map_or("-", |path| path.as_str()).as_bytes().escape_ascii();
         let time = self.began.elapsed();
         crate::totals::count(self.owner.as_deref().unwrap_or(""), *status, time);
+
         let mut rest = Vec::with_capacity(256);
         let millis = time.as_millis() as u64;
         let _ = writeln!(
@@ -93,11 +95,13 @@ impl Drop for Entry {
             millis / 1000,
             millis % 1000
         );
+
         let Waiting { lines, time } = &mut *self.log.waiting();
         if lines.is_empty() {
             *time = clock::wall().strftime(" - - [%d/%b/%Y:%T +0000] ").to_string();
             self.log.written.notify_one();
         }
+
         if lines.len() < MOST_WAITING {
             for part in [self.client.as_bytes(), time.as_bytes(), &rest].iter() {
                 lines.extend_from_slice(part);

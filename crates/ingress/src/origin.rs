@@ -39,10 +39,12 @@ impl Origin {
         if !proxies.use_forwarded_headers || !proxies.ranges.contains(self.address) {
             return None;
         }
+
         let entries = |name: &'static str| {
             let lines = headers.get_all(name).into_iter();
             lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
         };
+
         // Each proxy appends its peer. Everything to the left of the last untrusted address may be forged.
         let mut address = self.address;
         for hop in entries("x-forwarded-for").rev().map_while(hop) {
@@ -51,12 +53,14 @@ impl Origin {
                 break;
             }
         }
+
         let first = |name| entries(name).next().and_then(|entry| std::str::from_utf8(entry).ok());
         let is_https = match first("x-forwarded-proto").map(str::to_ascii_lowercase).as_deref() {
             Some("https" | "wss") => true,
             Some("http" | "ws") => false,
             _ => self.is_https,
         };
+
         let port = first("x-forwarded-port").and_then(|port| port.parse().ok());
         let authority = first("x-forwarded-host").filter(|host| !host.is_empty());
         Some(Origin {

@@ -38,22 +38,26 @@ impl Users {
             false => text("auth"),
         }?;
         let lines = file.trim_start_matches('\u{feff}').lines().map(str::trim);
+
         let known = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| {
             let mut fields = line.split(':');
             let name = fields.next().unwrap_or("");
 let hash = fields.next().unwrap_or("");
             let is_bcrypt =
                 hash.parse::<bcrypt::HashParts>().is_ok_and(|parts| parts.get_cost() <= HIGHEST_COST);
+
             if is_bcrypt || hash.starts_with("$apr1$") || hash.starts_with("{SHA}") {
 Ok((name.into(), (hash.into(), OnceLock::new())))
 } else {
                     Err("every line must be NAME:HASH with a bcrypt, apr1 or SHA-1 hash: generate one with 'htpasswd -nB NAME'")
                 }
         });
+
         let realm = realm.replace(char::is_control, " ").replace('\\', r"\\").replace('"', "\\\"");
         let challenge = format!("Basic realm=\"{realm}\"")
             .parse()
             .map_err(|_| "auth-realm contains invalid characters")?;
+
         Ok(Users { known: known.collect::<Result<_, _>>()?, challenge })
     }
 
@@ -63,14 +67,17 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
         let pair = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
         let (name, rest) = pair.split_at(pair.iter().position(|byte| *byte == b':')?);
         let (hash, proved) = self.known.get(name).filter(|_| rest.len() <= LONGEST_PASSWORD + 1)?;
+
         let quick = digest(&SHA256, &[hash.as_bytes(), rest].concat()).as_ref().to_vec();
         if proved.get() == Some(&quick) {
             return Some(());
         }
+
         let turn = HASHING.acquire().await;
         let hash = hash.clone();
         let password = rest[1..].to_vec();
         let (is_right, _) = clock::blocking(move || (fits(&password, &hash), turn)).await?;
+
         is_right.then(|| drop(proved.set(quick)))
     }
 }
@@ -78,9 +85,11 @@ Ok((name.into(), (hash.into(), OnceLock::new())))
 fn fits(password: &[u8], hash: &str) -> bool {
     // Compare digests first, so that the timing reveals nothing about the hash.
     let same = |one: &str, other: &str| Md5::digest(one) == Md5::digest(other) && one == other;
+
     if let Some((salt, sum)) = hash.strip_prefix("$apr1$").and_then(|rest| rest.split_once('$')) {
         return same(&apr1(password, salt.as_bytes()), sum);
     }
+
     match hash.strip_prefix("{SHA}") {
         Some(sum) => same(&STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password)), sum),
         None => bcrypt::verify(password, hash).unwrap_or(false),
@@ -90,8 +99,10 @@ fn fits(password: &[u8], hash: &str) -> bool {
 /// Apache's variant of MD5-crypt, the default of `htpasswd`.
 fn apr1(password: &[u8], salt: &[u8]) -> String {
     const DIGITS: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+
     /// The order of the digest's bytes in the encoded number, most significant first.
     const ORDER: [usize; 16] = [11, 4, 10, 5, 3, 9, 15, 2, 8, 14, 1, 7, 13, 0, 6, 12];
+
     let length = password.len();
     let mut seed = [password, b"$apr1$", salt].concat();
     seed.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(length));
@@ -99,11 +110,13 @@ fn apr1(password: &[u8], salt: &[u8]) -> String {
         (0..usize::BITS - length.leading_zeros())
             .map(|bit| if length >> bit & 1 == 1 { 0 } else { password[0] }),
     );
+
     let sum = (0..1000).fold(Md5::digest(seed), |sum, round| {
         let (first, last) = if round % 2 == 1 { (password, &sum[..]) } else { (&sum[..], password) };
         let unless = |every, part| if round % every == 0 { &[][..] } else { part };
         Md5::digest([first, unless(3, salt), unless(7, password), last].concat())
     });
+
     let number = u128::from_be_bytes(ORDER.map(|at| sum[at]));
     (0..22).map(|place| char::from(DIGITS[(number >> (6 * place)) as usize & 63])).collect()
 }

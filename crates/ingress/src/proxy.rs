@@ -122,6 +122,7 @@ impl Proxy {
         let authority = target::authority(&head);
         let version = head.version;
         let is_head = head.method == Method::HEAD;
+
         let forwarded = client.origin.forwarded(&head.headers, &self.table().proxies);
         let origin = forwarded.as_ref().unwrap_or(&client.origin);
         let mut entry = Entry::begin(self.log.clone(), origin.address_text.clone(), &head, authority.clone());
@@ -130,9 +131,11 @@ impl Proxy {
                 let closes = status == BAD && version != Version::HTTP_2;
                 own(status, closes.then(|| (CONNECTION, HeaderValue::from_static("close"))))
             });
+
         if let (true, Source::Own(text)) = (is_head, response.body_mut()) {
             text.clear();
         }
+
         entry.status = response.status().as_u16();
         response.map(|source| Download { source, entry })
     }
@@ -150,34 +153,42 @@ impl Proxy {
         let is_sound = !client.signs.is_broken.load(Relaxed) && head.method != Method::CONNECT;
         let authority = authority.filter(|_| is_sound).ok_or(BAD)?;
         let host = target::host(&authority);
+
         let path = target::canonical(head.uri.path()).ok_or(BAD)?;
         if let Some(token) = path.strip_prefix(CHALLENGES)
             && let Some(proof) = (self.challenges)(token).await
         {
             return Ok(Response::new(Source::Own(proof.into())));
         }
+
         let selected = self.table().select(&host);
         let (route, group) = selected.find(&path).ok_or(StatusCode::NOT_FOUND)?;
         entry.owner = Some(route.owner.clone());
+
         let (settings, backend) = route.destination.as_ref().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
         if !settings.admits(origin.address) {
             return Err(StatusCode::FORBIDDEN);
         }
+
         let wants_tls = !origin.is_https && settings.redirects.unwrap_or_else(|| selected.has_tls());
         let requested = origin.authority.as_ref().unwrap_or(&authority);
+
         let secure = wants_tls.then(|| target::host(requested));
         if let Some((status, place)) = redirection(settings, secure.as_deref(), &head.uri) {
             return Ok(own(status, Some((LOCATION, place))));
         }
+
         if let Some(users) = &settings.users
             && users.admit(head.headers.remove(AUTHORIZATION).as_ref()).await.is_none()
         {
             return Ok(own(StatusCode::UNAUTHORIZED, Some((WWW_AUTHENTICATE, users.challenge.clone()))));
         }
+
         body.limit = settings.body_bytes;
         if body.size_hint().lower() > body.limit {
             return Err(StatusCode::PAYLOAD_TOO_LARGE);
         }
+
         if let Some(target) = &route.rewrite {
             let request = rewrite::Request { uri: &head.uri, authority: requested, scheme: origin.scheme() };
             match rewrite::apply(target, route.pattern.as_ref(), &request).ok_or(BAD)? {
@@ -185,6 +196,7 @@ impl Proxy {
                 Rewritten::Redirect(place) => return Ok(own(StatusCode::FOUND, Some((LOCATION, place)))),
             }
         }
+
         headers::for_backend(&mut head, authority.clone(), origin, settings);
         let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| head.headers.contains_key(UPGRADE));
         let pool = group
@@ -192,6 +204,7 @@ impl Proxy {
             .get(*backend)
             .filter(|pool| !pool.endpoints.is_empty())
             .ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+
         let request = spoken(head, body, pool.endpoints[0].protocol).ok_or(BAD)?;
         let (mut response, _lease) = pool.forward(request, settings, &self.dialer, entry).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -205,6 +218,7 @@ impl Proxy {
             let is_chunked = response.headers().contains_key(TRANSFER_ENCODING);
             headers::end_to_end(response.headers_mut(), |name| is_chunked && name == "content-length");
         }
+
         *response.version_mut() = Version::HTTP_11;
         Ok(response.map(|body| Source::Backend { body, _lease, silence: settings.silence, timer: None }))
     }
@@ -238,6 +252,7 @@ fn spoken(mut head: Parts, body: Upload, protocol: Protocol) -> Option<Request<U
     } else if !body.is_end_stream() && !head.headers.contains_key(CONTENT_LENGTH) {
         head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
+
     head.uri = uri.build().ok()?;
     head.version = Version::HTTP_11;
     Some(Request::from_parts(head, body))

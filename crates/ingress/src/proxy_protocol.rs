@@ -72,6 +72,7 @@ pub async fn read(connection: &mut Connection) -> Result<Option<Header>, HeaderE
             }
         }
     };
+
     tokio::time::timeout(TIMEOUT, reading).await.unwrap_or(Err(HeaderError::TimedOut))
 }
 
@@ -91,12 +92,14 @@ fn version_1(bytes: &[u8]) -> Result<Parsed, HeaderError> {
     let Some(end) = bytes.iter().take(V1_MAX_BYTES).position(|byte| *byte == b'\n') else {
         return if bytes.len() < V1_MAX_BYTES { Ok(Parsed::Incomplete) } else { Err(HeaderError::TooLong) };
     };
+
     let line = std::str::from_utf8(&bytes[..end]).ok().and_then(|line| line.strip_suffix('\r'));
     let header = match line.ok_or(HeaderError::Malformed)?.split(' ').collect::<Vec<_>>()[..] {
         [_, "UNKNOWN", ..] => None,
         [_, family, ref fields @ ..] => Some(text_addresses(family, fields).ok_or(HeaderError::Malformed)?),
         _ => return Err(HeaderError::Malformed),
     };
+
     Ok(Parsed::Complete(header, end + 1))
 }
 
@@ -107,6 +110,7 @@ fn text_addresses(family: &str, fields: &[&str]) -> Option<Header> {
         "TCP6" => text.parse::<Ipv6Addr>().ok().map(|address| address.to_canonical()),
         _ => None,
     };
+
     let port = |text: &str| text.parse::<u16>().ok().filter(|_| !text.starts_with('+'));
     address(destination).zip(port(source_port))?;
     Some(Header { source: address(source)?, destination_port: port(destination_port)?, has_tls: false })
@@ -116,10 +120,12 @@ fn version_2(bytes: &[u8]) -> Result<Parsed, HeaderError> {
     let Some((&[.., command, family, high, low], rest)) = bytes.split_first_chunk::<16>() else {
         return Ok(Parsed::Incomplete);
     };
+
     let length = usize::from(u16::from_be_bytes([high, low]));
     if 16 + length > V2_MAX_BYTES {
         return Err(HeaderError::TooLong);
     }
+
     let Some(body) = rest.get(..length) else { return Ok(Parsed::Incomplete) };
     let header = match (command, family) {
         // LOCAL, or a client without an IP address.
@@ -128,6 +134,7 @@ fn version_2(bytes: &[u8]) -> Result<Parsed, HeaderError> {
         (0x21, 0x21) => Some(binary_addresses::<16>(body).ok_or(HeaderError::Malformed)?),
         _ => return Err(HeaderError::Malformed),
     };
+
     Ok(Parsed::Complete(header, 16 + length))
 }
 
@@ -137,11 +144,13 @@ where
 {
     let source = IpAddr::from(*body.first_chunk::<N>()?).to_canonical();
     let (port, mut extensions) = body.get(2 * N + 2..)?.split_first_chunk::<2>()?;
+
     let mut has_tls = false;
     while let Some((&[kind, high, low], rest)) = extensions.split_first_chunk::<3>() {
         let (value, rest) = rest.split_at_checked(u16::from_be_bytes([high, low]).into())?;
         has_tls |= kind == TLV_SSL && value.first().is_some_and(|flags| flags & 1 == 1);
         extensions = rest;
     }
+
     Some(Header { source, destination_port: u16::from_be_bytes(*port), has_tls })
 }

@@ -29,12 +29,15 @@ pub enum Rewritten {
 pub fn apply(target: &str, pattern: Option<&Regex>, request: &Request<'_>) -> Option<Rewritten> {
     let uri = request.uri;
     let query = request.uri.query().unwrap_or("");
+
     // Groups keep the client's encoding, unless only the decoded path matches.
     let mut path = uri.path().to_owned();
     let decoded = canonical(uri.path())?;
+
     while path.contains("//") {
         path = path.replace("//", "/");
     }
+
     let raw_groups = pattern.and_then(|pattern| pattern.captures(&path));
     let is_raw = raw_groups.is_some();
     let groups = raw_groups.or_else(|| pattern?.captures(&decoded));
@@ -48,6 +51,7 @@ pub fn apply(target: &str, pattern: Option<&Regex>, request: &Request<'_>) -> Op
         let is_escaped = is_in_query && path.contains(['%', '+']);
         if is_escaped { text.replace('&', "%26").replace('+', "%2B") } else { text }
     };
+
     // A final question mark discards the request's query.
     let mut keeps_query = !target.ends_with('?');
     let mut result = String::new();
@@ -68,17 +72,20 @@ pub fn apply(target: &str, pattern: Option<&Regex>, request: &Request<'_>) -> Op
             Some(_) => result += text,
         }
     }
+
     let (mut result, fragment) = match result.split_at(result.find('#').unwrap_or(result.len())) {
         (url, fragment) if keeps_query && !query.is_empty() => {
             ([url, if url.contains('?') { "&" } else { "?" }, query].concat(), fragment)
         }
         (url, fragment) => (url.to_owned(), fragment),
     };
+
     if ["http://", "https://", "$scheme", "${scheme}"].iter().any(|start| target.starts_with(start)) {
         canonical(result.parse::<Uri>().ok()?.path())?;
         result += fragment;
         return result.parse().ok().map(Rewritten::Redirect);
     }
+
     let uri: Uri = format!("/{}", result.trim_start_matches('/')).parse().ok()?;
     canonical(uri.path()).is_some().then_some(Rewritten::Forward(uri))
 }
@@ -110,6 +117,7 @@ fn parts(mut rest: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
             }
             _ => (rest.find('$').unwrap_or(rest.len()), None),
         };
+
         let text;
         (text, rest) = rest.split_at(length);
         Some((text, name))

@@ -102,6 +102,7 @@ impl Routes {
             .ok()
             .map(Arc::new);
         let owner: Arc<str> = format!("{}/{}", ingress.namespace(), ingress.name()).into();
+
         let is_for_traefik = restrictions(ingress).any(|(name, ..)| name.starts_with("traefik."));
         for rule in ingress.list("/spec/rules") {
             for path in rule["http"]["paths"].as_array().into_iter().flatten() {
@@ -109,11 +110,13 @@ impl Routes {
                 let host = key(&rule["host"]);
                 let is_pattern = is_pattern(ingress, text_of(path));
                 let mut route = Route::of(path, is_pattern, owner.clone(), destination, &mut faults);
+
                 // Traefik matches prefixes of characters, or patterns. None of those requests may reach an open route.
                 if is_for_traefik && settings.is_none() && !is_pattern {
                     route.is_plain_pattern = !matches!(route.by, Match::Exact);
                     route.also_match_as_pattern();
                 }
+
                 let routes = self.paths.entry(host.clone()).or_default();
                 // As in ingress-nginx, one regular expression enables them for the host's other paths.
                 if is_pattern && self.regex_hosts.insert(host.clone()) {
@@ -121,6 +124,7 @@ impl Routes {
                 } else if !is_pattern && self.regex_hosts.contains(&host) {
                     route.also_match_as_pattern();
                 }
+
                 let is_same = |other: &&Route| other.rank() == route.rank() && other.path == route.path;
                 match routes.iter().find(is_same) {
                     Some(other) => {
@@ -137,6 +141,7 @@ impl Routes {
                 }
             }
         }
+
         if let Some(backend) = ingress.0["spec"].get("defaultBackend") {
             let destination = self.backend(ingress, &settings, backend, &mut faults);
             for host in hosts(ingress).chain(ingress.list("/spec/rules").is_empty().then(String::new)) {
@@ -147,6 +152,7 @@ impl Routes {
                 self.defaults.entry(host).or_insert(route);
             }
         }
+
         faults
     }
 
@@ -166,6 +172,7 @@ impl Routes {
                 let found = secret.and_then(|secret| {
                     certificates::of(&secret).map_err(|why| format!("Secret {name}: {why}"))
                 });
+
                 // A certificate from an issuer is reported by its own events.
                 let is_ordered = api::ingress::issuer(ingress).is_some();
                 found
@@ -174,15 +181,18 @@ impl Routes {
                     })
                     .ok()
             });
+
             let mut named: Vec<String> = tls["hosts"].as_array().into_iter().flatten().map(key).collect();
             if named.is_empty() {
                 named.extend(hosts(ingress).chain([String::new()]));
             }
+
             for host in named {
                 let shown = self.certificates.entry(host).or_default();
                 *shown = shown.take().or(found.clone());
             }
         }
+
         faults
     }
 
@@ -197,18 +207,21 @@ impl Routes {
             faults.push("Resource backends are not supported and return 503: use a service backend".into());
             return None;
         };
+
         let settings = settings.clone()?;
         let port = &said["service"]["port"];
         let port = port["name"]
             .as_str()
             .filter(|name| !name.is_empty())
             .map_or_else(|| port["number"].to_string(), String::from);
+
         self.backends.push(Backend {
             namespace: ingress.namespace().into(),
             service: service.into(),
             port,
             protocol: settings.protocol,
         });
+
         Some((settings, self.backends.len() - 1))
     }
 
@@ -252,6 +265,7 @@ impl Route {
     ) -> Route {
         let text = text_of(said);
         let mut pattern = None;
+
         let written = said["path"].as_str().unwrap_or("");
         let plain = canonical(written).unwrap_or(written.into());
         let operator = text.find(OPERATORS).filter(|_| is_pattern);
@@ -272,12 +286,14 @@ impl Route {
                 }
             },
         };
+
         let target = destination.as_ref().and_then(|(settings, _)| settings.rewrite.clone());
         let rewrite = target.filter(|target| target != text);
         let unknown = rewrite.as_ref().and_then(|target| rewrite::unknown_variable(target, pattern.as_ref()));
         faults.extend(unknown.map(|variable| {
             format!("{variable} in rewrite-target is neither a group of the path {text:?} nor a supported variable, and is sent unchanged")
         }));
+
         let is_plain_pattern = is_pattern && operator.is_none() && !matches!(by, Match::Exact);
         Route {
             owner,
@@ -312,6 +328,7 @@ impl Route {
             Match::StringPrefix => path.starts_with(&self.path),
             Match::Pattern => false,
         };
+
         matches_literally
             || self.pattern.as_ref().is_some_and(|pattern| pattern.is_match(path))
             || self.is_plain_pattern

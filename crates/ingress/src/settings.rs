@@ -41,6 +41,7 @@ impl Protocol {
             "grpcs" => (true, true),
             _ => return None,
         };
+
         Some(Protocol { tls, http2 })
     }
 }
@@ -89,6 +90,7 @@ impl Settings {
                 }
             }
         }
+
         let read = said.seconds("proxy-read-timeout")?;
         let send = said.seconds("proxy-send-timeout")?;
         let path = |text: &str| {
@@ -96,6 +98,7 @@ impl Settings {
                 && text.bytes().all(|byte| byte.is_ascii_graphic()))
             .then(|| text.into())
         };
+
         Ok(Settings {
             rewrite: said.read("rewrite-target", "a path such as /$2", path)?,
             protocol: said.read("backend-protocol", "HTTP, HTTPS, GRPC or GRPCS", Protocol::named)?,
@@ -182,9 +185,11 @@ impl Said<'_> {
             }
             (_, Some(name)) => name.trim_start_matches(&format!("{}/", self.0.namespace())),
         };
+
         let secret = secrets(self.0.namespace(), name)?;
         let is_map = self.text("auth-secret-type") == Some("auth-map");
         let users = Users::of(&secret, is_map, self.text("auth-realm").unwrap_or(""));
+
         users.map(Some).map_err(|why| format!("Secret {name}: {why}"))
     }
 }

@@ -75,6 +75,7 @@ impl Credential {
             .filter_map(|(scheme, algorithm)| Some((pair.key.choose_scheme(&[*scheme])?, *algorithm)));
         let (signer, algorithm) = usable.next().ok_or("tls.key cannot sign certificates")?;
         let root = content(secret, "ca.crt").ok().filter(|root| !root.is_empty());
+
         Ok(Credential {
             signer,
             algorithm,
@@ -137,6 +138,7 @@ pub fn current(
     let own = Credential::of(secret).ok()?;
     let certificate = parse(&own.chain[0]).ok()?;
     let signer = parse(&authority.unwrap_or(&own).chain[0]).ok()?;
+
     let listed = certificate.subject_alternative_name().ok()?;
     let names = listed.iter().flat_map(|listed| &listed.value.general_names).filter_map(|name| match name {
         GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name) => {
@@ -148,6 +150,7 @@ pub fn current(
         }
         _ => None,
     });
+
     let wanted = spec.dns_names().chain(spec.uris()).chain(spec.email_addresses()).map(String::from);
     let wanted: BTreeSet<String> = wanted.chain(addresses(spec).map(|address| address.to_string())).collect();
     let mut common_names = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
@@ -158,9 +161,11 @@ pub fn current(
         && certificate.issuer().as_raw() == signer.subject().as_raw()
         && certificate.verify_signature(Some(signer.public_key())).is_ok()
         && authority.is_none_or(|authority| authority.root_pem == own.root_pem);
+
     let not_before = certificate.validity().not_before.timestamp();
     let not_after = certificate.validity().not_after.timestamp();
     let renews_at = not_after - renew_before_s(spec, not_after - not_before - BACKDATED_S);
+
     is_right.then_some(Validity { not_before, not_after, renews_at })
 }
 
@@ -182,6 +187,7 @@ pub fn issue(
         ("ECDSA", 384) => &rcgen::PKCS_ECDSA_P384_SHA384,
         _ => &rcgen::PKCS_ECDSA_P256_SHA256,
     };
+
     let keeps_key = key.rotation_policy() == "Never" || key.rotation_policy().is_empty() && spec.is_ca();
     let fits = |old: &Credential| matches!(key.algorithm(), "" | "RSA") || old.algorithm == algorithm;
     let (certificate, key_pem) =
@@ -192,10 +198,12 @@ pub fn issue(
                 (sign(&params, &key, authority)?, key.serialize_pem().into())
             }
         };
+
     let is_intermediate = |der: &&CertificateDer<'_>| {
         parse(der).is_ok_and(|one| one.subject().as_raw() != one.issuer().as_raw())
     };
     let intermediates = authority.iter().flat_map(|authority| &authority.chain).filter(is_intermediate);
+
     let chain: String = std::iter::once(certificate.clone()).chain(intermediates.map(pem)).collect();
     let root = authority.map_or(certificate.as_bytes(), |authority| &authority.root_pem);
     let [chain, key_pem, root] = [chain.as_bytes(), &key_pem, root].map(|bytes| STANDARD.encode(bytes));
@@ -225,6 +233,7 @@ fn params(spec: CertificateSpec<'_>, now: i64) -> Result<CertificateParams, Fail
     let mut params = CertificateParams::default();
     let subject = spec.subject();
     params.distinguished_name = DistinguishedName::new();
+
     // Some clients reject an empty subject.
     let fallback = spec.dns_names().chain([spec.secret_name()]).find(|name| name.len() <= 64);
     for (kind, value) in [
@@ -242,29 +251,36 @@ fn params(spec: CertificateSpec<'_>, now: i64) -> Result<CertificateParams, Fail
             params.distinguished_name.push(kind, value);
         }
     }
+
     let lists: [(_, fn(_) -> _); 3] = [
         (spec.dns_names(), SanType::DnsName),
         (spec.uris(), SanType::URI),
         (spec.email_addresses(), SanType::Rfc822Name),
     ];
+
     for (names, kind) in lists {
         for name in names {
             params.subject_alt_names.push(kind(name.try_into()?));
         }
     }
+
     params.subject_alt_names.extend(addresses(spec).map(SanType::IpAddress));
     params.is_ca = if spec.is_ca() { IsCa::Ca(BasicConstraints::Unconstrained) } else { IsCa::ExplicitNoCa };
+
     let default = spec.usages().is_empty().then_some("signing");
     let implied = default.into_iter().chain(spec.is_ca().then_some("cert sign"));
     for usage in spec.usages().chain(implied) {
         add_usage(&mut params, usage);
     }
+
     // rcgen would derive it from the key, which a renewal may keep.
     params.serial_number = Some(crate::clock::random_bytes().ok_or("no randomness")?.to_vec().into());
+
     let at =
         |seconds: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds.max(0).unsigned_abs());
     params.not_before = at(now - BACKDATED_S);
     params.not_after = at(now + duration_s(spec).min(1 << 32));
+
     Ok(params)
 }
 
@@ -288,7 +304,9 @@ fn add_usage(params: &mut CertificateParams, name: &str) {
         "ocsp signing" => return params.insert_extended_key_usage(Extended::OcspSigning),
         _ => return,
     };
+
     params.key_usages.push(usage);
+
     // The keys are elliptic-curve keys, so a TLS server needs to sign where an RSA key could encipher.
     if usage == Usage::KeyEncipherment {
         params.key_usages.push(Usage::DigitalSignature);

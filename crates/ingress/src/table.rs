@@ -34,9 +34,11 @@ impl Table {
     pub fn update(&mut self, removed: &[Arc<Routes>], added: Vec<(Arc<Routes>, Vec<Endpoints>)>) {
         let added: Vec<Arc<Group>> =
             added.into_iter().map(|(routes, backends)| self.group(routes, backends).into()).collect();
+
         for host in removed.iter().flat_map(|routes| routes.hosts()) {
             self.groups.remove(host);
         }
+
         for group in added {
             self.groups.extend(group.routes.hosts().map(|host| (host.clone(), group.clone())));
         }
@@ -50,6 +52,7 @@ impl Table {
             for endpoint in lost {
                 endpoint.is_lost.store(true, Relaxed);
             }
+
             let turn =
                 old.as_ref().and_then(|old| old.pools.get(index)).map_or(0, |pool| pool.turn.load(Relaxed));
             Pool {
@@ -57,6 +60,7 @@ impl Table {
                 turn: turn.into(),
             }
         });
+
         Group { pools: pools.collect(), routes }
     }
 

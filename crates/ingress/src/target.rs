@@ -21,6 +21,7 @@ pub fn authority(head: &Parts) -> Option<HeaderValue> {
         (None, None, _) if head.version == Version::HTTP_10 => HeaderValue::from_static(""),
         _ => return None,
     };
+
     is_authority(&said).then_some(said)
 }
 
@@ -51,11 +52,13 @@ pub fn canonical(path: &str) -> Option<Cow<'_, str>> {
     if !path.as_bytes().windows(2).any(is_odd) {
         return Some(path.into());
     }
+
     let mut made = String::new();
     for segment in percent_decode_str(path).decode_utf8_lossy().split(['/', '\\']) {
         let name =
             segment.split(';').next().filter(|name| !matches!(*name, "." | "..") && !name.contains('\0'))?;
         made.extend([if made.ends_with('/') { "" } else { "/" }, name]);
     }
+
     Some(made.into())
 }

@@ -35,6 +35,7 @@ fn ingress(annotations: &[(&str, &str)], rules: &[&str]) -> Object {
     });
     let annotations: Value =
         annotations.iter().map(|(name, text)| (format!("{}{name}", api::ingress::NGINX), *text)).collect();
+
     Object(
         json!({"metadata": {"name": "web", "namespace": "shop", "annotations": annotations}, "spec": {"rules": rules.collect::<Value>()}}),
     )
@@ -53,16 +54,19 @@ fn the_nearest_host_and_then_the_longest_path_is_taken() {
         "*.test ImplementationSpecific /y",
         " Prefix /z",
     ];
+
     let mut routes = Routes::default();
     assert_eq!(add(&mut routes, &ingress(&[], &rules)), "");
     assert!(
         add(&mut routes, &ingress(&[], &["a.test Prefix /x"]))
             .contains("already belongs to Ingress shop/web")
     );
+
     let find = |routes: &Routes, url: &str| {
         let (host, path) = url.split_at(url.find('/')?);
         Some(routes.find(host, &target::canonical(path)?)?.destination.as_ref()?.1)
     };
+
     for (rule, urls) in [
         (Some(0), "a.test/ a.test/xy a.test/X a.test/z a.test/.well-known"),
         (Some(1), "a.test/x/ a.test/x/y a.test//x//y a.test/%78%2fy a.test/x;a=b/y"),
@@ -78,6 +82,7 @@ fn the_nearest_host_and_then_the_longest_path_is_taken() {
             assert_eq!(find(&routes, url), rule, "{url}");
         }
     }
+
     add(&mut routes, &Object(json!({"spec": {"defaultBackend": {"service": {"name": "rest"}}}})));
     assert_eq!(routes.backends[find(&routes, "test/y").unwrap()].service, "rest");
 }
@@ -111,12 +116,14 @@ async fn backend() -> Address {
                 let (mut from, mut to) = tokio::io::split(TokioIo::new(upgraded.await.unwrap()));
                 tokio::io::copy(&mut from, &mut to).await
             });
+
             return Ok(Response::builder()
                 .status(101)
                 .header("upgrade", to)
                 .body(Either::Right(Full::default()))
                 .unwrap());
         }
+
         let (head, body) = request.into_parts();
         Ok(Response::new(match head.uri.path() {
             "/echo" => Either::Left(body),
@@ -126,6 +133,7 @@ async fn backend() -> Address {
             ),
         }))
     }
+
     let (listener, address) = listening().await;
     clock::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -137,6 +145,7 @@ async fn backend() -> Address {
             );
         }
     });
+
     address
 }
 
@@ -164,12 +173,14 @@ impl Front {
         let proxy = Arc::new(Proxy::new(Dialer::new(&tls, 16), Box::new(|_| Box::pin(async { None })), 16));
         let mut routes = Routes::default();
         assert_eq!(add(&mut routes, &ingress(annotations, &[&format!(" Prefix {path}")])), "");
+
         proxy.trust(proxies);
         let listener = crate::bind(([127, 0, 0, 1], 0).into()).unwrap();
         let front =
             Front { proxy: proxy.clone(), routes: routes.into(), address: listener.local_addr().unwrap() };
         clock::spawn(crate::serve(proxy, listener, false));
         front.lead(vec![backend().await], Vec::new());
+
         front
     }
 
@@ -223,12 +234,14 @@ async fn what_is_malformed_or_ambiguous_is_answered_400_and_closed() {
         "\n",
         "Host: b.test||",
     ];
+
     let heads = [
         "GET / HTTP/1.1\nHost: a||",
         "GET / HTTP/1.1||",
         "GET http://b/ HTTP/1.1|Host: a||",
         "GET /a/../b HTTP/1.1|Host: a||",
     ];
+
     for request in bodies
         .map(|rest| format!("POST / HTTP/1.1|Host: a|{rest}"))
         .into_iter()
@@ -237,6 +250,7 @@ async fn what_is_malformed_or_ambiguous_is_answered_400_and_closed() {
         let answer = front.raw(&format!("{request}GET /smuggled HTTP/1.1|Host: a|Connection: close||")).await;
         assert!(answer.starts_with("HTTP/1.1 400") && !answer.contains("smuggled"), "{request:?}: {answer}");
     }
+
     let mut late =
         front.send("POST / HTTP/1.1|Host: a|Transfer-Encoding: chunked|Expect: 100-continue||").await;
     let mut answer = String::new();
@@ -266,6 +280,7 @@ async fn a_backend_and_the_log_are_told_who_asks() {
         told.contains("</a%2Fb?c>") && told.contains(r#""host": "a.test""#) && !told.contains("lie"),
         "{told}"
     );
+
     let line = String::from_utf8(front.proxy.logged().await).unwrap();
     assert!(
         line.contains(r#"] "GET /a%2Fb?c HTTP/1.1" 200 "#) && line.contains(r#""\"a\"" "a.test""#),
@@ -281,11 +296,13 @@ async fn annotations_mean_what_they_mean_to_nginx() {
     front.expect("GET /%61pi/a%20b", "|", "</v1/a%20b>").await;
     front.expect("GET /api-../secret", "|", "400 Bad").await;
     front.expect("GET /apis", "|", "404 Not").await;
+
     for (size, status) in [(1024, "200 OK"), (1025, "413 "), (8 << 20, "413 ")] {
         let body = "x".repeat(size);
         front.expect("PUT /api", &format!("Content-Length: {size}||{body}"), status).await;
         front.expect("PUT /api", &format!("Transfer-Encoding: chunked||{size:x}|{body}|0||"), status).await;
     }
+
     for (name, text, line, part) in [
         ("whitelist-source-range", "192.0.2.0/24, ::1/128", "GET /", "403 "),
         ("whitelist-source-range", "192.0.2.0/24, 127.0.0.1", "GET /", "200 OK"),
@@ -299,9 +316,11 @@ async fn annotations_mean_what_they_mean_to_nginx() {
     ] {
         Front::of(&[(name, text)], "/").await.expect(line, "|", part).await;
     }
+
     let front =
         Front::of(&[("auth-type", "basic"), ("auth-secret", "users"), ("auth-realm", "a \"b\"")], "/").await;
     front.expect("GET /", "|", r#"Basic realm="a \"b\"""#).await;
+
     for name in ["apr", "bcrypt", "sha"] {
         for (password, status) in
             [("", "401 "), ("open sesame", "200 OK"), ("open", "401 "), ("open sesame", "200 OK")]
@@ -322,12 +341,14 @@ async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
     let closed = TcpSocket::new_v4().unwrap();
     let good = backend().await;
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+
     let refusing = ("127.0.0.1".to_string(), closed.local_addr().unwrap().port());
     let behind = async |first: &Address| {
         let front = Front::of(&[], "/").await;
         front.lead(vec![first.clone(), good.clone()], Vec::new());
         front
     };
+
     behind(&refusing).await.expect("POST /", "Content-Length: 5||whole", "whole").await;
     let (listener, failing) = listening().await;
     let heard = async || {
@@ -335,16 +356,19 @@ async fn what_was_not_sent_or_may_be_repeated_goes_to_the_next_endpoint() {
         stream.read_u8().await.unwrap();
         stream
     };
+
     for (line, status) in [("GET /", "200 OK"), ("POST /", "502 ")] {
         let front = behind(&failing).await;
         tokio::join!(front.expect(line, "|", status), async { drop(heard().await) });
     }
+
     let front = behind(&failing).await;
     let _ = tokio::join!(front.expect("GET /", "|", "200 OK"), async {
         let silent = heard().await;
         front.lead(vec![good.clone()], vec![failing.clone()]);
         silent
     });
+
     let front = behind(&failing).await;
     let ended = tokio::time::timeout(crate::upstream::IDLE / 2, front.expect("POST /", "|", "504 "));
     front.proxy.set_dead(vec!["127.0.0.0/8".parse().unwrap()]);
@@ -359,6 +383,7 @@ async fn an_upgraded_connection_carries_any_bytes_through_a_change_of_routes() {
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
     }
+
     assert!(head.starts_with(b"HTTP/1.1 101"));
     front.lead(Vec::new(), Vec::new());
     front.expect("GET /", "|", "503 ").await;
@@ -375,6 +400,7 @@ async fn bodies_stream_both_ways_at_once_and_grpc_has_its_trailers() {
                 .await
                 .unwrap();
         clock::spawn(connection);
+
         let (mut sender, body) = Channel::<Bytes, Infallible>::new(1);
         let request = Request::post("http://a.test/echo").header("te", "trailers").body(body).unwrap();
         let mut answer = client.send_request(request).await.unwrap().into_body();
@@ -382,6 +408,7 @@ async fn bodies_stream_both_ways_at_once_and_grpc_has_its_trailers() {
             sender.send_data(word.into()).await.unwrap();
             assert_eq!(answer.frame().await.unwrap().unwrap().into_data().unwrap(), word);
         }
+
         if protocol == "GRPC" {
             let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 5.into())]);
             sender.send_trailers(trailers.clone()).await.unwrap();

@@ -62,6 +62,7 @@ impl Dialer {
             tls.alpn_protocols = vec![protocol.into()];
             Arc::new(tls).into()
         };
+
         Dialer {
             tls: ["http/1.1", "h2"].map(offering),
             places: Arc::new(Semaphore::new(connections)),
@@ -128,17 +129,20 @@ impl Endpoint {
                 }
                 _ => continue,
             };
+
             match sender {
                 Some(_) => return Some(Lease { sender, endpoint: self.clone() }),
                 None => drop(kept.remove(at)),
             }
         }
+
         None
     }
 
     pub async fn dial(self: &Arc<Self>, dialer: &Dialer) -> io::Result<Lease> {
         // Close idle connections first, because they would block a server that serves one connection at a time.
         self.kept().retain(|(sender, _)| !matches!(sender, Sender::One(one) if one.is_ready()));
+
         let place = dialer.places.clone().acquire_owned().await.map_err(io::Error::other)?;
         let stream = self.connect().await?;
         let sender = if self.protocol.tls {
@@ -147,6 +151,7 @@ impl Endpoint {
         } else {
             self.greet(stream, place).await
         };
+
         Ok(Lease { sender: Some(sender.map_err(io::Error::other)?), endpoint: self.clone() })
     }
 
@@ -160,10 +165,12 @@ impl Endpoint {
             .await?
             .find(is_open)
             .ok_or(io::ErrorKind::AddrNotAvailable)?;
+
         let socket = TcpSocket::new_v4()?;
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)?;
         SockRef::from(&socket).set_ttl_v4(PROXY_TTL)?;
+
         socket.connect(to).await
     }
 
@@ -179,9 +186,11 @@ impl Endpoint {
             self.kept().push((Sender::Two(sender.clone()), clock::now()));
             return Ok(Sender::Two(sender));
         }
+
         let (sender, connection) =
             http1::Builder::new().title_case_headers(true).handshake(TokioIo::new(stream)).await?;
         clock::spawn(async move { (connection.with_upgrades().await, place) });
+
         Ok(Sender::One(sender))
     }
 }

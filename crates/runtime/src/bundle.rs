@@ -123,6 +123,7 @@ pub(crate) fn config(input: &BundleInput) -> Result<Spec, BundleError> {
         .mounts(mounts::mounts(input)?)
         .linux(linux(input)?)
         .build()?;
+
     // The pod's UTS namespace already has its hostname.
     config.set_hostname(None).set_annotations(None);
     Ok(config)
@@ -135,13 +136,16 @@ fn linux(input: &BundleInput) -> Result<Linux, BundleError> {
         .resources(limits::resources(input)?)
         .namespaces(namespaces(input))
         .build()?;
+
     let confined = !security.privileged;
     linux.set_devices(Some(devices(input)).filter(|devices| !devices.is_empty()));
     linux.set_masked_paths(confined.then(|| strings(MASKED)));
     linux.set_readonly_paths(confined.then(|| strings(READ_ONLY)));
+
     if confined && !security.seccomp_unconfined {
         linux.set_seccomp(Some(seccomp::profile(&capabilities::capabilities(security, input.host)?)?));
     }
+
     Ok(linux)
 }
 
@@ -177,11 +181,13 @@ const READ_ONLY: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", 
 
 fn namespaces(input: &BundleInput) -> Vec<LinuxNamespace> {
     use LinuxNamespaceType::{Cgroup, Mount, Pid};
+
     let joined = input.namespaces.iter().map(|(kind, path)| (*kind, Some(path.clone())));
     let is_joined = |kind| input.namespaces.iter().any(|(joined, _)| *joined == kind);
     let own =
         [Pid, Mount, Cgroup].into_iter().filter(|kind| !(is_joined(*kind) || input.host_pid && *kind == Pid));
     let all = joined.chain(own.map(|kind| (kind, None)));
+
     all.map(|(kind, path)| LinuxNamespace::default().set_typ(kind).set_path(path).clone()).collect()
 }
 

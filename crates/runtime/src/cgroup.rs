@@ -162,9 +162,11 @@ impl Cgroups {
                 self.hierarchies.iter().find(|h| h.controllers.iter().any(|c| c == controller))?;
             Some(below(&hierarchy.mount, path))
         };
+
         let own = self.container(uid, name);
         let controllers = LIMITS.into_iter().chain(OTHERS.into_iter().filter(|_| privileged));
         let found = controllers.filter_map(|controller| Some((controller, directory(controller, &own)?)));
+
         // In systemd's hierarchy, libcontainer leaves a container in the cgroup of its shim.
         let systemd = directory("name=systemd", &self.shim(uid)).filter(|path| privileged && path.exists());
         found.chain(systemd.map(|path| ("systemd", path))).collect()
@@ -197,6 +199,7 @@ impl Cgroups {
                 write(&file, &value.to_string())?;
             }
         }
+
         Ok(())
     }
 
@@ -292,6 +295,7 @@ impl Cgroups {
             if fs::read_to_string(directory.join(state)).is_ok_and(|state| state.contains(still)) {
                 return Ok(());
             }
+
             std::thread::sleep(KILL_PAUSE);
         }
         Err(CgroupError::Restless)
@@ -309,6 +313,7 @@ impl Cgroups {
         } else {
             ("freezer.state", ["THAWED", "FROZEN"])
         };
+
         let found = self.directories(path).find(|directory| directory.join(file).exists());
         found.iter().try_for_each(|directory| write(&directory.join(file), words[usize::from(frozen)]))?;
         Ok(found)
@@ -319,9 +324,11 @@ impl Cgroups {
             if self.pids(path)?.is_empty() {
                 return Ok(());
             }
+
             self.kill_round(path)?;
             std::thread::sleep(KILL_PAUSE);
         }
+
         let pids = self.pids(path)?.into_iter().collect();
         Err(CgroupError::Unkillable { path: PathBuf::from(path), pids })
     }
@@ -335,20 +342,24 @@ impl Cgroups {
             }
             return Ok(());
         }
+
         let freezer = self.hierarchies.iter().find(|h| h.controllers.iter().any(|c| c == "freezer"));
         let state = freezer.map(|h| below(&h.mount, path).join("freezer.state")).filter(|file| file.exists());
         if let Some(state) = &state {
             write(state, "FROZEN")?;
         }
+
         for pid in self.pids(path)? {
             // ESRCH means that the process has already exited.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
+
         let Some(state) = state else { return Ok(()) };
         // A cgroup that the container has frozen itself is not thawed with its parent.
         for nested in state.parent().map(descendants).unwrap_or_default() {
             write(&nested.join("freezer.state"), "THAWED")?;
         }
+
         write(&state, "THAWED")
     }
 
@@ -394,6 +405,7 @@ fn parse_mount(line: &str) -> Option<(String, Hierarchy)> {
     let kind = file_system.next().filter(|kind| matches!(*kind, "cgroup" | "cgroup2"))?;
     let controllers: Vec<_> = file_system.nth(1)?.split(',').map(str::to_owned).collect();
     let tracks = kind == "cgroup2" || controllers.iter().any(|controller| controller.starts_with("name="));
+
     Some((kind.to_owned(), Hierarchy { mount: PathBuf::from(mount), controllers, tracks }))
 }
 
@@ -401,6 +413,7 @@ fn collect_pids(directory: &Path, pids: &mut BTreeSet<i32>) -> Result<(), Cgroup
     for child in children(directory)? {
         collect_pids(&child, pids)?;
     }
+
     let file = directory.join("cgroup.procs");
     match fs::read_to_string(&file) {
         // PID 0 stands for a process outside this PID namespace, which must not be signalled.
@@ -412,6 +425,7 @@ fn collect_pids(directory: &Path, pids: &mut BTreeSet<i32>) -> Result<(), Cgroup
         Err(error) if error.raw_os_error() == Some(Errno::EOPNOTSUPP as i32) => {}
         Err(source) => return Err(CgroupError::Io { path: file, source }),
     }
+
     Ok(())
 }
 
@@ -419,6 +433,7 @@ fn remove_recursively(directory: &Path) -> Result<(), CgroupError> {
     for child in children(directory)? {
         remove_recursively(&child)?;
     }
+
     for round in 0.. {
         match fs::remove_dir(directory) {
             Ok(()) => return Ok(()),
@@ -430,6 +445,7 @@ fn remove_recursively(directory: &Path) -> Result<(), CgroupError> {
             Err(source) => return Err(CgroupError::Io { path: directory.to_owned(), source }),
         }
     }
+
     Ok(())
 }
 
@@ -446,6 +462,7 @@ fn children(directory: &Path) -> Result<Vec<PathBuf>, CgroupError> {
         Err(error) if is_gone(&error) => return Ok(Vec::new()),
         Err(error) => return Err(io(error)),
     };
+
     let mut found = Vec::new();
     for entry in entries {
         let entry = entry.map_err(io)?;
@@ -453,6 +470,7 @@ fn children(directory: &Path) -> Result<Vec<PathBuf>, CgroupError> {
             found.push(entry.path());
         }
     }
+
     Ok(found)
 }
 

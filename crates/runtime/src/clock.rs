@@ -31,17 +31,21 @@ impl Timestamp {
         let year = date.next()?.ok()?;
         let month = date.next()?.ok()?;
         let day = date.next()?.ok()?;
+
         let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
         let mut time = time.splitn(3, ':').map(str::parse::<i64>);
         let hour = time.next()?.ok()?;
         let minute = time.next()?.ok()?;
         let second = time.next()?.ok()?;
+
         if fraction.is_empty() || fraction.len() > 9 || !fraction.bytes().all(|b| b.is_ascii_digit()) {
             return None;
         }
+
         let scale = 10_i64.checked_pow(9 - u32::try_from(fraction.len()).ok()?)?;
         let nanos = fraction.parse::<i64>().ok()?.checked_mul(scale)?;
         let seconds = ((days_from_civil(year, month, day) * 24 + hour) * 60 + minute) * 60 + second;
+
         Some(Self(seconds.checked_mul(1_000_000_000)?.checked_add(nanos)?))
     }
 }
@@ -55,6 +59,7 @@ impl fmt::Display for Timestamp {
         let hour = rest / 3600;
         let minute = rest / 60 % 60;
         let second = rest % 60;
+
         write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanos:09}Z")
     }
 }
@@ -97,6 +102,7 @@ fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let shifted = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * shifted + 2) / 5 + 1;
     let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
+
     (year + era * 400 + i64::from(month <= 2), month, day)
 }
 

@@ -51,6 +51,7 @@ fn requests() -> Vec<Vec<u8>> {
         stdin_once: true,
         tty: false,
     };
+
     let calls = [
         Call::Create(create),
         Call::Start { name: name.clone(), limit_ms: 10 },
@@ -63,6 +64,7 @@ fn requests() -> Vec<Vec<u8>> {
         Call::Status,
         Call::Quit,
     ];
+
     written(&(1..).zip(calls).map(|(id, call)| Request { id, call }).collect::<Vec<_>>())
 }
 

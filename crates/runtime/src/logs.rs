@@ -74,6 +74,7 @@ pub(crate) fn read(
             Reading { chain, earlier: paths.into(), current: None, options, sender, sent_bytes: 0 }.run(over),
         );
     }
+
     Ok(receiver)
 }
 
@@ -82,11 +83,14 @@ pub(crate) fn last_words(path: &Path) -> io::Result<String> {
     let mut file = open(path)?;
     let end = file.metadata()?.len();
     file.seek(SeekFrom::Start(end.saturating_sub(PIECE as u64)))?;
+
     let mut piece = Vec::new();
     file.take(PIECE as u64).read_to_end(&mut piece)?;
+
     let lines: Vec<LogLine> = piece.split(|byte| *byte == b'\n').filter_map(LogLine::parse).collect();
     let last = &lines[lines.len().saturating_sub(LAST_LINES)..];
     let text: Vec<u8> = last.iter().flat_map(|line| line.render(false)).collect();
+
     Ok(String::from_utf8_lossy(&text[text.len().saturating_sub(LAST_BYTES)..]).into_owned())
 }
 
@@ -119,10 +123,12 @@ impl Reading {
             if let Some(lines) = self.current.as_mut().and_then(Chain::next) {
                 return Some(lines);
             }
+
             let Some(path) = self.earlier.pop_front() else {
                 self.current = None;
                 return self.chain.next();
             };
+
             self.current = Chain::open(&path).ok();
         }
     }
@@ -132,6 +138,7 @@ impl Reading {
         while let Some(lines) = self.next() {
             // Yield, so that skipping most of a long log does not block the thread.
             tokio::task::yield_now().await;
+
             for line in lines {
                 if self.options.tail.is_none() {
                     if !self.send(line).await {
@@ -145,11 +152,13 @@ impl Reading {
                 }
             }
         }
+
         for line in last {
             if !self.send(line).await {
                 return;
             }
         }
+
         if self.options.follow {
             self.follow(over).await;
         }
@@ -161,6 +170,7 @@ impl Reading {
             let is_late = self.options.until.is_some_and(|until| crate::clock::wall() > until);
             let last = over() || self.sender.is_closed() || is_late;
             self.chain.catch_up();
+
             while let Some(lines) = self.chain.next() {
                 for line in lines {
                     if !self.send(line).await {
@@ -168,9 +178,11 @@ impl Reading {
                     }
                 }
             }
+
             if last {
                 return;
             }
+
             tokio::time::sleep(FOLLOW_PAUSE).await;
         }
     }
@@ -180,14 +192,17 @@ impl Reading {
         if !self.is_wanted(&line) {
             return true;
         }
+
         if let Some(limit) = self.options.limit_bytes {
             let left = limit.saturating_sub(self.sent_bytes);
             if left == 0 {
                 return false;
             }
+
             line.partial |= line.text.len() as u64 >= left;
             line.text.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         }
+
         // The newline counts too.
         self.sent_bytes += line.text.len() as u64 + u64::from(!line.partial);
         self.sender.send(line).await.is_ok()
@@ -210,12 +225,14 @@ impl Chain {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => break,
                 Err(error) => return Err(error),
             };
+
             let same = |newer: &File| Ok::<_, io::Error>(is_same(&newer.metadata()?, &file.metadata()?));
             // Skip a file that is already open because it was rotated since the previous iteration.
             if !files.front().map(same).transpose()?.unwrap_or(false) {
                 files.push_front(file);
             }
         }
+
         Ok(Self { path: path.to_owned(), files, rest: Vec::new() })
     }
 
@@ -248,6 +265,7 @@ impl Chain {
             self.files.extend(open(&self.path));
             return;
         };
+
         let mut newer = Vec::new();
         for number in 0.. {
             let Ok(file) = open(&nth(&self.path, number)) else { break };
@@ -256,6 +274,7 @@ impl Chain {
             }
             newer.push(file);
         }
+
         self.files.extend(newer.into_iter().rev());
     }
 }

@@ -49,13 +49,16 @@ pub fn main(mut args: impl Iterator<Item = String>) -> ExitCode {
         eprintln!("skein nfs-helper: only the agent runs this command");
         return ExitCode::from(2);
     };
+
     // Without the agent, nothing would enforce a timeout.
     let _ = nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL);
+
     if let Err(message) = run(job) {
         say(&format!("!{}", message.replace('\n', " ")));
     } else {
         say("!");
     }
+
     say(".");
     ExitCode::SUCCESS
 }
@@ -82,6 +85,7 @@ fn run(job: Job) -> Result<(), String> {
                     std::thread::sleep(HEARTBEAT);
                 }
             });
+
             fill.run().map_err(|error| {
                 format!("{error}: if the server maps root to another user, mount the volume with the option nocopy")
             })
@@ -107,33 +111,40 @@ fn ensure_mounted(export: &NfsExport, point: &Path) -> Result<(), String> {
         if statfs(point).is_ok() {
             return Ok(());
         }
+
         // The export was removed or replaced, and its file handles are stale.
         mounts::unmount(point).map_err(local)?;
     }
+
     fs::create_dir_all(point).map_err(local)?;
     let addresses = (export.server.as_str(), 0).to_socket_addrs().into_iter().flatten();
     let address = addresses.map(|socket| socket.ip()).min_by_key(IpAddr::is_ipv6);
+
     let address = address.ok_or(
         "the node cannot resolve the server's name: use an address, or for a Service its cluster IP",
     )?;
     let source = export.to_string();
     let flags = flags(&export.options);
     let mut reported = None;
+
     for version in versions(&export.options) {
         let data = data(&export.options, version, address);
         let Err(errno) = mount(Some(source.as_str()), point, Some("nfs"), flags, Some(data.as_str())) else {
             return Ok(());
         };
+
         if errno != Errno::EPROTONOSUPPORT && reported.is_none() {
             let needs_rpcbind = version == "3" && !export.has("nolock") && !Path::new(RPCBIND).exists();
             // Report it now, because the attempt with the next version may hang.
             say(&format!("!{}", reported.insert(explain(errno, needs_rpcbind))));
         }
+
         // A server may offer an export only with version 3.
         if !matches!(errno, Errno::EPROTONOSUPPORT | Errno::ENOENT | Errno::EPERM | Errno::EINVAL) {
             break;
         }
     }
+
     Err(reported.unwrap_or_else(|| explain(Errno::EPROTONOSUPPORT, false)))
 }
 
@@ -186,6 +197,7 @@ fn explain(errno: Errno, needs_rpcbind: bool) -> String {
         }
         _ => "check that the server is up and that the node can reach it",
     };
+
     format!("{}: {advice}", errno.desc())
 }
 
@@ -193,10 +205,12 @@ fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
     // These handles make a forced unmount fail after it has aborted the requests. They stay open until this
     // process exits, because releasing the last reference to a mount waits for its server.
     std::mem::forget(points.iter().filter_map(|point| mounts::handle(point).ok()).collect::<Vec<_>>());
+
     let (sender, answers) = mpsc::channel();
     for point in points {
         let point = point.clone();
         let sender = sender.clone();
+
         // The timeout of a soft mount is not a response.
         spawn(move || {
             if !matches!(statfs(&point), Err(Errno::EIO | Errno::ETIMEDOUT)) {
@@ -204,6 +218,7 @@ fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
             }
         });
     }
+
     drop(sender);
     let answered: Vec<PathBuf> = std::iter::from_fn(|| answers.recv_timeout(PROBE).ok()).collect();
     let silent: Vec<&PathBuf> = points.iter().filter(|point| !answered.contains(point)).collect();
@@ -213,6 +228,7 @@ fn abort(points: &[PathBuf], unmount: bool) -> io::Result<()> {
         }
         std::thread::sleep(ABORT_PAUSE);
     }
+
     points.iter().filter(|_| unmount).try_for_each(|point| {
         // Unmounting what a container has mounted inside must not propagate.
         let _ = mounts::make_private(point);

@@ -209,6 +209,7 @@ impl Runtime {
         let directory = paths.logs(container);
         let kept = if options.all_attempts { crate::logs::attempts(&directory) } else { Ok(Vec::new()) };
         let kept = kept.map_err(|source| LogError::Io { path: directory, source })?.into_iter();
+
         let path = |attempt| paths.log(container, attempt);
         let (latest, pod) = match (pod.as_ref().and_then(|pod| pod.container(container)), pod) {
             (Some(state), Some(pod)) => (state.attempt, pod),
@@ -218,11 +219,13 @@ impl Runtime {
             (_, Some(_)) => return Err(LogError::UnknownContainer),
             (_, None) => return Err(LogError::UnknownPod),
         };
+
         let attempt =
             if options.previous { latest.checked_sub(1).ok_or(LogError::NoPrevious)? } else { latest };
         let all = kept.filter(|earlier| *earlier < attempt).chain([attempt]).map(path).collect();
         let name = container.clone();
         let pod = Arc::downgrade(&pod);
+
         // Following stops once this attempt has exited or been replaced, or the pod is removed.
         let over = move || {
             let state = pod.upgrade().and_then(|pod| pod.container(&name));
@@ -230,6 +233,7 @@ impl Runtime {
                 state.attempt != attempt || matches!(state.status, ContainerStatus::Exited(_))
             })
         };
+
         crate::logs::read(all, options, over)
     }
 
@@ -256,20 +260,24 @@ impl Inner {
             }
             files::private_dir(path).map_err(|source| OpenError::Io { path: path.clone(), source })?;
         }
+
         let paths = Paths { data: config.data.clone(), run: config.run.clone() };
         let lock = take_lock(&paths)?;
         let executable = executable::sealed_copy(&config.executable)
             .map_err(|source| OpenError::Executable { path: config.executable.clone(), source })?;
         let images = Arc::new(ImageStore::open(&config.data)?);
+
         let cgroups = Cgroups::detect(&config.cgroup_parent)?;
         let device_filter = cgroups.device_filter();
         let host = host_facts(&cgroups, &device_filter);
         let pods = Mutex::default();
+
         let shared = GuardPaths::below(&config.run);
         let deadlines =
             guard::read(&shared).map_err(|source| OpenError::Io { path: shared.deadlines, source })?;
         let deadlines = Mutex::new(deadlines);
         let deleted = deleted::Index::load(&paths, config.log_retention);
+
         Ok(Self {
             config,
             paths,

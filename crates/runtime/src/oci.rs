@@ -57,6 +57,7 @@ pub fn main(args: impl IntoIterator<Item = String>) -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     match run(&invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -71,6 +72,7 @@ fn run(invocation: &Invocation) -> Result<(), OciError> {
     if std::fs::read_dir("/proc/self/task")?.count() != 1 {
         return Err(OciError::Threads);
     }
+
     match &invocation.command {
         Command::Create { id, bundle, files } => create(&invocation.root, id, bundle, files),
         Command::Start { id } => Ok(load(&invocation.root, id)?.start()?),
@@ -84,19 +86,23 @@ fn run(invocation: &Invocation) -> Result<(), OciError> {
 fn create(root: &Path, id: &str, bundle: &Path, files: &RuntimeFiles) -> Result<(), OciError> {
     let config = bundle.join("config.json");
     swap_masked_conditions(&config)?;
+
     let process = files::read_json::<Spec>(&config)?.and_then(|spec| spec.process().clone());
     let uid = process.map(|process| process.user().uid());
     chown_output_pipes(uid)?;
+
     let container = builder(root, id, files)?
         .with_executor(OurExecutor::for_init())
         .as_init(bundle)
         .with_systemd(false)
         .with_detach(true)
         .build()?;
+
     // The process waits for `start`, and may lack the capability to take over its terminal.
     if let (Some(pid), Some(_)) = (container.pid(), &files.console) {
         std::os::unix::fs::chown(format!("/proc/{pid}/fd/0"), uid, None)?;
     }
+
     Ok(())
 }
 
@@ -109,6 +115,7 @@ fn chown_output_pipes(uid: Option<u32>) -> Result<(), OciError> {
             std::os::unix::fs::fchown(output, uid, None)?;
         }
     }
+
     Ok(())
 }
 
@@ -123,6 +130,7 @@ fn swap_masked_conditions(config: &Path) -> Result<(), OciError> {
     if document["annotations"][REORDERED] == "true" {
         return Ok(());
     }
+
     let rules = document.pointer_mut("/linux/seccomp/syscalls").and_then(Value::as_array_mut);
     for rule in rules.into_iter().flatten() {
         let conditions = rule.get_mut("args").and_then(Value::as_array_mut);
@@ -135,6 +143,7 @@ fn swap_masked_conditions(config: &Path) -> Result<(), OciError> {
             }
         }
     }
+
     document["annotations"][REORDERED] = json!("true");
     Ok(files::write_json(config, &document)?)
 }
@@ -146,9 +155,11 @@ fn exec(root: &Path, id: &str, process_file: &Path, files: &RuntimeFiles) -> Res
     let process = files::read_json::<Process>(process_file)?;
     let mut process = process.ok_or(std::io::Error::from(std::io::ErrorKind::NotFound))?;
     chown_output_pipes(Some(process.user().uid()))?;
+
     let seccomp = spec.linux().as_ref().and_then(|linux| linux.seccomp().clone());
     let executor = OurExecutor::for_exec(seccomp, &mut process);
     files::write_json(process_file, &process)?;
+
     builder(root, id, files)?
         .with_executor(executor)
         .as_tenant()
@@ -156,6 +167,7 @@ fn exec(root: &Path, id: &str, process_file: &Path, files: &RuntimeFiles) -> Res
         .with_process(Some(process_file))
         .with_sub_cgroup(nested_cgroup(&container, &spec))
         .build()?;
+
     Ok(())
 }
 
@@ -165,9 +177,11 @@ fn nested_cgroup(container: &Container, spec: &Spec) -> Option<String> {
     if CgroupVersion::of_host()? != CgroupVersion::V2 {
         return None;
     }
+
     let cgroups = std::fs::read_to_string(format!("/proc/{}/cgroup", container.pid()?)).ok()?;
     let current = Path::new(cgroups.lines().find_map(|line| line.strip_prefix("0::"))?);
     let nested = current.strip_prefix(spec.linux().as_ref()?.cgroups_path().as_ref()?).ok()?;
+
     nested.to_str().filter(|nested| !nested.is_empty()).map(String::from)
 }
 
@@ -191,6 +205,7 @@ fn delete(root: &Path, id: &str, force: bool) -> Result<(), OciError> {
 fn state(root: &Path, id: &str) -> Result<(), OciError> {
     let mut container = load(root, id)?;
     container.refresh_status()?;
+
     let state = json!({
         "ociVersion": "1.0.2",
         "id": id,
@@ -198,6 +213,7 @@ fn state(root: &Path, id: &str) -> Result<(), OciError> {
         "pid": container.pid().map_or(0, |pid| pid.as_raw()),
         "bundle": container.bundle(),
     });
+
     println!("{state}");
     Ok(())
 }
@@ -233,6 +249,7 @@ fn chain(error: &dyn Error) -> String {
         }
         source = cause.source();
     }
+
     message.split_once(EXECUTOR_PREFIX).map_or(message.as_str(), |(_, own)| own).to_owned()
 }
 
@@ -253,6 +270,7 @@ fn report(log: Option<&Path>, message: &str) {
         let file = std::fs::OpenOptions::new().append(true).create(true).open(log);
         file.and_then(|mut file| writeln!(file, "{line}"))
     });
+
     if !matches!(written, Some(Ok(()))) {
         eprintln!("skein oci: {message}");
     }
@@ -276,6 +294,7 @@ mod tests {
         let rule = json!({"args": [{"op": "SCMP_CMP_MASKED_EQ", "value": 0xffff, "valueTwo": 40}]});
         let document = json!({"linux": {"seccomp": {"syscalls": [rule]}}});
         std::fs::write(&path, document.to_string()).unwrap();
+
         for _ in 0..2 {
             swap_masked_conditions(&path).unwrap();
             let read: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
@@ -285,6 +304,7 @@ mod tests {
                 (Some(40), Some(0xffff))
             );
         }
+
         std::fs::remove_file(&path).unwrap();
     }
 }

@@ -42,6 +42,7 @@ pub fn main(args: impl IntoIterator<Item = String>) -> ExitCode {
         [role, run, cgroup_parent] if role == guard::ARGUMENT => guard::start(Path::new(run), cgroup_parent),
         _ => start(args),
     };
+
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -56,6 +57,7 @@ fn start(args: impl IntoIterator<Item = String>) -> io::Result<()> {
         parse(args).ok_or_else(|| io::Error::other("usage: --dir DIR --oci-runtime PROGRAM"))?;
     let listener = protocol::bind_in(&dir, SHIM_SOCKET)?;
     let (ready, tell_ready) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
+
     if sys::fork_single_threaded()?.is_some() {
         drop(tell_ready);
         return match nix::unistd::read(&ready, &mut [0])? {
@@ -63,12 +65,14 @@ fn start(args: impl IntoIterator<Item = String>) -> io::Result<()> {
             _ => Err(io::Error::other(fs::read_to_string(dir.join(ERRORS))?)),
         };
     }
+
     drop(ready);
     let ended = serve(&dir, program, listener, tell_ready);
     if let Err(error) = &ended {
         // Stderr is detached by now, so write the error to a file for diagnosis.
         let _ = fs::write(dir.join(ERRORS), format!("{error}\n"));
     }
+
     ended
 }
 
@@ -94,13 +98,16 @@ fn detach(name: &CStr, oom_score: &str) -> io::Result<()> {
     nix::unistd::setsid()?;
     prctl::set_name(name)?;
     std::env::set_current_dir("/")?;
+
     let null = OpenOptions::new().read(true).write(true).open("/dev/null")?;
     nix::unistd::dup2_stdin(&null)?;
     nix::unistd::dup2_stdout(&null)?;
     nix::unistd::dup2_stderr(&null)?;
     debug_assert!(null.as_raw_fd() > 2);
+
     let blocked = [Signal::SIGCHLD, Signal::SIGHUP, Signal::SIGINT, Signal::SIGPIPE];
     sigprocmask(SigmaskHow::SIG_BLOCK, Some(&SigSet::from_iter(blocked)), None)?;
+
     // Among the last processes that the OOM killer chooses. Needs CAP_SYS_RESOURCE and is optional.
     let _ = fs::write("/proc/self/oom_score_adj", oom_score);
     Ok(())
@@ -117,5 +124,6 @@ fn parse(args: impl IntoIterator<Item = String>) -> Option<(PathBuf, Option<Path
             _ => return None,
         }
     }
+
     dir.filter(|dir| dir.is_absolute() && Path::new(dir).is_dir()).map(|dir| (dir, program))
 }

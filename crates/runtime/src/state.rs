@@ -98,6 +98,7 @@ impl Exit {
             0 => ExitReason::Completed,
             _ => ExitReason::Error,
         };
+
         Self { code, signal, oom_killed, reason, message: String::new(), started_at, finished_at }
     }
 

@@ -20,6 +20,7 @@ pub fn pidfd_open(pid: Pid) -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
+
     let fd = i32::try_from(fd).map_err(io::Error::other)?;
     // SAFETY: the kernel has just returned this descriptor, so nobody else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
@@ -30,6 +31,7 @@ pub fn fork_single_threaded() -> io::Result<Option<Pid>> {
     if std::fs::read_dir("/proc/self/task")?.count() != 1 {
         return Err(io::Error::other("refusing to fork a process with threads"));
     }
+
     // SAFETY: with one thread no lock can be held by a thread that the child lacks, so the child may do
     // anything the parent could.
     match unsafe { nix::unistd::fork() }? {
@@ -41,14 +43,17 @@ pub fn fork_single_threaded() -> io::Result<Option<Pid>> {
 /// Brings `lo` up in the network namespace of the calling thread.
 pub fn loopback_up() -> io::Result<()> {
     use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
+
     let socket = socket(AddressFamily::Inet, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None)?;
     // SAFETY: ifreq is plain data for which all zeroes is a valid value.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
     for (to, from) in request.ifr_name.iter_mut().zip(b"lo\0") {
         *to = libc::c_char::from_ne_bytes([*from]);
     }
+
     let up = i16::try_from(libc::IFF_UP | libc::IFF_RUNNING).map_err(io::Error::other)?;
     request.ifr_ifru.ifru_flags = up;
+
     // SAFETY: SIOCSIFFLAGS reads one ifreq, which outlives the call, and keeps no pointer to it.
     let done = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request) };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
@@ -61,6 +66,7 @@ pub fn use_builtin_name_services() {
         fn __nss_configure_lookup(database: *const libc::c_char, sources: *const libc::c_char)
         -> libc::c_int;
     }
+
     let files =
         [c"passwd", c"group", c"initgroups", c"services", c"protocols"].map(|database| (database, c"files"));
     for (database, sources) in files.into_iter().chain([(c"hosts", c"files dns")]) {
@@ -85,6 +91,7 @@ pub fn ignore_signal(which: nix::sys::signal::Signal) -> io::Result<()> {
 /// Resets all signals to their default disposition and unblocks them.
 pub fn reset_signals() -> io::Result<()> {
     use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
+
     for which in Signal::iterator().filter(|which| !matches!(which, Signal::SIGKILL | Signal::SIGSTOP)) {
         // SAFETY: the default installs no handler, so no code of ours can run in a signal's context.
         unsafe { signal(which, SigHandler::SigDfl) }?;
@@ -103,6 +110,7 @@ pub fn send_signal(pid: Pid, signal: i32) -> io::Result<()> {
     if pid.as_raw() <= 1 {
         return Err(io::Error::other("refusing to signal a group or init"));
     }
+
     // SAFETY: the call takes two integers and touches no memory of ours.
     let done = unsafe { libc::kill(pid.as_raw(), signal) };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
@@ -135,11 +143,13 @@ pub fn set_terminal_size(terminal: impl AsFd, (width, height): (u16, u16)) -> io
 pub fn clone_mount(path: &Path, recursive: bool) -> io::Result<OwnedFd> {
     let recursive = if recursive { libc::AT_RECURSIVE.cast_unsigned() } else { 0 };
     let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | recursive;
+
     // SAFETY: the string is terminated and outlives the call, which only reads it.
     let fd = path.with_nix_path(|path| unsafe {
         Errno::result(libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags))
     })??;
     let fd = i32::try_from(fd).map_err(io::Error::other)?;
+
     // SAFETY: the kernel has just returned this descriptor, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
@@ -156,10 +166,12 @@ pub fn set_mount_attributes(
     let flags = libc::AT_EMPTY_PATH | if recursive { libc::AT_RECURSIVE } else { 0 };
     let fd = tree.as_raw_fd();
     let size = size_of_val(&attributes);
+
     // SAFETY: the string and the structure of that size outlive the call, which only reads them.
     let done = unsafe {
         libc::syscall(libc::SYS_mount_setattr, fd, c"".as_ptr(), flags, &raw const attributes, size)
     };
+
     Ok(Errno::result(done).map(drop)?)
 }
 
@@ -167,6 +179,7 @@ pub fn set_mount_attributes(
 pub fn attach_mount(tree: &OwnedFd, target: &Path) -> io::Result<()> {
     let fd = tree.as_raw_fd();
     let flags = libc::MOVE_MOUNT_F_EMPTY_PATH | libc::MOVE_MOUNT_T_SYMLINKS;
+
     // SAFETY: both strings are terminated and outlive the call, which only reads them.
     target.with_nix_path(|target| unsafe {
         Errno::result(libc::syscall(
@@ -178,12 +191,14 @@ pub fn attach_mount(tree: &OwnedFd, target: &Path) -> io::Result<()> {
             flags,
         ))
     })??;
+
     Ok(())
 }
 
 /// Loads eBPF instructions as a program of type `BPF_PROG_TYPE_CGROUP_DEVICE`.
 pub fn load_device_program(instructions: &[[u8; 8]]) -> io::Result<OwnedFd> {
     const BPF_PROG_LOAD: libc::c_int = 5;
+
     /// The leading fields of `union bpf_attr` for this command. The kernel takes the others as zero.
     #[repr(C)]
     struct Load {
@@ -192,11 +207,14 @@ pub fn load_device_program(instructions: &[[u8; 8]]) -> io::Result<OwnedFd> {
         instructions: *const [u8; 8],
         license: *const libc::c_char,
     }
+
     let count = u32::try_from(instructions.len()).map_err(io::Error::other)?;
     let load = Load { kind: 15, count, instructions: instructions.as_ptr(), license: c"".as_ptr() };
+
     // SAFETY: the structure, that many instructions and the string outlive the call, which only reads them.
     let fd = unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, size_of_val(&load)) };
     let fd = i32::try_from(Errno::result(fd)?).map_err(io::Error::other)?;
+
     // SAFETY: the kernel has just returned this descriptor, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
@@ -206,10 +224,12 @@ pub fn attach_device_program(program: &OwnedFd, cgroup: impl AsFd) -> io::Result
     const BPF_PROG_ATTACH: libc::c_int = 8;
     const BPF_CGROUP_DEVICE: i32 = 6;
     const BPF_F_ALLOW_MULTI: i32 = 2;
+
     let attach = [cgroup.as_fd().as_raw_fd(), program.as_raw_fd(), BPF_CGROUP_DEVICE, BPF_F_ALLOW_MULTI];
     // SAFETY: the four integers outlive the call, which only reads them.
     let done =
         unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, attach.as_ptr(), size_of_val(&attach)) };
+
     Ok(Errno::result(done).map(drop)?)
 }
 
@@ -241,15 +261,18 @@ unsafe extern "C" fn forget_read_only(
         .ok()
         .flatten()
         .map_or(4096, i64::unsigned_abs);
+
     for header in headers.iter().filter(|h| h.p_type == libc::PT_LOAD && h.p_flags & libc::PF_W == 0) {
         let start = (base + header.p_vaddr) / page * page;
         let end = (base + header.p_vaddr + header.p_memsz).div_ceil(page) * page;
         let (Ok(start), Ok(length)) = (usize::try_from(start), usize::try_from(end - start)) else {
             continue;
         };
+
         // SAFETY: the segment is a private, never writable file mapping, so no page can differ from the file
         // (relocated pages are in writable segments). Dropped pages are reloaded unchanged on access.
         unsafe { libc::madvise(std::ptr::with_exposed_provenance_mut(start), length, libc::MADV_DONTNEED) };
     }
+
     0
 }

@@ -12,5 +12,6 @@ pub(crate) fn on_own_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send
             .join()
             .map_err(|_| io::Error::other("a thread in another namespace panicked"))
     });
+
     joined?
 }

@@ -18,11 +18,13 @@ pub fn budget(probe: &ProbeResult, budget: Budget) -> Check {
         ("total", probe.total_outage_ms, budget.total),
         ("longest", probe.longest_outage_ms, budget.longest),
     ];
+
     for (what, measured, limit) in limits {
         let Some(limit) = limit.map(|limit| limit.as_millis() as u64) else {
             parts.push(format!("{what} outage {}", span(measured)));
             continue;
         };
+
         parts.push(format!("{what} outage {} of {} allowed", span(measured), span(limit)));
         if measured > limit || (limit == 0 && probe.failed > 0) {
             let worst = probe.outages.iter().max_by_key(|outage| outage.to_ms - outage.from_ms);
@@ -31,6 +33,7 @@ pub fn budget(probe: &ProbeResult, budget: Budget) -> Check {
             violations.push(format!("the {what} outage exceeds the budget{}", worst.unwrap_or_default()));
         }
     }
+
     Check::new(&format!("budget:{}", probe.name), parts.join(", "), violations, probe.requests > 1)
 }
 
@@ -51,6 +54,7 @@ mod tests {
             Sample { at_ms: second * 1000, took_ms: 1, node: None, result }
         };
         let probe = ProbeResult::of("web", &[0, 1, 2, 3, 4].map(sample), 5000);
+
         let verdict = |total: Option<u64>, longest: Option<u64>| {
             let [total, longest] = [total, longest].map(|ms| ms.map(Duration::from_millis));
             budget(&probe, Budget { total, longest }).verdict

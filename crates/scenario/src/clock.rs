@@ -19,6 +19,7 @@ pub fn poll<T>(limit: Duration, pause: Duration, mut look: impl FnMut() -> Optio
         if now() >= end {
             return None;
         }
+
         std::thread::sleep(pause);
     }
 }

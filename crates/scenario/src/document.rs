@@ -32,10 +32,12 @@ impl Document {
     pub fn parse(text: &str) -> Result<Document, YamlError> {
         let mut documents = yaml::read(text).into_iter().collect::<Result<Vec<_>, _>>()?;
         documents.retain(|(_, document)| !document.value.is_null());
+
         if let Some((line, _)) = documents.get(1) {
             let message = "a scenario is one YAML document: put manifests in files of their own".into();
             return Err(YamlError { line: *line, message });
         }
+
         let empty = || YamlError { line: 1, message: "the file is empty".into() };
         Ok(Document { value: documents.pop().ok_or_else(empty)?.1.value, lines: lines(text)? })
     }
@@ -56,6 +58,7 @@ fn lines(text: &str) -> Result<BTreeMap<Vec<String>, usize>, YamlError> {
         };
         open.iter().map(step).collect()
     };
+
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         let line = span.start.line();
         if let (Event::Scalar { value, .. }, Some(Level::Map(key @ None))) = (&event, open.last_mut()) {
@@ -65,6 +68,7 @@ fn lines(text: &str) -> Result<BTreeMap<Vec<String>, usize>, YamlError> {
             }
             continue;
         }
+
         match event {
             Event::SequenceStart { .. } | Event::MappingStart { .. } => {
                 lines.entry(path(&open)).or_insert(line);
@@ -76,12 +80,14 @@ fn lines(text: &str) -> Result<BTreeMap<Vec<String>, usize>, YamlError> {
             Event::SequenceEnd { .. } | Event::MappingEnd { .. } => drop(open.pop()),
             _ => continue,
         }
+
         match open.last_mut() {
             Some(Level::List(index)) => *index += 1,
             Some(Level::Map(key)) => *key = None,
             None => {}
         }
     }
+
     Ok(lines)
 }
 
@@ -108,6 +114,7 @@ impl<'d> Field<'d> {
             .value
             .as_object()
             .ok_or_else(|| self.error(format!("expected a mapping with the keys {known}")))?;
+
         match map.iter().find(|(key, _)| !keys.contains(&key.as_str())) {
             Some((key, value)) => {
                 Err(self.child(key, value).error(format!("unknown key '{key}': use one of {known}")))

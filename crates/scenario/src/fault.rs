@@ -128,6 +128,7 @@ impl Fault {
         if *one_way && groups.len() > 2 {
             return Err("--one-way takes one or two groups".to_owned());
         }
+
         let is_single = |target: &Target| matches!(target, Target::Name(_) | Target::Leader);
         match targets.iter().enumerate().find(|(i, t)| is_single(t) && targets[..*i].contains(t)) {
             Some((_, twice)) => Err(format!("{twice} is listed twice")),
@@ -145,20 +146,24 @@ impl Fault {
                 _ => argument,
             }
         };
+
         let command = Line::command().mut_subcommands(|fault| fault.mut_args(with_names));
         let matches = command.try_get_matches_from(text.split_whitespace());
         let Line { fault } =
             matches.and_then(|matches| Line::from_arg_matches(&matches)).map_err(|error| {
                 use clap::error::ErrorKind::{DisplayHelpOnMissingArgumentOrSubcommand, InvalidSubcommand};
+
                 if matches!(error.kind(), InvalidSubcommand | DisplayHelpOnMissingArgumentOrSubcommand) {
                     let line = Line::command();
                     let names: Vec<&str> = line.get_subcommands().map(clap::Command::get_name).collect();
                     return format!("unknown fault '{text}': use one of {}", names.join(", "));
                 }
+
                 let message = error.to_string();
                 let first = message.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
                 first.split_whitespace().collect::<Vec<_>>().join(" ")
             })?;
+
         fault.validate().map(|()| fault)
     }
 }

@@ -90,8 +90,10 @@ impl Scenario {
         let document = Document::parse(text)?;
         let root = document.root();
         root.only(&KEYS)?;
+
         let nodes = node_count(&root, site)?;
         let first = |field: &Field<'_>, action| Step { line: field.line(), at: Duration::ZERO, action };
+
         let mut setup = Vec::new();
         for field in root.list("setup") {
             if !field.text()?.starts_with("skein ") {
@@ -99,9 +101,11 @@ impl Scenario {
             }
             setup.push(first(&field, action(&field, base, site, nodes)?));
         }
+
         for field in root.list("manifests") {
             setup.push(first(&field, manifest(&field, base, &field.text()?)?));
         }
+
         let (timeline, most_nodes) = timeline(&root, base, site, nodes)?;
         let last = timeline.last().map_or(Duration::ZERO, |step| step.at);
         let duration = root.optional("duration", |field| match field.duration()? {
@@ -109,6 +113,7 @@ impl Scenario {
             _ => Err(field.error("the duration must be later than the last step of the timeline")),
         })?;
         let image = |field: &Field<'_>| Ok((field.line(), image(field, base)?));
+
         Ok(Scenario {
             name: root.optional("name", Field::text)?.unwrap_or_else(|| default_name.to_owned()),
             nodes,
@@ -133,6 +138,7 @@ fn read_text(path: &Path) -> std::io::Result<String> {
         [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
         _ => String::from_utf8(bytes.clone()).ok(),
     };
+
     let text = text.ok_or_else(|| std::io::Error::other("it is not valid text: save it as UTF-8"))?;
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
 }
@@ -160,12 +166,14 @@ fn image(field: &Field<'_>, base: &Path) -> Result<Image, YamlError> {
         }
         return Ok(Image::Archive(path));
     }
+
     field.only(&["build", "tag"])?;
     let build = field.required("build")?;
     let directory = base.join(build.text()?);
     if !["Dockerfile", "Containerfile"].iter().any(|name| directory.join(name).is_file()) {
         return Err(build.error(format!("no Dockerfile in {}", directory.display())));
     }
+
     Ok(Image::Build { directory, tag: field.required("tag")?.text()? })
 }
 
@@ -192,15 +200,19 @@ fn timeline(
             error.message += "; inside braces, quote a step that contains a comma";
             error
         })?;
+
         let at = field.required("at")?;
         let what = field.required("do")?;
+
         let time = at.duration()?;
         if steps.last().is_some_and(|previous| previous.at > time) {
             return Err(at.error("this step is earlier than the one before it: times count from the start"));
         }
+
         steps.push(Step { line: what.line(), at: time, action: action(&what, base, site, nodes)? });
         nodes += usize::from(what.text()? == "add");
     }
+
     Ok((steps, nodes))
 }
 
@@ -209,22 +221,26 @@ fn action(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<A
     if let Some(name) = text.strip_prefix("apply ") {
         return manifest(field, base, name.trim().trim_start_matches("-f ").trim());
     }
+
     let action = Action::parse(&text, &site.nodes).map_err(|message| field.error(message))?;
     if let Action::Skein(words) = &action
         && is_unknown_command(site, &words[0])
     {
         return Err(field.error(format!("unknown command 'skein {}': see 'skein help'", words[0])));
     }
+
     if matches!(&action, Action::Skein(words) if words.iter().take_while(|word| *word != "--").any(|word| word == "|"))
     {
         return Err(field.error("a skein step does not run in a shell: use a command probe for a pipeline"));
     }
+
     if matches!(action, Action::Fault(_) | Action::Drain(_) | Action::Undrain(_)) {
         let words = text.split([' ', ',']).skip(1).filter(|word| word.starts_with(char::is_alphabetic));
         for word in words.filter(|word| !["leader", "follower", "random"].contains(word)) {
             known_node(field, word, site, nodes)?;
         }
     }
+
     Ok(action)
 }
 
@@ -241,6 +257,7 @@ fn known_node(field: &Field<'_>, name: &str, site: &Site, count: usize) -> Resul
         NodeNames::Listed(_) if site.nodes.contains(name) => return Ok(()),
         NodeNames::Listed(names) => names.join(", "),
     };
+
     Err(field.error(format!("unknown node '{name}': the nodes are {known}")))
 }
 
@@ -248,6 +265,7 @@ fn budget(field: &Field<'_>) -> Result<Budget, YamlError> {
     if !field.value.is_object() {
         return Ok(Budget { total: Some(field.duration()?), longest: None });
     }
+
     field.only(&["total", "longest"])?;
     match (field.optional("total", Field::duration)?, field.optional("longest", Field::duration)?) {
         (None, None) => Err(field.error("a budget needs 'total' or 'longest'")),
@@ -271,12 +289,14 @@ fn probes(
         }
         probes.push((probe, field.optional("budget", budget)?.unwrap_or(default)));
     }
+
     if probes.is_empty() {
         return Err(root
             .get("probes")
             .unwrap_or(root.clone())
             .error("a scenario needs at least one entry in 'probes'"));
     }
+
     Ok(probes)
 }
 
@@ -287,6 +307,7 @@ fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Pr
     let [kind] = kinds[..] else {
         return Err(field.error("a probe needs exactly one of http, tcp, dns and command"));
     };
+
     let target = field.required(kind)?;
     let request = match kind {
         "http" => http(&target, field.optional("host", Field::text)?)?,
@@ -294,23 +315,27 @@ fn probe(field: &Field<'_>, base: &Path, site: &Site, nodes: usize) -> Result<Pr
         "dns" => Request::Dns { name: address(&target, &target.text()?, Some(53))?.0 },
         _ => Request::Command { line: target.text()?, directory: base.to_owned() },
     };
+
     for (key, applies) in [("host", kind == "http"), ("expect", kind != "tcp")] {
         if let Some(stray) = field.get(key).filter(|_| !applies) {
             return Err(stray.error(format!("'{key}' does not apply to a {kind} probe")));
         }
     }
+
     if let Some(host) = request.host().filter(|host| site.nodes.contains(host)) {
         known_node(&target, host, site, nodes)?;
     }
     if let Some(host @ ("localhost" | "127.0.0.1")) = request.host() {
         return Err(target.error(format!("{host} is not a node: use {ANY_NODE}, a node's name or a Service")));
     }
+
     let positive = |field: &Field<'_>| match field.duration()? {
         duration if duration >= Duration::from_millis(10) => Ok(duration),
         _ => Err(field.error("this must be at least 10ms")),
     };
     let from = origin(field, &request, site)?;
     let every = Duration::from_millis(if from == Origin::Outside && kind != "command" { 100 } else { 500 });
+
     Ok(Probe {
         name: field.optional("name", Field::text)?.unwrap_or_else(|| kind.to_owned()),
         expect: field.optional("expect", Field::text)?,
@@ -331,6 +356,7 @@ fn origin(field: &Field<'_>, request: &Request, site: &Site) -> Result<Origin, Y
     let Some(from) = field.get("from") else {
         return Ok(if internal { Origin::Cluster } else { Origin::Outside });
     };
+
     // Only a test cluster's clients have no DNS of their own.
     let is_public = |host: &str| {
         let is_name = host.contains('.') && host.parse::<Ipv4Addr>().is_err();
@@ -338,6 +364,7 @@ fn origin(field: &Field<'_>, request: &Request, site: &Site) -> Result<Origin, Y
             [".svc", ".cluster.local"].iter().any(|end| host.trim_end_matches('.').ends_with(end));
         is_name && !is_service && matches!(site.nodes, NodeNames::Listed(_))
     };
+
     match from.text()?.as_str() {
         "cluster" => Ok(Origin::Cluster),
         "outside" if internal && !request.host().is_some_and(is_public) => {
@@ -354,9 +381,11 @@ fn http(field: &Field<'_>, header: Option<String>) -> Result<Request, YamlError>
         return Err(field
             .error("expected a URL like http://any-node:30080/; for HTTPS, use a command probe with curl"));
     };
+
     let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (host, port) = address(field, authority, Some(80))?;
     let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
+
     Ok(Request::Http { header: header.unwrap_or_else(|| authority.to_owned()), host, port, path })
 }
 
@@ -366,6 +395,7 @@ fn address(field: &Field<'_>, text: &str, default_port: Option<u16>) -> Result<(
     let valid = host.starts_with(|c: char| c.is_ascii_alphanumeric())
         && host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
     let port = port.filter(|port| valid && *port > 0);
+
     port.map(|port| (host.to_owned(), port))
         .ok_or_else(|| field.error(format!("invalid address '{text}': expected HOST:PORT")))
 }

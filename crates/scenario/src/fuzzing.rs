@@ -16,6 +16,7 @@ fn scenarios() -> Vec<Vec<u8>> {
         "probes:\n- &p {name: a, tcp: 'host1:80', timeout: 1s}\n- {name: b, command: 'true'}\n\
          timeline:\n- at: 0\n  do: partition host1 host2,host3\n- at: 1s\n  do: heal\n- {at: 2s, do: drain follower}\n",
     ];
+
     texts.map(Vec::from).into()
 }
 

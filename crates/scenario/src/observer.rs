@@ -56,6 +56,7 @@ impl Pod {
             "" | "StatefulSet" | "DaemonSet" => name,
             _ => owner,
         };
+
         Pod {
             uid: text(pod, "/metadata/uid").to_owned(),
             name: name.to_owned(),
@@ -73,16 +74,19 @@ impl Moves {
         let mut moves = Vec::new();
         let serves = |old: &Pod| pods.iter().any(|pod| pod.uid == old.uid && pod.ready);
         self.unreplaced.sort_by_key(serves);
+
         for new in pods.iter().filter(|pod| pod.ready && self.seen.insert(pod.uid.clone())) {
             let lost = self.unreplaced.iter().rposition(|old| old.workload == new.workload && !serves(old));
             moves.extend(lost.map(|at| (self.unreplaced.remove(at), new.clone())));
             self.unreplaced.push(new.clone());
         }
+
         // A rollout starts the new pod before it stops the old one, which then awaits no replacement.
         let complete =
             |old: &Pod| pods.iter().filter(|pod| pod.workload == old.workload).all(|pod| pod.ready);
         let present = |old: &Pod| pods.iter().any(|pod| pod.workload == old.workload);
         self.unreplaced.retain(|old| serves(old) || !present(old) || !complete(old));
+
         moves
     }
 }
@@ -99,6 +103,7 @@ impl Observer {
                 scope.spawn(|| prober.run(session, stop));
                 scope.spawn(|| print_failures(session, prober, stop));
             }
+
             scope.spawn(|| repeat(stop, LEADER_PAUSE, || self.look_at_leader(session)));
             let mut moves = Moves::default();
             repeat(stop, PODS_PAUSE, || self.look_at_pods(session, &mut moves));
@@ -120,11 +125,13 @@ impl Observer {
     fn look_at_pods(&self, session: &Session, moves: &mut Moves) {
         let Some(leader) = lock(&self.leader).clone() else { return };
         let Ok(list) = session.cluster.pods(&leader, PODS_LIMIT) else { return };
+
         let pods = Pod::list(&list);
         for (old, new) in moves.advance(&pods).into_iter().filter(|(old, new)| old.node != new.node) {
             let text = format!("{}: {} → {}", new.workload, old.node, new.node);
             session.record(session.now_ms(), EventKind::PodMove, text, vec![old.node, new.node]);
         }
+
         *lock(&self.pods) = pods;
     }
 }
@@ -139,6 +146,7 @@ fn print_failures(session: &Session, prober: &Prober, stop: &AtomicBool) {
         if let Some(error) = error.as_ref().filter(|_| last_failure_ms.is_none()) {
             terminal::progress(now_ms, terminal::RED, "probe", &format!("{name} fails: {error}"));
         }
+
         if error.is_some() || prober.failing().is_some() {
             last_failure_ms = Some(now_ms);
         } else if last_failure_ms.take_if(|failed| now_ms > *failed + RECOVERED_MS).is_some() {

@@ -61,25 +61,31 @@ pub fn timeline(
     let (finished, duration_ms) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| observer.run(session, probers, &stop));
+
         let mut play = || {
             for step in &scenario.timeline {
                 session.sleep(step.at.saturating_sub(Duration::from_millis(session.now_ms())))?;
                 failures.extend(execute(&step.action).err().map(|e| step::failed(session, &e)));
                 executed += 1;
+
                 if on_failure == OnFailure::Stop && !failures.is_empty() {
                     return Ok(());
                 }
             }
+
             let last = scenario.timeline.last().map_or(Duration::ZERO, |step| step.at);
             session.sleep(scenario.duration - last)?;
             outlast_outages(session, scenario, probers)
         };
+
         (play(), session.now_ms())
     });
+
     let probes = results(probers, duration_ms);
     let budgets =
         probes.iter().zip(&scenario.probes).map(|(result, (_, budget))| checks::budget(result, *budget));
     let checks = budgets.chain([checks::steps(executed, failures, finished.is_err())]).collect();
+
     Outcome { duration_ms, probes, checks, histories: json!({"probes": samples(probers)}) }
 }
 
@@ -92,6 +98,7 @@ fn outlast_outages(session: &Session, scenario: &Scenario, probers: &[Prober]) -
     while probers.iter().zip(&scenario.probes).any(undecided) {
         session.sleep(Duration::from_millis(200))?;
     }
+
     Ok(())
 }
 
@@ -108,9 +115,11 @@ pub fn report(
     let report = Report::new(name, seed, nodes, duration_ms, session.events(), probes, checks);
     let report = Report { interrupted: session.is_interrupted(), ..report };
     terminal::summary(&report);
+
     let json = serde_json::to_string_pretty(&report).map_err(io::Error::other)?;
     let contents = [json + "\n", html::render(&report), histories.to_string()];
     RESULTS.iter().zip(contents).try_for_each(|(name, content)| fs::write(directory.join(name), content))?;
     terminal::print(&format!("report: {}", directory.join("report.html").display()));
+
     Ok(report.passed)
 }

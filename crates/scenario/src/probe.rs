@@ -83,6 +83,7 @@ impl Probe {
             }),
             Origin::Cluster => self.inside(&session.cluster, node, &host),
         }?;
+
         match &self.expect {
             Some(expected) if !response.contains(expected) => {
                 Err(format!("'{expected}' is not in the response: {response}"))
@@ -102,6 +103,7 @@ impl Probe {
             let address = (host, port).to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
             cluster.connect(address.ok_or(io::ErrorKind::AddrNotAvailable)?, left(end)?)
         };
+
         match &self.request {
             Request::Http { port, path, header, .. } => get(connect(*port)?, header, path, end),
             Request::Tcp { port, .. } => connect(*port).map(|_| String::new()),
@@ -129,6 +131,7 @@ impl Probe {
             Request::Dns { name } => run(&["sh", "-c", LOOKUP, name, cluster.namespace()]),
             Request::Command { line, .. } => run(&["sh", "-c", line]),
         };
+
         self.result(output.map_err(|error| error.to_string())?)
     }
 
@@ -156,6 +159,7 @@ fn get(mut stream: TcpStream, host: &str, path: &str, end: Instant) -> io::Resul
     stream.set_write_timeout(Some(left(end)?))?;
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes())?;
+
     let mut response = Vec::new();
     let mut buffer = [0; 4096];
     while response.len() < LONGEST_RESPONSE {
@@ -165,11 +169,13 @@ fn get(mut stream: TcpStream, host: &str, path: &str, end: Instant) -> io::Resul
             length => response.extend_from_slice(&buffer[..length]),
         }
     }
+
     let response = String::from_utf8_lossy(&response);
     let incomplete = || io::Error::other("the connection closed without a response");
     let (head, body) =
         response.split_once("\r\n\r\n").or_else(|| response.split_once("\n\n")).ok_or_else(incomplete)?;
     let status = head.lines().next().unwrap_or_default();
+
     match status.split(' ').nth(1).and_then(|code| code.parse::<u16>().ok()) {
         Some(200..400) => Ok(body.trim().to_owned()),
         _ => Err(io::Error::other(status.to_owned())),
@@ -227,12 +233,14 @@ impl Prober {
     pub fn check(&self, session: &Session) -> Result<(), String> {
         let mut nodes = self.usable(session);
         nodes.truncate(if self.probe.needs_node() { nodes.len() } else { 1 });
+
         for node in nodes {
             self.probe
                 .attempt(session, &node)
                 .map_err(|error| format!("probe {}: {error}", self.probe.name))?;
             lock(&self.in_service).insert(node);
         }
+
         Ok(())
     }
 
@@ -250,6 +258,7 @@ impl Prober {
                         self.in_flight.fetch_sub(1, Ordering::AcqRel);
                     });
                 }
+
                 next = (next + self.probe.every).max(clock::now());
                 while clock::now() < next && !stop.load(Ordering::Relaxed) {
                     // A reboot can be over before the next attempt.
@@ -275,11 +284,13 @@ impl Prober {
         let nodes = self.usable(session);
         let node = nodes.get(turn % nodes.len().max(1)).filter(|_| self.probe.needs_node()).cloned();
         let was_in_service = node.as_ref().is_some_and(|node| lock(&self.in_service).contains(node));
+
         let result = match &node {
             None if self.probe.needs_node() => Err("no node is up".to_owned()),
             _ => self.probe.attempt(session, node.as_deref().unwrap_or_default()),
         };
         let took_ms = session.now_ms() - at_ms;
+
         if let Some(node) = &node {
             let up = self.usable(session).contains(node);
             let mut in_service = lock(&self.in_service);
@@ -292,6 +303,7 @@ impl Prober {
                 return None;
             }
         }
+
         let shorten = |text: String| text.chars().take(KEPT_CHARACTERS).collect::<String>();
         let via = node.as_ref().map(|node| format!("through {node}: ")).unwrap_or_default();
         Some(Sample {

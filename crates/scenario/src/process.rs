@@ -61,10 +61,12 @@ impl Output {
         if self.success() {
             return Ok(self.stdout);
         }
+
         let how =
             if self.timed_out { format!("was killed after {:.1?}", self.took) } else { self.end.to_string() };
         let said = if self.stderr.trim().is_empty() { self.stdout.trim() } else { self.stderr.trim() };
         let detail = if said.is_empty() { String::new() } else { format!(":\n{said}") };
+
         Err(CommandFailed { command: self.command, how, detail })
     }
 }
@@ -94,21 +96,27 @@ pub fn run_until(
     let (out, stdout) = Collector::pipe()?;
     let (err, stderr) = Collector::pipe()?;
     command.stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() }).stdout(out).stderr(err);
+
     let begun = clock::now();
     let mut child = command.spawn()?;
+
     // It holds the write ends of the pipes.
     drop(command);
+
     if let Some(pipe) = child.stdin.take() {
         feed(pipe, input.to_vec())?;
     }
+
     let look = || child.try_wait().ok().flatten().map(|_| false).or(is_cancelled().then_some(true));
     let timed_out = clock::poll(timeout, Duration::from_millis(2), look).unwrap_or(true);
     if timed_out {
         child.kill()?;
     }
+
     let status = child.wait()?;
     let end = status.code().map(End::Code).or(status.signal().map(End::Signal)).unwrap_or(End::Code(-1));
     let took = begun.elapsed();
+
     Ok(Output { command: name, end, stdout: stdout.finish(), stderr: stderr.finish(), took, timed_out })
 }
 

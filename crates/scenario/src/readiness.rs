@@ -21,15 +21,18 @@ pub fn wait(
     session.wait("ready workloads and successful probes", limit, || {
         let problems = problems()?;
         let Some(first) = problems.first() else { return Ok(Ok(())) };
+
         let about_pod = problems.iter().find(|problem| problem.starts_with("Pod ")).unwrap_or(first);
         let mut summary = format!("{about_pod} ({} more)", problems.len() - 1);
         if about_pod.contains("ErrImage") || about_pod.contains("ImagePull") {
             summary += &format!(". {advice}");
         }
+
         if session.now_ms() >= reported_ms + PROGRESS_INTERVAL_MS {
             reported_ms = session.now_ms();
             session.note(format!("still waiting: {summary}"));
         }
+
         Ok(Err(summary))
     })
 }
@@ -43,6 +46,7 @@ pub fn unready(object: &Value) -> Option<String> {
         let wanted = number(wanted);
         (!current || ready != wanted).then(|| format!("has {ready} of {wanted} pods ready and up to date"))
     };
+
     let kind = text(object, "/kind");
     let problem = match kind {
         _ if !object["metadata"]["deletionTimestamp"].is_null() => Some("is terminating".to_owned()),
@@ -57,5 +61,6 @@ pub fn unready(object: &Value) -> Option<String> {
             format!("is not ready {} {}", waiting("reason"), waiting("message")).trim().to_owned()
         }),
     };
+
     problem.map(|problem| format!("{kind} {} {problem}", text(object, "/metadata/name")))
 }

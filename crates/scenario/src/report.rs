@@ -151,6 +151,7 @@ impl ProbeResult {
     pub fn of(name: &str, samples: &[Sample], end_ms: u64) -> ProbeResult {
         let mut ordered: Vec<&Sample> = samples.iter().collect();
         ordered.sort_by_key(|sample| sample.at_ms);
+
         let mut outages = Vec::new();
         let mut open = None::<Outage>;
         for sample in ordered {
@@ -162,6 +163,7 @@ impl ProbeResult {
                 }
             }
         }
+
         outages.extend(open);
         let lengths = || outages.iter().map(|outage| outage.to_ms - outage.from_ms);
         let succeeded = || samples.iter().filter(|sample| sample.result.is_ok());
@@ -204,16 +206,20 @@ fn failover(events: &[Event], probes: &[ProbeResult]) -> Vec<Percentiles> {
             EventKind::Maintenance => event.nodes.is_empty() || event.nodes.contains(node),
             _ => false,
         });
+
         let fault = steps.next().filter(|event| event.kind == EventKind::Fault)?;
         Some(at_ms - fault.at_ms).filter(|delay| *delay <= ATTRIBUTION_MS)
     };
+
     let of_kind = |kind| events.iter().filter(move |event| event.kind == kind);
     let leaders: Vec<&Event> = of_kind(EventKind::Leader).filter(|event| !event.nodes.is_empty()).collect();
+
     let changes = leaders.windows(2).filter(|pair| pair[0].nodes != pair[1].nodes);
     let elections = changes.filter_map(|pair| since_fault(pair[0].nodes.first()?, pair[1].at_ms));
     let moves =
         of_kind(EventKind::PodMove).filter_map(|event| since_fault(event.nodes.first()?, event.at_ms));
     let outages = probes.iter().flat_map(|probe| &probe.outages).map(|outage| outage.to_ms - outage.from_ms);
+
     [
         Percentiles::of("fault to new leader", elections.collect()),
         Percentiles::of("fault to replacement pod ready", moves.collect()),
@@ -269,6 +275,7 @@ mod tests {
             event(3000, EventKind::Repair, &["host1"]),
             event(4000, EventKind::PodMove, &["host1", "host3"]),
         ];
+
         let found: Vec<_> = failover(&events, &[]).iter().map(|row| (row.count, row.max_ms)).collect();
         assert_eq!(found, [(1, 600), (1, 1500)]);
     }
@@ -286,10 +293,12 @@ mod tests {
         let events = vec![event(5, EventKind::Fault, &["host1"])];
         let report = Report::new("<u>", 1, vec!["host1".into()], 3_600_000, events, vec![probe], vec![check]);
         assert!(!report.passed, "an inconclusive check does not pass");
+
         let page = html::render(&report);
         for raw in ["<script>", "<i>", "<u>", "<b>", "<refused>", "http://", "https://"] {
             assert!(!page.contains(raw), "{raw}");
         }
+
         assert_eq!(page.matches("<svg").count(), 12);
     }
 }

@@ -52,6 +52,7 @@ pub fn interrupt(flag: &AtomicBool) {
     if flag.swap(true, Ordering::Relaxed) {
         std::process::exit(i32::from(INTERRUPTED));
     }
+
     // The terminal may be gone.
     let _ = writeln!(io::stderr(), "Stopping. Interrupt again to exit at once.");
 }
@@ -147,9 +148,11 @@ impl<C: Cluster + ?Sized> Session<C> {
                 Ok(Err(seen)) => seen,
                 Err(error) => error.to_string(),
             };
+
             if begun.elapsed() >= limit {
                 return Err(RunError::expected(format!("{expected} within {limit:?}"), seen));
             }
+
             self.sleep((begun.elapsed() / 10).clamp(PAUSE, PAUSE * 10))?;
         }
     }

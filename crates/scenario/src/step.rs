@@ -87,6 +87,7 @@ fn split(text: &str) -> Result<Vec<String>, String> {
             _ => word.get_or_insert_default().push(character),
         }
     }
+
     words.extend(word);
     quote.map_or(Ok(words), |open| Err(format!("the quote {open} is not closed")))
 }
@@ -99,6 +100,7 @@ impl Action {
             session.record(at_ms, EventKind::Maintenance, text, nodes.clone());
             Ok(session.cluster.skein(args, STEP_LIMIT).map(|_| nodes)?)
         };
+
         match self {
             Action::Fault(fault) => {
                 let applied = session.cluster.inject(fault, rng)?;
@@ -109,15 +111,18 @@ impl Action {
                     "add" | "remove" => EventKind::Maintenance,
                     _ => EventKind::Fault,
                 };
+
                 // Healing repairs every node except those that remain stopped.
                 let concerns = if verb == "heal" {
                     session.nodes_in(&[NodeState::Running])
                 } else {
                     applied.nodes.clone()
                 };
+
                 let is_late = kind == EventKind::Fault && session.cluster.injects_late();
                 let at_ms = if is_late { session.now_ms() } else { at_ms };
                 session.record(at_ms, kind, applied.description, concerns);
+
                 Ok(applied.nodes)
             }
             Action::Drain(target) => {
@@ -165,6 +170,7 @@ fn resolve(session: &Session, target: &str, rng: &mut StdRng) -> Result<String, 
         "random" => {}
         name => return Ok(name.to_owned()),
     }
+
     nodes
         .choose(rng)
         .cloned()

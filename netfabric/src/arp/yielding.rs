@@ -29,6 +29,7 @@ fn script(held: &BTreeSet<Ipv4Addr>, own: &BTreeSet<[u8; 6]>) -> String {
     if held.is_empty() {
         return remove;
     }
+
     let announcements: Vec<String> = held.iter().map(|address| format!("{address} . {address}")).collect();
     let own: Vec<String> = own.iter().map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":")).collect();
     let announcements = announcements.join(", ");

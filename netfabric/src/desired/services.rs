@@ -21,6 +21,7 @@ impl Services {
         if self.get(&service.id) == Some(&service) {
             return;
         }
+
         let service = Arc::new(service);
         match service.traffic.balancer {
             Some(_) => self.balanced.insert(service.id.clone(), service.clone()),

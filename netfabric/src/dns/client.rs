@@ -45,6 +45,7 @@ impl<'a> Scope<'a> {
     pub fn find(&self, name: &str) -> Meaning<'a> {
         let links = self.client.iter().flat_map(|client| &client.links);
         let name = links.into_iter().find(|(alias, _)| alias == name).map_or(name, |(_, target)| target);
+
         let namespace = self.client.and_then(|client| client.namespace.as_ref());
         let expanded = namespace.into_iter().flat_map(|namespace| {
             [
@@ -53,6 +54,7 @@ impl<'a> Scope<'a> {
                 format!("{name}.{DOMAIN}"),
             ]
         });
+
         // An entry without records is only the ancestor of a name.
         let with_records = |name: &str| {
             let mut all = self.networks.iter().map(|records| records.find(name));
@@ -60,9 +62,11 @@ impl<'a> Scope<'a> {
         };
         let found = expanded.into_iter().find_map(|name| with_records(&name)).or_else(|| with_records(name));
         let found = found.or_else(|| Some(self.networks.first()?.find(name))).unwrap_or(Meaning::Foreign);
+
         if found != Meaning::Foreign || *self.upstream() != Upstream::Node {
             return found;
         }
+
         let completed = || self.completions(name).iter().find_map(|name| self.custom.find(name));
         self.custom.find(name).or_else(completed).map_or(Meaning::Foreign, Meaning::Known)
     }
@@ -74,12 +78,14 @@ impl<'a> Scope<'a> {
         let Some(client) = self.client.filter(|client| is_short && client.namespace.is_some()) else {
             return Vec::new();
         };
+
         let domains = client.search.as_deref().unwrap_or(self.node_search);
         domains.iter().map(|domain| format!("{name}.{domain}")).collect()
     }
 
     pub(super) fn upstream(&self) -> &'a Upstream {
         static NOWHERE: Upstream = Upstream::Own { servers: Vec::new(), netns: None };
+
         match self.client.map_or(&Upstream::Node, |client| &client.upstream) {
             // A query would carry data out of an internal network.
             Upstream::Node | Upstream::Own { netns: None, .. }
@@ -106,6 +112,7 @@ mod tests {
             let pod = NamedPod { namespace: "n".into(), address, names: vec![format!("in-{name}")] };
             (Ipv4Net::around(address, 16), Records::build(name, [], [&pod]))
         };
+
         let [(_, default), front, back] = [network("default", 42), network("front", 44), network("back", 45)];
         let client = Client {
             networks: vec![front.0, back.0],
@@ -113,20 +120,24 @@ mod tests {
             links: vec![("db".into(), "in-back".into()), ("other".into(), "in-default".into())],
             ..Client::default()
         };
+
         let both = Ipv4Addr::new(10, 44, 0, 9);
         let single = Ipv4Addr::new(10, 44, 0, 8);
         let mut records = default.beside(vec![front, back]);
         records.set_client(both, "uid", Some(client));
         records.set_search(&["lan".into()]);
+
         let is_known = |from, name| matches!(records.seen_by(from).find(name), Meaning::Known(_));
         for name in ["in-front", "in-back", "in-back.back", "in-back.n", "in-back.n.svc.cluster.local", "db"]
         {
             assert!(is_known(both, name), "{name}");
             assert_eq!(is_known(single, name), name == "in-front", "{name}");
         }
+
         for name in ["in-default", "other", "n", "svc"] {
             assert_eq!(records.seen_by(both).find(name), Meaning::Foreign, "{name}");
         }
+
         assert_eq!(records.seen_by(both).completions("nas"), ["nas.lan"]);
         assert!(records.seen_by(both).completions("example.com").is_empty());
         assert!(records.seen_by(single).completions("nas").is_empty());

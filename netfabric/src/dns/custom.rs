@@ -25,21 +25,26 @@ impl CustomRecords {
             .map(|(name, address)| (name.clone(), Target::Addresses(vec![*address])))
             .collect();
         all.extend(records.clone());
+
         let mut custom = CustomRecords::default();
         for (name, target) in all {
             let named = match target {
                 Target::Addresses(addresses) => Named { addresses, ..Named::default() },
                 Target::Alias(other) => Named { alias: Some(other), ..Named::default() },
             };
+
             if let Some(domain) = name.strip_prefix("*.") {
                 custom.wildcards.insert(domain.into(), named);
                 continue;
             }
+
             for address in &named.addresses {
                 custom.exact.entry(reverse(*address)).or_default().pointers.push(name.clone());
             }
+
             custom.exact.insert(name, named);
         }
+
         custom
     }
 

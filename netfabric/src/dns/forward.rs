@@ -75,6 +75,7 @@ impl Forwarder {
         if let Some(found) = self.state().cached(&key, now()) {
             return Some(found);
         }
+
         let _permit = IN_FLIGHT.acquire(client)?;
         let upstreams = self.state().servers(name).clone();
         for upstream in upstreams {
@@ -96,6 +97,7 @@ impl Forwarder {
                 }
             }
         }
+
         None
     }
 }
@@ -122,6 +124,7 @@ pub async fn ask_own(
             }
         }
     }
+
     None
 }
 
@@ -150,6 +153,7 @@ impl State {
         for record in aged.answers.iter_mut().chain(&mut aged.authorities) {
             record.ttl = record.ttl.saturating_sub(age);
         }
+
         Some(aged)
     }
 
@@ -162,12 +166,14 @@ impl State {
         let Some(seconds) = reply.answers.iter().map(|record| record.ttl).chain(negative).min() else {
             return;
         };
+
         if self.cache.len() >= CACHE_ENTRIES {
             // Evicts the half that expires first.
             let mut ends: Vec<Instant> = self.cache.values().map(|kept| kept.until).collect();
             let middle = *ends.select_nth_unstable(CACHE_ENTRIES / 2).1;
             self.cache.retain(|_, kept| kept.until > middle);
         }
+
         let until = now + Duration::from_secs(u64::from(seconds.min(LONGEST_SECONDS)));
         self.cache.insert(key, CacheEntry { since: now, until, reply });
     }
@@ -183,22 +189,27 @@ async fn exchange(upstream: SocketAddr, netns: Option<&Path>, query: &Query) -> 
     let mut question = Message::query();
     question.metadata.recursion_desired = true;
     question.add_query(query.clone());
+
     let plain = question.to_vec().map_err(io::Error::other)?;
     question.edns.insert(Edns::new()).set_max_payload(super::UDP_PAYLOAD);
+
     let bytes = question.to_vec().map_err(io::Error::other)?;
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
     let mut reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, netns, question.metadata.id, query, &bytes))
         .await
         .map_err(late)??;
+
     // The server does not support EDNS.
     if reply.metadata.response_code == ResponseCode::FormErr {
         reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, netns, question.metadata.id, query, &plain))
             .await
             .map_err(late)??;
     }
+
     if reply.metadata.truncation {
         reply = timeout(UPSTREAM_TIMEOUT, by_tcp(upstream, netns, &plain)).await.map_err(late)??;
     }
+
     Ok(Forwarded {
         code: reply.metadata.response_code,
         answers: reply.answers,
@@ -219,13 +230,16 @@ async fn by_udp(
     };
     let socket = open(netns, move || std::net::UdpSocket::bind(any)).await?;
     socket.set_nonblocking(true)?;
+
     let socket = UdpSocket::from_std(socket)?;
     socket.connect(upstream).await?;
     socket.send(bytes).await?;
+
     let mut buffer = vec![0; 4096];
     loop {
         let length = socket.recv(&mut buffer).await?;
         let Some(reply) = parse_datagram(buffer.get(..length).unwrap_or_default()) else { continue };
+
         // Ignore a datagram that does not match this query, regardless of its sender.
         if reply.metadata.id == id && reply.queries.first().is_none_or(|asked| asked.name() == query.name()) {
             return Ok(reply);
@@ -250,6 +264,7 @@ async fn by_tcp(upstream: SocketAddr, netns: Option<&Path>, bytes: &[u8]) -> io:
     let mut framed = (bytes.len() as u16).to_be_bytes().to_vec();
     framed.extend_from_slice(bytes);
     stream.write_all(&framed).await?;
+
     let mut reply = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut reply).await?;
     Message::from_vec(&reply).map_err(io::Error::other)
@@ -266,6 +281,7 @@ mod tests {
     async fn a_response_cut_inside_a_record_is_retried_over_tcp() {
         let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = tcp.local_addr().unwrap();
+
         let udp = UdpSocket::bind(address).await.unwrap();
         let name = Name::from_ascii("long.test.").unwrap();
         let upstream = async {
@@ -275,14 +291,18 @@ mod tests {
             reply
                 .answers
                 .extend((0..60).map(|n| Record::from_rdata(name.clone(), 1, RData::A(A::new(192, 0, 2, n)))));
+
             let whole = reply.to_vec().unwrap();
             reply.metadata.truncation = true;
             udp.send_to(&reply.to_vec().unwrap()[..512], client).await.unwrap();
+
             let mut stream = tcp.accept().await.unwrap().0;
             stream.write_u16(whole.len() as u16).await.unwrap();
             stream.write_all(&whole).await.unwrap();
+
             stream
         };
+
         let query = Query::query(name.clone(), RecordType::A);
         let (reply, _stream) =
             tokio::join!(exchange(address, None, &query), timeout(UPSTREAM_TIMEOUT, upstream));

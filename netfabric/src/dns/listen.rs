@@ -41,6 +41,7 @@ pub fn start(
     if sends_heartbeat {
         tasks.spawn(heartbeat(udp.try_clone()?, address));
     }
+
     tasks.spawn(serve_udp(Arc::new(UdpSocket::from_std(udp)?), handler.clone()));
     tasks.spawn(serve_tcp(TcpListener::from_std(tcp)?, handler.clone()));
     Ok(tasks)
@@ -66,6 +67,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, handler: Handler) {
             let Some(permit) = QUERIES.acquire(client.ip()) else { continue };
             batch.push((buffer.get(..length).unwrap_or_default().to_vec(), client, permit));
         }
+
         for (query, client, permit) in batch.drain(..) {
             match handler.begin(query, client, Protocol::Udp) {
                 Outcome::Done(None) => {}
@@ -84,8 +86,10 @@ async fn serve_udp(socket: Arc<UdpSocket>, handler: Handler) {
                     });
                 }
             }
+
             tokio::task::coop::consume_budget().await;
         }
+
         tokio::task::coop::consume_budget().await;
     }
 }
@@ -97,8 +101,10 @@ async fn serve_tcp(listener: TcpListener, handler: Handler) {
             sleep(ACCEPT_RETRY).await;
             continue;
         };
+
         while tasks.try_join_next().is_some() {}
         let Some(permit) = CONNECTIONS.acquire(client.ip()) else { continue };
+
         let handler = handler.clone();
         tasks.spawn(async move {
             while exchange(&mut stream, client, &handler).await.is_some() {}
@@ -119,5 +125,6 @@ async fn exchange(stream: &mut TcpStream, client: SocketAddr, handler: &Handler)
         Outcome::Foreign(foreign) => handler.finish(foreign).await?,
     };
     let framed = [&u16::try_from(response.len()).ok()?.to_be_bytes(), response.as_slice()].concat();
+
     timeout(TCP_TIMEOUT, stream.write_all(&framed)).await.ok()?.ok()
 }

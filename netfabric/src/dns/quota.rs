@@ -25,6 +25,7 @@ impl Quota {
         if *total >= self.total || clients.get(&client).is_some_and(|used| *used >= self.per_client) {
             return None;
         }
+
         *total += 1;
         *clients.entry(client).or_default() += 1;
         Some(Permit(self, client))

@@ -121,6 +121,7 @@ impl Named {
             list.dedup();
             list.shrink_to_fit();
         }
+
         unique(&mut self.addresses);
         unique(&mut self.services);
         unique(&mut self.pointers);
@@ -148,18 +149,22 @@ impl Records {
         let mut records = Self { network: network.to_lowercase(), ..Self::default() };
         let version = Named { text: Some(VERSION), ..Named::EMPTY };
         records.names.set(&format!("dns-version.{DOMAIN}"), (Rank::Cluster, version), true);
+
         for zone in ["svc", "pod"] {
             // The zone exists without records. `is_ordered` distinguishes it from a claim that only reserves
             // the name.
             let exists = Named { is_ordered: true, ..Named::EMPTY };
             records.names.set(&format!("{zone}.{DOMAIN}"), (Rank::Cluster, exists), true);
         }
+
         for service in services {
             records.set_service(service, true);
         }
+
         for pod in pods {
             records.set_pod(pod, Rank::ReadyPod, true);
         }
+
         records
     }
 
@@ -176,12 +181,14 @@ impl Records {
         let mut claims = Claims::default();
         let by_address = format!("{}.{}.pod.{DOMAIN}", dashed(pod.address), pod.namespace);
         let in_network = |name| format!("{name}.{}", self.network);
+
         for name in &pod.names {
             claims.add_address(&in_network(name), pod.address);
             claims.add_address(name, pod.address);
             // This name is the first match in the search list of the namespace's pods.
             claims.add_address(&format!("{name}.{}.svc.{DOMAIN}", pod.namespace), pod.address);
         }
+
         claims.add_address(&by_address, pod.address);
         claims.add_pointer(&pod.names.first().map_or(by_address, in_network), pod.address);
         self.apply(claims, rank, is_present);
@@ -260,6 +267,7 @@ impl Records {
             Some(client) => client.networks.iter().map(|range| of(range.address())).collect(),
             None => vec![of(address)],
         };
+
         Scope { networks, client, node_search: &self.search, custom: &self.custom }
     }
 
@@ -318,13 +326,16 @@ impl Claims {
                 return;
             }
         }
+
         for NamedEndpoint { address, hostname, ports } in &service.endpoints {
             let own = format!("{}.{name}", hostname.clone().unwrap_or_else(|| dashed(*address)));
             let is_headless = service.addresses == ServiceAddresses::Endpoints;
             self.add_address(&own, *address);
+
             if is_headless || hostname.is_some() {
                 self.add_pointer(&own, *address);
             }
+
             if is_headless {
                 self.add_address(&name, *address);
                 self.add_ports(&name, &own, ports);
@@ -338,6 +349,7 @@ impl Claims {
         if ports.is_empty() {
             self.at(service.to_owned()).services.push((0, target.to_owned()));
         }
+
         for port in ports {
             let named = port.name.iter().map(|name| format!("_{name}._{}.{service}", port.protocol.name()));
             for name in named.chain([service.to_owned()]) {
@@ -375,23 +387,27 @@ mod tests {
             endpoints: Vec::new(),
             ports: vec![port.clone()],
         };
+
         let endpoint = |last, hostname: Option<&str>| NamedEndpoint {
             address: [10, 42, 1, last].into(),
             hostname: hostname.map(str::to_owned),
             ports: vec![NamedPort { port: 8080, ..port.clone() }],
         };
+
         let db = NamedService {
             name: "db".to_owned(),
             addresses: ServiceAddresses::Endpoints,
             endpoints: vec![endpoint(10, Some("db-0")), endpoint(11, None)],
             ..web.clone()
         };
+
         let empty = NamedService { name: "empty".to_owned(), endpoints: Vec::new(), ..db.clone() };
         let pod = |last, names: &[&str]| NamedPod {
             namespace: "default".to_owned(),
             address: [10, 42, 1, last].into(),
             names: names.iter().map(ToString::to_string).collect(),
         };
+
         let pods = [pod(10, &[]), pod(20, &["one", "both", "web"]), pod(21, &["two", "both"])];
         Records::build("shop", &[web, db, empty], &pods).with_ranges(vec!["10.42.0.0/16".parse().unwrap()])
     }
@@ -417,6 +433,7 @@ mod tests {
         assert_eq!(known("db-0.db.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 42, 1, 10)]);
         assert_eq!(known("db.default.svc.cluster.local").services.len(), 2);
         assert_eq!(records().find("empty.default.svc.cluster.local"), Meaning::Unknown);
+
         let targets = known("_http._tcp.db.default.svc.cluster.local").services;
         assert_eq!(targets[0], (8080, "10-42-1-11.db.default.svc.cluster.local".to_owned()));
     }
@@ -426,6 +443,7 @@ mod tests {
         for name in ["both", "both.shop", "both.default.svc.cluster.local"] {
             assert_eq!(known(name).addresses.len(), 2, "{name}");
         }
+
         assert_eq!(known("20.1.42.10.in-addr.arpa").pointers, ["one.shop"]);
         assert_eq!(known("web.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 43, 1, 1)]);
         assert_eq!(records().find("22.1.42.10.in-addr.arpa"), Meaning::Unknown);
@@ -439,10 +457,12 @@ mod tests {
             address: [10, 42, 1, last].into(),
             names: vec!["a".into()],
         };
+
         let addresses = |records: &Records, name| match records.find(name) {
             Meaning::Known(named) => named.addresses.iter().map(|address| address.octets()[3]).collect(),
             _ => Vec::new(),
         };
+
         let service = NamedService {
             name: "a".into(),
             namespace: "n".into(),
@@ -450,13 +470,16 @@ mod tests {
             endpoints: Vec::new(),
             ports: Vec::new(),
         };
+
         let mut records = Records::build("shop", [&service], [&pod(1)]);
         records.set_pod(&pod(2), Rank::UnreadyPod, true);
         assert_eq!(addresses(&records, "a"), [1]);
         assert_eq!(records.find("a.n.svc.cluster.local"), Meaning::Unknown);
+
         records.set_service(&service, false);
         records.set_pod(&pod(1), Rank::ReadyPod, false);
         assert_eq!(addresses(&records, "a.n.svc.cluster.local"), [2]);
+
         records.set_pod(&pod(2), Rank::UnreadyPod, false);
         assert_eq!(records, Records::build("shop", [], []));
     }
@@ -468,6 +491,7 @@ mod tests {
         assert_eq!(records().find("nope.default.svc.cluster.local"), Meaning::Unknown);
         assert_eq!(records().find("example.com"), Meaning::Foreign);
         assert_eq!(records().find("notcluster.local"), Meaning::Foreign);
+
         for name in ["svc.cluster.local", "cluster.local"] {
             assert!(
                 matches!(Records::build("", &[], &[]).find(name), Meaning::Known(named) if named.is_empty())
@@ -480,9 +504,11 @@ mod tests {
         let pod = NamedPod { namespace: "n".into(), address: Ipv4Addr::LOCALHOST, names: vec!["nas".into()] };
         let mut records = Records::build("front", [], [&pod]);
         records.set_search(&["lan".into()]);
+
         for name in ["nas.front.lan", "web.n.svc.cluster.local.lan"] {
             assert_eq!(records.find(name), Meaning::Unknown, "{name}");
         }
+
         for name in ["nas.lan", "nas.front.com", "other.front.lan"] {
             assert_eq!(records.find(name), Meaning::Foreign, "{name}");
         }

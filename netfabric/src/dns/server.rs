@@ -67,6 +67,7 @@ impl Sockets {
             listen(&tcp, Backlog::MAXALLOWABLE).map_err(|error| failed(error.into()))?;
             sockets.0.push((*address, udp.into(), tcp.into()));
         }
+
         Ok(sockets)
     }
 }
@@ -74,11 +75,13 @@ impl Sockets {
 fn bound(address: SocketAddr, kind: SockType) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let socket = socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
+
     if kind == SockType::Stream {
         setsockopt(&socket, sockopt::ReuseAddr, &true)?;
     } else {
         let _ = setsockopt(&socket, sockopt::RcvBufForce, &UDP_BUFFER);
     }
+
     setsockopt(&socket, sockopt::IpFreebind, &true)?;
     bind(socket.as_raw_fd(), &SockaddrStorage::from(address))?;
     Ok(socket)
@@ -100,6 +103,7 @@ impl DnsServer {
             local,
             listening: BTreeMap::new(),
         };
+
         server.forward_to(upstreams);
         server
     }
@@ -123,6 +127,7 @@ impl DnsServer {
                 result = result.and(Sockets::bind(&[*address]).and_then(|sockets| self.listen_on(sockets)));
             }
         }
+
         result
     }
 
@@ -184,6 +189,7 @@ impl Handler {
         let Some(asked) = header.filter(|asked| asked.message_type == MessageType::Query) else {
             return Outcome::Done(None);
         };
+
         match Request::from_bytes(bytes, client, protocol) {
             Ok(request) => self.answer(request),
             Err(_) => Outcome::Done(
@@ -206,6 +212,7 @@ impl Handler {
         if request.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
             return fail(ResponseCode::BADVERS);
         }
+
         let Ok(info) = request.request_info() else { return fail(ResponseCode::FormErr) };
         let mut query = info.query.original().clone();
         let is_transfer = matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR);
@@ -213,6 +220,7 @@ impl Handler {
         else {
             return fail(ResponseCode::Refused);
         };
+
         let all = self.records.borrow();
         let records = &all.seen_by(client);
         let mut name = text(query.name());
@@ -223,10 +231,12 @@ impl Handler {
                     let Some(target) = absolute(alias).filter(|_| aliases.len() < ALIASES_MAX) else {
                         return fail(ResponseCode::ServFail);
                     };
+
                     aliases.push(record(query.name(), RData::CNAME(CNAME(target.clone()))));
                     if query.query_type() == RecordType::CNAME {
                         break Answer { authoritative: true, ..Answer::default() };
                     }
+
                     name = alias.clone();
                     query = Query::query(target, query.query_type());
                 }
@@ -246,6 +256,7 @@ impl Handler {
                 }
             }
         };
+
         found.answers.splice(0..0, aliases);
         Outcome::Done(encode(&request, &found))
     }
@@ -258,6 +269,7 @@ impl Handler {
                 forward::ask_own(client, servers, netns.as_deref(), query).await
             }
         };
+
         for longer in completions {
             let Some(target) = absolute(longer) else { continue };
             match ask(longer, &Query::query(target.clone(), query.query_type())).await {
@@ -271,6 +283,7 @@ impl Handler {
                 None => break,
             }
         }
+
         match ask(name, query).await {
             Some(Forwarded { code, answers, authorities }) => {
                 Answer { code, answers, authorities, ..Answer::default() }
@@ -302,12 +315,15 @@ fn known(records: &Scope<'_>, name: &str, query: &Query, named: &Named, turn: u1
         }
         _ => Vec::new(),
     };
+
     if data.is_empty() {
         return nothing(ResponseCode::NoError, name);
     }
+
     let first = if named.is_ordered { 0 } else { usize::from(turn) % data.len() };
     let mut answers: Vec<Record> = data.into_iter().map(|data| record(query.name(), data)).collect();
     answers.rotate_left(first);
+
     let mut additionals = Vec::new();
     if query.query_type() == RecordType::SRV {
         for target in named.services.iter().map(|(_, target)| target).collect::<BTreeSet<_>>() {
@@ -316,6 +332,7 @@ fn known(records: &Scope<'_>, name: &str, query: &Query, named: &Named, turn: u1
             }
         }
     }
+
     Answer { authoritative: true, answers, additionals, ..Answer::default() }
 }
 
@@ -343,6 +360,7 @@ fn start_of_authority() -> Option<RData> {
         let person = absolute(&format!("hostmaster.{DOMAIN}"))?;
         Some(RData::SOA(SOA::new(absolute(SERVER)?, person, 1, 7200, 1800, 86400, TTL_SECONDS)))
     });
+
     DATA.clone()
 }
 
@@ -358,6 +376,7 @@ fn text(name: &Name) -> String {
     } else {
         text = name.to_ascii();
     }
+
     text.make_ascii_lowercase();
     text.pop();
     text
@@ -366,6 +385,7 @@ fn text(name: &Name) -> String {
 fn encode(request: &Request, answer: &Answer) -> Option<Vec<u8>> {
     RESPONSES[COUNTED.iter().position(|code| *code == answer.code).unwrap_or(COUNTED.len())]
         .fetch_add(1, Relaxed);
+
     // Operators turn the query log on with this target.
     tracing::info!(
         target: "hickory_server",
@@ -374,23 +394,28 @@ fn encode(request: &Request, answer: &Answer) -> Option<Vec<u8>> {
         code = %answer.code,
         "DNS query"
     );
+
     let mut metadata = Metadata::response_from_request(&request.metadata);
     metadata.response_code = answer.code;
     metadata.authoritative = answer.authoritative;
     metadata.recursion_available = true;
+
     let mut edns = Edns::new();
     edns.set_rcode_high(answer.code.high());
     edns.set_max_payload(
         request.edns.as_ref().map_or(512, |asked| asked.max_payload().clamp(512, UDP_PAYLOAD)),
     );
+
     let mut builder = MessageResponseBuilder::from_message_request(request);
     if request.edns.is_some() {
         builder.edns(&edns);
     }
+
     let response = builder.build(metadata, &answer.answers, &answer.authorities, &[], &answer.additionals);
     let mut encoded = Vec::with_capacity(512);
     let mut encoder = BinEncoder::new(&mut encoded);
     encoder.set_max_size(if request.protocol() == Protocol::Udp { edns.max_payload() } else { u16::MAX });
+
     match response.destructive_emit(&mut encoder) {
         Ok(_) => Some(encoded),
         Err(_) => Message::error_msg(request.metadata.id, request.metadata.op_code, ResponseCode::ServFail)

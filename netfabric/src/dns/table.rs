@@ -51,8 +51,10 @@ impl Table {
                 (Ok(at), false) => drop(entry.claims.remove(at)),
                 (Err(_), false) => is_changed = false,
             }
+
             entry.merged = merge(&entry.claims);
         });
+
         let is_inside = name.strip_suffix(DOMAIN).is_some_and(|start| start.ends_with('.'));
         let parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]);
         for parent in
@@ -70,6 +72,7 @@ impl Table {
             None => self.0.entry(name.into()).or_default(),
         };
         change(entry);
+
         if entry.claims.is_empty() && entry.descendants == 0 {
             self.0.remove(name);
         }
@@ -81,16 +84,20 @@ fn merge(claims: &[(Rank, Named)]) -> Option<Box<Named>> {
     if best != second {
         return None;
     }
+
     let mut all = Box::new(first.clone());
     for (_, named) in claims[1..].iter().take_while(|(rank, _)| rank == best) {
         all.addresses.extend(&named.addresses);
         all.services.extend_from_slice(&named.services);
+
         // Pods on the host network share the node's address, whose PTR record names only one of them.
         if *best < Rank::ReadyPod {
             all.pointers.extend_from_slice(&named.pointers);
         }
+
         all.alias = all.alias.take().or_else(|| named.alias.clone());
     }
+
     all.remove_duplicates();
     Some(all)
 }

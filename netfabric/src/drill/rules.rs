@@ -36,6 +36,7 @@ impl Published {
                 _ => {}
             }
         }
+
         published
     }
 }
@@ -73,6 +74,7 @@ pub fn inet(isolation: &Isolation, published: &Published) -> String {
             ["ipv4", "ipv6"].map(|family| format!("{family} timeout {}ms", time.as_millis().max(1)));
         set(name, "type nf_proto; flags timeout", joined(elements))
     };
+
     let apis = isolation.nodes.iter().map(|node| format!("{} . {}", node.ip(), node.port()));
     let mut items = vec![
         timer("pending", isolation.delay),
@@ -82,10 +84,12 @@ pub fn inet(isolation: &Isolation, published: &Published) -> String {
         set("balancers", "type ipv4_addr", joined(&published.balancers)),
         set("node_addresses", "type ipv4_addr", joined(&published.node_addresses)),
     ];
+
     for protocol in PROTOCOLS {
         let ports = published.ports.iter().filter(|(own, _)| *own == protocol).map(|(_, port)| port);
         items.push(set(&format!("{}_ports", protocol.name()), "type inet_service", joined(ports)));
     }
+
     // Before address translation, and before the fabric's rules that would answer with a rejection.
     for (hook, priority, rules) in [
         ("prerouting", -150, prerouting()),
@@ -102,6 +106,7 @@ pub fn inet(isolation: &Isolation, published: &Published) -> String {
              meta nfproto @running meta nfproto != @pending meta nfproto != @stopped jump drop_{hook}\n}}"
         ));
     }
+
     replacement("inet", &items)
 }
 
@@ -120,10 +125,12 @@ fn local(interface: &str) -> Vec<String> {
 fn prerouting() -> Vec<String> {
     let mut rules = local("iifname");
     rules.extend([r#"iifname "skx*" drop"#.into(), "ip daddr @balancers drop".into()]);
+
     // An established connection that was not translated belongs to a program on the host.
     rules.extend(PROTOCOLS.map(Protocol::name).map(|protocol| {
         format!("ct state new ip daddr @node_addresses {protocol} dport @{protocol}_ports drop")
     }));
+
     rules
 }
 
@@ -141,11 +148,13 @@ fn forward() -> Vec<String> {
     ]
     .map(String::from)
     .into();
+
     rules.extend(PROTOCOLS.map(Protocol::name).map(|protocol| {
         format!(
             "ct status dnat ct original ip daddr @node_addresses meta l4proto {protocol} ct original proto-dst @{protocol}_ports drop"
         )
     }));
+
     rules
 }
 
@@ -165,7 +174,9 @@ fn sockets(isolation: &Isolation, address: &str, port: &str) -> Vec<String> {
             IpAddr::V6(ip) if ip.is_unspecified() => String::new(),
             IpAddr::V6(ip) => format!("ip6 {address} {ip} "),
         };
+
         format!("{bound}{} {port} {} drop", protocol.name(), socket.port())
     });
+
     rules.collect::<BTreeSet<_>>().into_iter().collect()
 }

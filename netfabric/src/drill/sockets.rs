@@ -22,6 +22,7 @@ pub fn listeners(pids: impl IntoIterator<Item = u32>) -> BTreeSet<(Protocol, Soc
             Some(target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.into())
         })
         .collect();
+
     let mut found = BTreeSet::new();
     for (protocol, state) in [(Protocol::Tcp, LISTEN), (Protocol::Udp, UNCONNECTED)] {
         for suffix in ["", "6"] {
@@ -36,11 +37,13 @@ pub fn listeners(pids: impl IntoIterator<Item = u32>) -> BTreeSet<(Protocol, Soc
                     }
                     _ => None,
                 });
+
             let servers =
                 sockets.filter(|socket| protocol == Protocol::Tcp || socket.port() < FIRST_EPHEMERAL_PORT);
             found.extend(servers.map(|socket| (protocol, socket)));
         }
     }
+
     found
 }
 
@@ -52,6 +55,7 @@ fn address(text: &str) -> Option<SocketAddr> {
         8 => IpAddr::from(word(0)?),
         _ => IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].concat()).ok()?),
     };
+
     Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 

@@ -60,15 +60,18 @@ impl Prober {
         let size = overlay_mtu(&LinkName::of_overlay(origin.network.0))?;
         let socket = UdpSocket::bind((origin.underlay, 0))?;
         socket.set_nonblocking(true)?;
+
         let vxlan = [[8, 0, 0, 0], (origin.vni << 8).to_be_bytes()].concat();
         for target in targets {
             let [own, theirs] =
                 [&origin.name, &target.name].map(|node| Mac::of_overlay(&node.0, origin.network.0));
             let packet = echo_request(origin.overlay, target.overlay, self.tag, size);
             let frame = [&vxlan[..], &theirs.0, &own.0, &[8, 0], &packet].concat();
+
             // The target reports a probe that could not be sent as missing.
             let _ = socket.send_to(&frame, (target.through, origin.vxlan_port));
         }
+
         Ok(())
     }
 
@@ -85,6 +88,7 @@ impl Prober {
                 senders.push(*from.ip());
             }
         }
+
         senders
     }
 }
@@ -93,13 +97,16 @@ impl Prober {
 fn echo_request(from: Ipv4Addr, to: Ipv4Addr, tag: u64, size: u16) -> Vec<u8> {
     let mut icmp = [&[ECHO_REQUEST, 0, 0, 0][..], &MAGIC, &tag.to_be_bytes()].concat();
     icmp.resize(usize::from(size).saturating_sub(IP_HEADER).max(icmp.len()), 0);
+
     let sum = checksum(&icmp);
     icmp[2..4].copy_from_slice(&sum);
+
     let [high, low] = size.to_be_bytes();
     let mut header =
         [&[0x45, 0, high, low, 0, 0, 0x40, 0, 64, 1, 0, 0][..], &from.octets(), &to.octets()].concat();
     let sum = checksum(&header);
     header[10..12].copy_from_slice(&sum);
+
     [header, icmp].concat()
 }
 

@@ -23,9 +23,11 @@ impl Worker {
         self.listen();
         let began = now();
         self.stale |= full || self.later.due(began).is_some_and(|due| due <= began);
+
         let known = self.known(desired);
         let took = now() - began;
         self.ours.record_pass(began, took);
+
         let mut observed = match known {
             Ok(observed) => observed,
             Err(error) => {
@@ -33,15 +35,18 @@ impl Worker {
                 return failed(Subject::Rules, error.to_string());
             }
         };
+
         observed.cut_blocks.retain(|block| desired.dead_blocks.contains(block));
         let plan = self.planner.plan(desired, &observed);
         let mut report = Report { conditions: self.conditions.clone(), ..Report::default() };
         let refused = plan.refused.len();
         self.stale = !self.carry_out(plan, desired, &mut observed, &mut report);
         self.observed = Some(observed);
+
         if report.failures.len() > refused {
             self.later.want();
         }
+
         let disturbances = std::mem::take(&mut self.disturbances);
         if report.changes > 0 && !disturbances.is_empty() {
             let changed = disturbances.join(", ");
@@ -50,6 +55,7 @@ impl Worker {
                 "another program changed this node's network configuration; it has been restored"
             );
         }
+
         report
     }
 
@@ -58,12 +64,14 @@ impl Worker {
         let Some(observed) = &mut self.observed else { return };
         let drift = self.monitor.drift(&self.nft.take_ports(), &mut self.indexes, observed);
         self.stale |= drift.unknown;
+
         if drift.unknown || !drift.ours.is_empty() {
             self.ours.want();
         }
         if drift.rules {
             self.later.want();
         }
+
         let room = MAX_LOGGED.saturating_sub(self.disturbances.len());
         self.disturbances.extend(drift.ours.into_iter().take(room));
     }
@@ -73,18 +81,22 @@ impl Worker {
         if let Some(observed) = self.observed.take_if(|_| !self.stale) {
             return Ok(observed);
         }
+
         self.planner = Planner::default();
         let began = now();
         let seen = observe(&self.route, &self.netfilter, desired);
         self.later.record_pass(began, now() - began);
+
         let seen = seen?;
         keep_half_closed_connections();
         self.indexes = seen.indexes;
         self.conditions = seen.conditions;
+
         if self.observed.is_none() {
             // An older release may have created these interfaces.
             seen.observed.links.keys().for_each(prepare);
         }
+
         Ok(Observed { finds_sockets: self.finds_sockets, ..seen.observed })
     }
 
@@ -101,6 +113,7 @@ impl Worker {
             .flat_map(|step| step.action.differences().into_iter().map(|what| (&step.subject, what)));
         let refused = plan.refused.iter().map(|failure| (&failure.subject, failure.reason.to_string()));
         let blocked = seen.conditions.iter().map(Condition::message).map(String::from);
+
         refused.chain(steps).map(|(subject, what)| format!("{subject}: {what}")).chain(blocked).collect()
     }
 
@@ -114,12 +127,14 @@ impl Worker {
     ) -> bool {
         report.failures = plan.refused;
         report.node_port_addresses = observed.node_port_addresses(desired);
+
         let mut failed: BTreeSet<Subject> = BTreeSet::new();
         let mut trusted = true;
         for step in plan.steps {
             if failed.contains(&step.subject) {
                 continue;
             }
+
             match self.carry_out_one(&step.action, desired, &report.node_port_addresses) {
                 Ok(()) => {
                     tracing::debug!(subject = %step.subject, action = ?step.action, "network changed");
@@ -132,12 +147,14 @@ impl Worker {
                     report
                         .failures
                         .push(Failure { subject: step.subject.clone(), reason: error.to_string().into() });
+
                     if step.subject != Subject::Node {
                         failed.insert(step.subject);
                     }
                 }
             }
         }
+
         trusted
     }
 
@@ -155,6 +172,7 @@ impl Worker {
             desired,
             node_port_addresses,
         };
+
         tools.apply(action)
     }
 }
@@ -172,6 +190,7 @@ pub(super) fn thread_ended() -> Report {
 pub(super) fn probe_script(finds_sockets: bool) -> String {
     let nowhere = Ipv4Net::host(Ipv4Addr::LOCALHOST);
     let dns = crate::desired::DnsAddresses { local: Ipv4Addr::LOCALHOST, fallback: Ipv4Addr::LOCALHOST };
+
     let network = |id, cidr| crate::desired::Network {
         id: crate::desired::NetworkId(id),
         name: String::new(),
@@ -181,6 +200,7 @@ pub(super) fn probe_script(finds_sockets: bool) -> String {
         overlay: Ipv4Addr::LOCALHOST,
         options: Default::default(),
     };
+
     let desired = Desired {
         node: LocalNode { name: NodeName::from("probe"), underlay: IpAddr::V4(Ipv4Addr::LOCALHOST) },
         networks: vec![network(0, nowhere), network(1, Ipv4Net::host(Ipv4Addr::BROADCAST))],
@@ -198,6 +218,7 @@ pub(super) fn probe_script(finds_sockets: bool) -> String {
         dead_blocks: BTreeSet::new(),
         dns: Some(dns),
     };
+
     let balancing = vec![layout::slot(0), layout::slot(1), layout::draw(1), layout::draw(2)];
     let put_chains = [balancing, rules::common_chains(&desired, finds_sockets)].concat();
     script::render(&Transaction { fresh: true, put_chains, ..Transaction::default() })

@@ -40,8 +40,10 @@ impl Pause {
         if !std::mem::take(&mut self.wanted) {
             return;
         }
+
         let goes_on = self.until.is_some_and(|until| now < until + self.pause);
         self.pause = if goes_on { (self.pause * 2).min(self.longest) } else { FIRST };
+
         let share = if goes_on { took * SHARE } else { FIRST };
         self.until = Some(now + self.pause.max(share));
     }
@@ -61,11 +63,13 @@ mod tests {
             if (passed.as_millis() as u64).is_multiple_of(every_ms) {
                 pause.want();
             }
+
             if pause.due(now).is_some_and(|due| due <= now) {
                 passes.push(passed.as_secs_f32());
                 pause.record_pass(now, took);
             }
         }
+
         passes
     }
 

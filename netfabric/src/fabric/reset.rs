@@ -18,6 +18,7 @@ impl Worker {
         // Fails only on a kernel without ARP tables, which has none to remove.
         let _ = crate::arp::yield_when_announced(&BTreeSet::new());
         let drill = crate::drill::remove().err().map(|error| error.to_string());
+
         let nothing = nothing();
         let observed = observe(&self.route, &self.netfilter, &nothing);
         let mut report = Report::default();
@@ -31,6 +32,7 @@ impl Worker {
                 self.carry_out(plan, &nothing, &mut observed, &mut report);
             }
         }
+
         let failures = report.failures.into_iter().map(|failure| failure.reason.to_string());
         failures.chain(removed.err().map(|error| error.to_string())).chain(drill).collect()
     }

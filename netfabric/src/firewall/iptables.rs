@@ -14,6 +14,7 @@ pub fn items(saved: &str) -> Vec<Value> {
             table = name;
             continue;
         }
+
         match words(line).as_slice() {
             [":INPUT" | ":FORWARD", policy, ..] => {
                 let name = line[1..].split(' ').next().unwrap_or_default();
@@ -30,6 +31,7 @@ pub fn items(saved: &str) -> Vec<Value> {
             _ => {}
         }
     }
+
     items
 }
 
@@ -42,6 +44,7 @@ pub fn words(line: &str) -> Vec<&str> {
         escaped = c == '\\' && !escaped;
         c == ' ' && !quoted
     };
+
     line.split(is_separator).collect()
 }
 
@@ -68,6 +71,7 @@ fn parts(mut words: &[&str]) -> Vec<Value> {
                 if *first == "!" { words.len().min(2) } else { 1 }
             }
         };
+
         words = &words[used..];
     }
 }

@@ -183,10 +183,12 @@ impl Tools<'_> {
             _ => return Ok(()),
         };
         let Some(info) = self.route_info(*to, route).transpose() else { return Ok(()) };
+
         let done = info.and_then(|info| match action {
             Action::PutRoute { replace, .. } => routes::put_route(self.route, &info, *replace),
             _ => absent_is_fine(routes::delete_route(self.route, &info)),
         });
+
         self.said(format!("change the route to {to}"), done)
     }
 
@@ -194,6 +196,7 @@ impl Tools<'_> {
     fn route_info(&mut self, to: Ipv4Net, route: &Route) -> io::Result<Option<RouteInfo>> {
         let Some(link) = route.link() else { return Ok(Some(RouteInfo::unreachable(to))) };
         let Some(index) = self.index(link)? else { return Ok(None) };
+
         Ok(Some(match route {
             Route::Overlay { via, source, .. } => RouteInfo::through(to, index, *via, Some(*source)),
             Route::Pod { source, .. } | Route::Source { source, .. } => {
@@ -241,6 +244,7 @@ impl Tools<'_> {
     fn forget(&self, flows: &[Flow], dead: &[Ipv4Net]) -> io::Result<()> {
         let flows: BTreeSet<&Flow> = flows.iter().collect();
         let protocols: Vec<Protocol> = flows.iter().map(|flow| flow.frontend.protocol()).collect();
+
         let left = |found: &Translated| {
             // The desired state no longer knows the address of a removed load balancer or host port.
             let direct = Frontend::Vip { address: found.address, protocol: found.protocol, port: found.port };
@@ -249,16 +253,20 @@ impl Tools<'_> {
                 .chain([direct]);
             frontends.any(|frontend| flows.contains(&Flow { frontend, endpoint: found.endpoint }))
         };
+
         for found in conntrack::movable(self.netfilter, &protocols)?.iter().filter(|found| left(found)) {
             conntrack::delete(self.netfilter, &found.key)?;
         }
+
         if dead.is_empty() {
             return Ok(());
         }
+
         let cut = |found: &&Translated| dead.iter().any(|block| block.contains(found.endpoint.address));
         for found in conntrack::translated(self.netfilter, Which::All)?.iter().filter(cut) {
             conntrack::delete(self.netfilter, &found.key)?;
         }
+
         Ok(())
     }
 
@@ -270,6 +278,7 @@ impl Tools<'_> {
                 conntrack::delete(self.netfilter, &flow.key)?;
             }
         }
+
         Ok(())
     }
 
@@ -277,10 +286,12 @@ impl Tools<'_> {
         if let Some(index) = self.indexes.get(link) {
             return Ok(Some(*index));
         }
+
         let found = links::link_by_name(self.route, link.as_str())?.map(|found| found.index);
         if let Some(index) = found {
             self.indexes.insert(link.clone(), index);
         }
+
         Ok(found)
     }
 
@@ -338,6 +349,7 @@ fn set_sysctl(path: &str, value: &str) -> Result<(), ApplyError> {
 pub fn keep_half_closed_connections() {
     const PATH: &str = "net/netfilter/nf_conntrack_tcp_timeout_close_wait";
     const SECONDS: u32 = 3600;
+
     let current = std::fs::read_to_string(Path::new("/proc/sys").join(PATH)).unwrap_or_default();
     if current.trim().parse().is_ok_and(|seconds: u32| seconds < SECONDS)
         && let Err(error) = set_sysctl(PATH, &SECONDS.to_string())

@@ -115,9 +115,11 @@ fn dump<T>(
         attributes.push(plain(&ConntrackAttribute::CtaTupleOrig(vec![udp])));
         attributes.push(DefaultNla::new(FILTER | NESTED, filter));
     }
+
     let get = ConntrackMessage::Other { message_type: ConntrackMessageType::Get.into(), attributes };
     let mut found = Vec::new();
     netfilter.exchange(request(get), NLM_F_DUMP, |answer| found.extend(read(answer).and_then(convert)))?;
+
     Ok(found)
 }
 
@@ -143,10 +145,12 @@ pub fn movable(netfilter: &Requester, protocols: &[Protocol]) -> io::Result<Vec<
         let unanswered = translated(netfilter, Which::Unanswered)?.into_iter();
         found.extend(unanswered.filter(|one| one.protocol == Protocol::Tcp && !one.answered));
     }
+
     if protocols.contains(&Protocol::Udp) {
         let all = translated(netfilter, Which::Udp)?.into_iter();
         found.extend(all.filter(|one| one.protocol == Protocol::Udp));
     }
+
     Ok(found)
 }
 
@@ -166,6 +170,7 @@ fn read(answer: Raw<'_>) -> Option<Entry> {
     let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = message.inner else {
         return None;
     };
+
     let mut original = Vec::new();
     let mut answer = Vec::new();
     let mut status = Status::empty();
@@ -177,6 +182,7 @@ fn read(answer: Raw<'_>) -> Option<Entry> {
             _ => {}
         }
     }
+
     Some(Entry { first: direction(&original), back: direction(&answer), key: Key(original), status })
 }
 
@@ -188,6 +194,7 @@ impl Entry {
             Number::Udp => Protocol::Udp,
             _ => return None,
         };
+
         Some(Translated {
             protocol,
             address: first.destination?,
@@ -203,6 +210,7 @@ impl Entry {
         if status.contains(Status::DstNat) || first.protocol? != Number::Udp {
             return None;
         }
+
         let replies_to = SocketAddrV4::new(back.destination?, back.destination_port?);
         Some(Untranslated {
             source: first.source?,
@@ -222,6 +230,7 @@ fn direction(tuples: &[Tuple]) -> Direction {
             _ => {}
         }
     }
+
     direction
 }
 

@@ -27,8 +27,10 @@ pub fn drivers(links: &[LinkInfo], name: &str) -> BTreeSet<String> {
                 found.push(link);
             }
         }
+
         next += 1;
     }
+
     found.into_iter().filter_map(|link| driver(&link.name).ok()).collect()
 }
 
@@ -55,6 +57,7 @@ mod tests {
             assert!(std::process::Command::new("sh").args(["-ec", script]).status().unwrap().success());
             Some(drivers(&links::list(&Routing::open().unwrap()).unwrap(), "br0"))
         });
+
         // Unit tests also run without root, and then cannot create a namespace.
         if let Some(found) = found.join().unwrap() {
             assert_eq!(Vec::from_iter(found), ["bridge", "veth"]);

@@ -44,6 +44,7 @@ fn legacy_rules() -> Vec<Value> {
     if tables.is_empty() {
         return Vec::new();
     }
+
     let saved = Command::new("iptables-legacy-save").stdin(Stdio::null()).output();
     saved.map(|saved| iptables::items(&String::from_utf8_lossy(&saved.stdout))).unwrap_or_default()
 }

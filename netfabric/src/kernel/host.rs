@@ -18,10 +18,12 @@ impl HostNetwork {
             let link = name(found.index).filter(|link| !is_our_link(link) && !is_our_link(&found.label))?;
             Some(HostAddress { link, address, length: found.length })
         });
+
         let routes = routes::list_foreign(&routing)?
             .into_iter()
             .map(|(to, link)| HostRoute { to, link: link.and_then(name) })
             .filter(|route| !route.link.as_deref().is_some_and(is_our_link));
+
         Ok(HostNetwork { addresses: addresses.collect(), routes: routes.collect() })
     }
 }
@@ -31,6 +33,7 @@ impl HostNetwork {
 pub fn is_vxlan_port_taken(port: u16) -> io::Result<bool> {
     let links = links::list(&Routing::open()?)?;
     let on_port = links.iter().filter(|link| link.vxlan.as_ref().is_some_and(|vxlan| vxlan.port == port));
+
     // VXLAN devices share one socket, so if ours is up, a failed bind does not indicate another user of the port.
     let (ours, foreign): (Vec<_>, Vec<_>) =
         on_port.filter(|link| link.up).partition(|link| is_our_link(&link.name));
@@ -38,5 +41,6 @@ pub fn is_vxlan_port_taken(port: u16) -> io::Result<bool> {
         UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))
             .is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
     };
+
     Ok(!foreign.is_empty() || ours.is_empty() && is_bound())
 }

@@ -28,6 +28,7 @@ pub fn filter_tables(nft_items: &[Value]) -> BTreeMap<Iptables, FilterTable> {
         if !exists {
             continue;
         }
+
         match save(variant) {
             Ok(table) if table.is_relevant() => _ = tables.insert(variant, table),
             Ok(_) => {}

@@ -86,6 +86,7 @@ impl Monitor {
     pub fn drift(&self, own: &BTreeSet<u32>, indexes: &mut Indexes, observed: &mut Observed) -> Drift {
         let mut notifications = Notifications::default();
         let whole = self.route.drain(|message| notifications.take(message)).is_ok();
+
         let foreign = |message: &Raw<'_>| !own.contains(&message.port_number());
         let rules = self.netfilter.drain(|message| {
             if foreign(&message) {
@@ -95,6 +96,7 @@ impl Monitor {
                     is_about_table(message.payload(), libc::NFPROTO_IPV4, "filter");
             }
         });
+
         notifications.lost = !whole || rules.is_err();
         notifications.against(indexes, observed)
     }
@@ -144,6 +146,7 @@ impl Notifications {
     fn take_link(&mut self, message: &LinkMessage, there: bool) {
         let link = read_link(message);
         let name = LinkName::foreign(link.name.clone());
+
         // A bridge's message about its port has little information on the interface.
         if message.header.interface_family == AddressFamily::Unspec && name.is_ours() {
             self.links.insert(name, Some(link).filter(|link| there && link.group == LINK_GROUP));
@@ -172,6 +175,7 @@ impl Notifications {
             .attributes
             .iter()
             .any(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
+
         if there && !has_destination {
             return;
         }
@@ -207,8 +211,10 @@ impl Notifications {
                 (Some(_), _) => drift.see(format!("interface {name}")),
             }
         }
+
         let names: BTreeMap<u32, &LinkName> = indexes.iter().map(|(name, index)| (*index, name)).collect();
         let on = |index: u32| names.get(&index).map(|name| (*name).clone());
+
         for ((index, address), there) in self.addresses {
             let own = match (address, on(index)) {
                 (IpAddr::V4(address), Some(name)) => observed.addresses.contains(&(name, address)),
@@ -221,17 +227,21 @@ impl Notifications {
                 drift.unknown |= there != observed.underlays.contains_key(&address);
             }
         }
+
         for (to, there) in self.routes {
             drift.compare("route to", to, there, observed.routes.contains_key(&to));
         }
+
         for ((index, address), mac) in self.neighbours {
             let Some(name) = on(index).filter(|name| observed.links.contains_key(name)) else { continue };
             drift.compare("neighbour", address, mac, observed.neighbours.get(&(name, address)).copied());
         }
+
         for ((index, mac), to) in self.forwarding {
             let Some(name) = on(index).filter(|name| observed.links.contains_key(name)) else { continue };
             drift.compare("forwarding entry", mac, to, observed.forwarding.get(&(name, mac)).copied());
         }
+
         for (rule, there) in self.routing_rules {
             drift.compare("routing rule", rule, there, observed.routing_rules.contains(&rule));
         }
@@ -243,6 +253,7 @@ impl Notifications {
         if self.table {
             drift.see(format!("nft table inet {NAME}"));
         }
+
         drift
     }
 }
@@ -277,6 +288,7 @@ mod tests {
         message.header.state = NeighbourState::Permanent;
         message.attributes.push(NeighbourAttribute::LinkLayerAddress(MAC.0.to_vec()));
         message.attributes.extend(destination.map(|address| NeighbourAttribute::Destination(address.into())));
+
         message
     }
 

@@ -104,6 +104,7 @@ impl Session {
                 result => return result,
             }
         }
+
         self.isolated -= 1;
         match isolate(script) {
             Isolated::Script(script) => run(self, &script),
@@ -117,14 +118,17 @@ impl Session {
         if self.running.as_ref().is_some_and(|running| running.sent > HISTORY_LIMIT) {
             self.running = None;
         }
+
         let mut running = match self.running.take() {
             Some(running) => running,
             None => Running::start().map_err(NftError::Start)?,
         };
         self.scripts += 1;
         self.ports.insert(running.child.id());
+
         let answer = running.ask(script, &format!("@done{}", self.scripts))?;
         self.running = Some(running);
+
         match complaint(&answer) {
             None => Ok(()),
             Some(complaint) => Err(NftError::Refused(complaint)),
@@ -153,9 +157,11 @@ impl Running {
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()?;
+
         let gone = || io::Error::other("the nft process has no pipes");
         let input = child.stdin.take().ok_or_else(gone)?;
         let errors = child.stderr.take().ok_or_else(gone)?;
+
         Ok(Self { child, input, errors, sent: 0 })
     }
 
@@ -164,6 +170,7 @@ impl Running {
         let line = format!("{script}\n{wrong}\n");
         self.sent += line.len();
         self.input.write_all(line.as_bytes()).map_err(|error| NftError::Lost(error.to_string()))?;
+
         let end = format!("{wrong}\n^\n");
         let mut answer = Vec::new();
         let mut chunk = [0; 16 * 1024];
@@ -175,6 +182,7 @@ impl Running {
                 Err(error) => return Err(NftError::Lost(error.to_string())),
                 Ok(_) => {}
             }
+
             let length = self.errors.read(&mut chunk).map_err(|error| NftError::Lost(error.to_string()))?;
             if length == 0 {
                 self.child.wait().map_or(Ok(()), check_for_crash)?;
@@ -183,8 +191,10 @@ impl Running {
                     String::from_utf8_lossy(&answer).trim()
                 )));
             }
+
             answer.extend_from_slice(chunk.get(..length).unwrap_or_default());
         }
+
         let own = answer.len() - end.len();
         Ok(String::from_utf8_lossy(answer.get(..own).unwrap_or_default()).into_owned())
     }
@@ -210,11 +220,13 @@ fn run_file(script: &str, started: impl FnOnce(u32)) -> Result<(), NftError> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(NftError::Start)?;
+
     started(child.id());
     if let Some(mut input) = child.stdin.take() {
         // A child that exits early reports why on its standard error.
         let _ = input.write_all(script.as_bytes());
     }
+
     let output = child.wait_with_output().map_err(NftError::Start)?;
     check_for_crash(output.status)?;
     if output.status.success() { Ok(()) } else { Err(refusal(&output.stderr)) }
@@ -236,10 +248,12 @@ fn list_foreign(what: &[&str]) -> Result<Option<String>, NftError> {
     if CRASHED.with_borrow(|crashed| crashed.contains(&what.join(" "))) {
         return Err(NftError::Crashed(libc::SIGSEGV));
     }
+
     let listed = list_once(what);
     if let Err(NftError::Crashed(_)) = listed {
         CRASHED.with_borrow_mut(|crashed| crashed.insert(what.join(" ")));
     }
+
     listed
 }
 
@@ -248,6 +262,7 @@ fn list_by_table() -> Result<String, NftError> {
     for (family, name) in filtering_tables()? {
         listings.extend(list_foreign(&["table", &family, &name]).ok().flatten());
     }
+
     let items: Vec<_> = listings.iter().filter_map(|text| read::items(text)).flatten().collect();
     Ok(json!({"nftables": items}).to_string())
 }
@@ -260,6 +275,7 @@ pub fn filtering_tables() -> Result<BTreeSet<(String, String)>, NftError> {
         .filter(|chain| matches!(chain["hook"].as_str(), Some("input" | "forward")))
         .filter_map(|chain| Some((chain["family"].as_str()?, chain["table"].as_str()?)))
         .filter(|table| matches!(table.0, "ip" | "inet") && *table != ("inet", NAME));
+
     Ok(tables.map(|(family, name)| (family.into(), name.into())).collect())
 }
 
@@ -272,11 +288,14 @@ pub fn version() -> Option<String> {
 fn list_once(what: &[&str]) -> Result<Option<String>, NftError> {
     let mut command = nft();
     command.args(["-j", "list"]).args(what).stdin(Stdio::null());
+
     let output = command.output().map_err(NftError::Start)?;
     check_for_crash(output.status)?;
+
     if output.status.success() {
         return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
     }
+
     match refusal(&output.stderr) {
         NftError::Refused(text) if text.contains("No such file or directory") => Ok(None),
         error => Err(error),

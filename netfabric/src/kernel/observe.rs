@@ -64,30 +64,36 @@ pub fn observe(
     let links = links::list(route).map_err(|error| ObserveError::Netlink("interfaces", error))?;
     let names: BTreeMap<u32, LinkName> =
         links.iter().map(|link| (link.index, LinkName::foreign(link.name.clone()))).collect();
+
     for link in &links {
         take_link(&mut observed, link);
     }
+
     take_addresses(&mut observed, route, &links)?;
     take_offload(&mut observed, &links, desired);
     take_routes(&mut observed, route, &names)?;
     take_routing_rules(&mut observed, route)?;
     take_entries(&mut observed, route, &names)?;
     take_pods(&mut observed, &links, desired);
+
     for (name, _) in observed.links.iter().filter(|(_, link)| link.kind == LinkKind::Wireguard) {
         let device =
             wireguard::read(name).map_err(|error| ObserveError::Netlink("WireGuard peers", error))?;
         observed.tunnels.insert(name.clone(), device);
     }
+
     for path in SYSCTLS {
         if let Ok(value) = std::fs::read_to_string(Path::new("/proc/sys").join(path)) {
             observed.sysctls.insert((*path).to_owned(), value.trim().to_owned());
         }
     }
+
     let mut rules = rules()?;
     observed.table = read::parse(&rules);
     observed.filter_tables = iptables::filter_tables(&rules);
     firewall::ignore_dockers_policy(&mut rules, &observed.filter_tables);
     take_flows(&mut observed, netfilter, desired)?;
+
     let indexes = names.into_iter().map(|(index, name)| (name, index)).collect();
     Ok(Observation {
         observed,
@@ -114,6 +120,7 @@ fn rules() -> Result<Vec<Value>, ObserveError> {
     if let Some(rules) = nft::list(&["ruleset"]).ok().flatten().and_then(|text| read::items(&text)) {
         return Ok(rules);
     }
+
     let own = nft::list(&["table", "inet", NAME]).map_err(ObserveError::Table)?;
     Ok(own.and_then(|text| read::items(&text)).unwrap_or_default())
 }
@@ -123,10 +130,12 @@ fn take_link(observed: &mut Observed, link: &LinkInfo) {
     if !name.is_ours() {
         return;
     }
+
     if link.group != LINK_GROUP {
         observed.taken_names.insert(name);
         return;
     }
+
     let kind = match &link.vxlan {
         Some(vxlan) => {
             LinkKind::Vxlan { vni: vxlan.vni, local: vxlan.local, port: vxlan.port, learning: vxlan.learning }
@@ -135,6 +144,7 @@ fn take_link(observed: &mut Observed, link: &LinkInfo) {
         None if link.wireguard => LinkKind::Wireguard,
         None => LinkKind::Other,
     };
+
     let mac = link.mac.unwrap_or(crate::net::Mac::NONE);
     observed.links.insert(name, Link { mac, mtu: link.mtu, up: link.up, kind });
 }
@@ -157,6 +167,7 @@ fn take_addresses(observed: &mut Observed, route: &Routing, links: &[LinkInfo]) 
             ),
         }
     }
+
     Ok(())
 }
 
@@ -164,6 +175,7 @@ fn take_offload(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) 
     let overlays = observed.links.keys().filter(|name| name.is_overlay());
     observed.without_offload =
         overlays.filter(|name| ethtool::tx_checksum(name.as_str()).is_ok_and(|on| !on)).cloned().collect();
+
     if let Some(underlay) = observed.underlays.get(&desired.node.underlay) {
         observed.underlay_drivers = ethtool::drivers(links, underlay.link.as_str());
     }
@@ -188,6 +200,7 @@ fn take_routing_rules(observed: &mut Observed, route: &Routing) -> Result<(), Ob
             RuleInfo::Foreign(rule) => observed.foreign_rules.push(rule),
         }
     }
+
     Ok(())
 }
 
@@ -197,6 +210,7 @@ fn read_route(found: &RouteInfo, names: &BTreeMap<u32, LinkName>) -> Route {
     if found.kind == RouteType::Unreachable {
         return Route::Unreachable;
     }
+
     let link = found.link.and_then(|index| names.get(&index)).cloned();
     let link = link.unwrap_or_else(|| LinkName::foreign(""));
     let source = found.source.unwrap_or(Ipv4Addr::UNSPECIFIED);
@@ -215,12 +229,14 @@ fn take_entries(
     let ours = |index: u32, observed: &Observed| {
         names.get(&index).filter(|name| observed.links.contains_key(*name)).cloned()
     };
+
     let neighbours = neighbours::list(route).map_err(|error| ObserveError::Netlink("neighbours", error))?;
     for entry in neighbours {
         if let Some(link) = ours(entry.link, observed) {
             observed.neighbours.insert((link, entry.address), entry.mac);
         }
     }
+
     let forwardings =
         neighbours::forwardings(route).map_err(|error| ObserveError::Netlink("forwarding entries", error))?;
     for entry in forwardings {
@@ -228,6 +244,7 @@ fn take_entries(
             observed.forwarding.insert((link, entry.mac), entry.address);
         }
     }
+
     Ok(())
 }
 
@@ -241,6 +258,7 @@ fn take_pods(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
         let Some(network) = desired.networks.iter().find(|one| one.cidr.contains(wanted.address)) else {
             continue;
         };
+
         let end = PodEnd::of(wanted, network, 0);
         if let Ok(Some(mtu)) = pod::check(end.clone(), index) {
             observed.pods.insert(name, PodEnd { mtu, ..end });
@@ -253,23 +271,27 @@ fn take_flows(observed: &mut Observed, netfilter: &Requester, desired: &Desired)
     let connections = conntrack::movable(netfilter, &[Protocol::Tcp, Protocol::Udp])
         .map_err(|error| ObserveError::Netlink("tracked connections", error))?;
     let addresses = observed.node_port_addresses(desired);
+
     for found in connections {
         if let Some(frontend) = frontend_of(&found, desired, &addresses) {
             observed.flows.insert(Flow { frontend, endpoint: found.endpoint });
         }
     }
+
     let elements = observed.table.iter().flat_map(|table| &table.elements);
     let served = elements.filter_map(|element| match element {
         Element::Draw(frontend, _) if frontend.protocol() == Protocol::Udp => Some(*frontend),
         _ => None,
     });
     let served: BTreeSet<Frontend> = served.collect();
+
     if !served.is_empty() {
         let flows = conntrack::untranslated(netfilter)
             .map_err(|error| ObserveError::Netlink("tracked connections", error))?;
         let bypassed = flows.iter().flat_map(|flow| bypassed_by(flow, desired, &addresses));
         observed.bypassed = bypassed.filter(|frontend| served.contains(frontend)).collect();
     }
+
     Ok(())
 }
 
@@ -285,6 +307,7 @@ pub fn bypassed_by(
             && !desired.pods.iter().any(|pod| pod.address == flow.source)
     };
     let places = [Some(flow.destination), flow.masqueraded_as.filter(is_orphaned)];
+
     places.into_iter().flatten().flat_map(|place| {
         let address = *place.ip();
         let protocol = Protocol::Udp;
@@ -305,17 +328,21 @@ pub fn frontend_of(
     let protocol = found.protocol;
     let port = found.port;
     let at_address = Frontend::Vip { address, protocol, port };
+
     // DNS fallback is NATed without load-balancing slots.
     if port == 53 && desired.dns.is_some_and(|dns| [dns.local, dns.fallback].contains(&address)) {
         return None;
     }
+
     let mut host_ports = desired.pods.iter().flat_map(|pod| &pod.host_ports);
     if desired.service_cidr.contains(address) || host_ports.any(|found| found.frontend() == at_address) {
         return Some(at_address);
     }
+
     let to_pod = desired.networks.iter().any(|network| network.cidr.contains(found.endpoint.address));
     if node_port_addresses.contains(&address) {
         return to_pod.then_some(Frontend::NodePort { protocol, port });
     }
+
     desired.balanced().any(|(_, balancer)| balancer.address == address).then_some(at_address)
 }

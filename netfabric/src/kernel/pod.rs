@@ -29,12 +29,15 @@ fn configure(inner: &Routing, end: &PodEnd) -> io::Result<()> {
         io::Error::new(io::ErrorKind::NotFound, format!("{} vanished from the pod's namespace", end.name()))
     };
     let link = links::link_by_name(inner, &end.name())?.ok_or_else(missing)?.index;
+
     if let Some(loopback) = links::link_by_name(inner, "lo")? {
         links::repair_link(inner, loopback.index, None, None)?;
     }
+
     links::repair_link(inner, link, None, None)?;
     addresses::add(inner, link, end.address, None)?;
     neighbours::put_neighbour(inner, gateway(link))?;
+
     routes(link, end).try_for_each(|route| routes::put_route(inner, &route, false))
 }
 
@@ -65,12 +68,14 @@ pub fn check(end: PodEnd, index: u32) -> io::Result<Option<u32>> {
     inside(&end.netns.clone(), move || {
         let inner = Routing::open()?;
         let Some(link) = links::link_by_name(&inner, &end.name())? else { return Ok(None) };
+
         let right_link = link.index == index && link.up && link.mac == Some(end.mac);
         let has_address =
             addresses::list(&inner)?.iter().any(|on| on.index == index && on.address == end.address);
         let has_gateway = neighbours::list(&inner)?.contains(&gateway(index));
         let present = routes::list(&inner)?;
         let has_routes = routes(index, &end).all(|route| present.contains(&route));
+
         Ok((right_link && has_address && has_gateway && has_routes).then_some(link.mtu))
     })
 }

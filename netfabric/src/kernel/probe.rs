@@ -50,8 +50,10 @@ pub fn probe(rules: String) -> Result<(), ProbeError> {
         let local = (Ipv4Addr::LOCALHOST, 4789).into();
         links::create_vxlan(&routing, &link, 1, local, Mac::of_overlay("probe", 0), 1450)
             .map_err(ProbeError::Vxlan)?;
+
         nft::run_once(&rules, |_| ()).map_err(|error| blame(error, nft::version()))
     });
+
     thread
         .join()
         .unwrap_or_else(|_| Err(ProbeError::Namespace(io::Error::other("the probing thread panicked"))))
@@ -84,6 +86,7 @@ mod tests {
         });
         let answer = asked.join().unwrap();
         assert_eq!(answer.raw_os_error(), Some(libc::EOPNOTSUPP));
+
         let text = ProbeError::Vxlan(answer).to_string();
         assert!(
             text.starts_with("this kernel cannot create VXLAN devices (Operation not supported"),
@@ -98,6 +101,7 @@ mod tests {
             blame(NftError::Refused(error.into()), Some(version.into())).to_string()
         };
         let syntax = "Error: syntax error";
+
         let kernel = "Error: Could not process rule: No such file";
         assert!(text(syntax, "0.9.8").starts_with("nft 0.9.8 does not support"));
         assert!(text(kernel, "0.9.8").starts_with("nft 0.9.8 does not support"));

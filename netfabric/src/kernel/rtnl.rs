@@ -36,6 +36,7 @@ impl Routing {
             let _entered = runtime.enter();
             rtnetlink::new_connection()?
         };
+
         // The task ends when the runtime is dropped.
         runtime.spawn(connection);
         Ok(Self { runtime, handle })
@@ -92,8 +93,10 @@ mod tests {
         let mut message = LinkMessage::default();
         message.attributes.push(LinkAttribute::IfName(name.to_owned()));
         message.attributes.push(LinkAttribute::Other(DefaultNla::new(kind, vec![0; size])));
+
         let mut message = NetlinkMessage::from(RouteNetlinkMessage::NewLink(message));
         message.finalize();
+
         let mut bytes = vec![0; message.buffer_len()];
         message.serialize(&mut bytes);
         bytes
@@ -107,6 +110,7 @@ mod tests {
             NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)) => links::read_link(&link).name,
             other => panic!("{other:?}"),
         });
+
         names.collect()
     }
 

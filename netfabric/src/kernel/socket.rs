@@ -97,13 +97,16 @@ impl Requester {
         request.header.sequence_number = sequence;
         request.header.flags = NLM_F_REQUEST | flags;
         request.finalize();
+
         let mut bytes = vec![0; request.buffer_len()];
         request.serialize(&mut bytes);
         self.socket.send(&bytes, 0)?;
+
         let mut buffer = Vec::with_capacity(BUFFER);
         loop {
             buffer.clear();
             self.socket.recv(&mut buffer, 0)?;
+
             for answer in messages(&buffer).filter(|answer| answer.sequence_number() == sequence) {
                 match answer.message_type() {
                     NLMSG_ERROR => return verdict(&answer),
@@ -156,6 +159,7 @@ mod tests {
         for length in 17..32 {
             assert_eq!(messages(&both[..length]).count(), 1, "{length} bytes");
         }
+
         let mut endless = empty(16);
         endless[0] = 0;
         assert_eq!(messages(&endless).count(), 0, "a length of nothing");

@@ -51,6 +51,7 @@ pub fn read(link: &LinkName) -> io::Result<Device> {
             _ => {}
         }
     }
+
     Ok(device)
 }
 
@@ -79,6 +80,7 @@ fn read_range(range: &WireguardAllowedIp) -> Option<(std::net::IpAddr, u8)> {
             _ => {}
         }
     }
+
     address.zip(length)
 }
 
@@ -96,11 +98,13 @@ pub fn put_peer(link: &LinkName, key: PublicKey, peer: &DevicePeer) -> io::Resul
             WireguardAllowedIpAttr::Cidr(*length),
         ])
     });
+
     let mut attributes = vec![
         WireguardPeerAttribute::Flags(WireguardPeerFlags::ReplaceAllowedIps),
         WireguardPeerAttribute::AllowedIps(allowed.collect()),
     ];
     attributes.extend(peer.endpoint.map(WireguardPeerAttribute::Endpoint));
+
     change_peer(link, key, attributes)
 }
 
@@ -126,8 +130,10 @@ fn request(
 ) -> io::Result<Vec<WireguardAttribute>> {
     let socket = Requester::open(NETLINK_GENERIC)?;
     attributes.insert(0, WireguardAttribute::IfName(link.to_string()));
+
     let mut message = GenlMessage::from_payload(WireguardMessage { cmd, attributes });
     message.set_resolved_family_id(family(&socket)?);
+
     let flags = if cmd == WireguardCmd::GetDevice { NLM_F_DUMP } else { NLM_F_ACK };
     let mut found = Vec::new();
     let mut is_whole = true;
@@ -138,6 +144,7 @@ fn request(
             _ => is_whole = false,
         }
     })?;
+
     // The decoder's error may quote the message, which holds the private key.
     if is_whole { Ok(found) } else { Err(io::Error::other("the kernel's response cannot be decoded")) }
 }
@@ -156,5 +163,6 @@ fn family(socket: &Requester) -> io::Result<u16> {
             });
         }
     })?;
+
     family.ok_or_else(|| io::Error::other("the kernel names no netlink family for WireGuard"))
 }

@@ -34,12 +34,14 @@ fn any_service() -> impl Strategy<Value = Service> {
         let port = &mut service.ports[0];
         port.protocol = if is_udp { Protocol::Udp } else { Protocol::Tcp };
         port.local = port.endpoints.iter().step_by(2).copied().collect();
+
         let balancer = address.map(|last| Balancer {
             address: Ipv4Addr::new(192, 168, 0, last),
             held,
             by_agent: false,
             sources: is_closed.then(Vec::new),
         });
+
         let network = network.map(NetworkId);
         let affinity_seconds = is_sticky.then_some(60);
         Service {
@@ -56,6 +58,7 @@ fn any_change() -> impl Strategy<Value = Change> {
         target: 80,
         address: is_bound.then_some(Ipv4Addr::new(192, 168, 0, 1)),
     });
+
     prop_oneof![
         6 => any_service().prop_map(Change::Put),
         2 => (0..6u8).prop_map(Change::Remove),
@@ -139,6 +142,7 @@ fn a_later_pass_does_not_look_at_unchanged_services() {
     for step in planner.plan(&state, &observed).steps.iter() {
         observed.absorb(&step.action);
     }
+
     let elements = &mut observed.table.as_mut().unwrap().elements;
     elements.retain(|element| !matches!(element, Element::Slot(Frontend::Vip { port: 80, .. }, ..)));
     state.services.insert(service("s10", 10, &[11]));

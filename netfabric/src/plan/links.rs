@@ -64,6 +64,7 @@ pub fn without_clashes<'a>(desired: &'a Desired, draft: &mut Draft) -> Cow<'a, D
         else {
             continue;
         };
+
         let name = &network.name;
         let cidr = network.cidr;
         let reason = format!(
@@ -72,6 +73,7 @@ pub fn without_clashes<'a>(desired: &'a Desired, draft: &mut Draft) -> Cow<'a, D
         draft.refuse(Subject::Network(network.id), reason);
         kept.to_mut().networks.retain(|other| other.id != network.id);
     }
+
     kept
 }
 
@@ -79,6 +81,7 @@ pub fn without_clashes<'a>(desired: &'a Desired, draft: &mut Draft) -> Cow<'a, D
 pub fn accepted_peers<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<AcceptedPeer<'a>> {
     let mut sorted: Vec<&Peer> = desired.peers.iter().collect();
     sorted.sort_by(|a, b| a.name.cmp(&b.name));
+
     let mut accepted: Vec<AcceptedPeer<'a>> = Vec::new();
     let mut blocks: Blocks<'a> =
         desired.networks.iter().map(|network| (network.block, &desired.node.name)).collect();
@@ -91,6 +94,7 @@ pub fn accepted_peers<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<Accept
             Err(reason) => draft.refuse(Subject::Peer(peer.name.clone()), reason),
         }
     }
+
     accepted
 }
 
@@ -104,12 +108,14 @@ fn check_peer(desired: &Desired, peer: &Peer, blocks: &Blocks<'_>) -> Result<Ipv
     if peer.name == desired.node.name {
         return Err("has the same name as this node".to_owned());
     }
+
     for part in &peer.networks {
         let nearest = blocks.range(..=Ipv4Net::host(part.block.last())).next_back();
         if let Some((block, node)) = nearest.filter(|(block, _)| block.overlaps(&part.block)) {
             return Err(format!("block {} overlaps {block} of {node}", part.block));
         }
     }
+
     Ok(underlay)
 }
 
@@ -126,18 +132,23 @@ impl Wanted {
             ChecksumOffload::On => Some(true),
             ChecksumOffload::Off => Some(false),
         };
+
         let mut wanted = Self { mtu: overlay_mtu(desired, observed, draft), offload, ..Self::default() };
         wanted.add_networks(desired, draft);
         wanted.add_tunnels(desired, peers, draft);
+
         for peer in peers {
             wanted.add_peer(desired, peer);
         }
+
         for pod in pods {
             wanted.add_pod(pod);
         }
+
         if let Some(dns) = desired.dns {
             wanted.addresses.insert((LinkName::loopback(), dns.local), Subject::Node);
         }
+
         wanted.add_held(desired, observed, draft);
         wanted
     }
@@ -154,6 +165,7 @@ impl Wanted {
                 .filter(|(subnet, _)| subnet.contains(address))
                 .max_by_key(|(subnet, _)| subnet.length());
             let usual = observed.underlays.get(&desired.node.underlay).map(|underlay| &underlay.link);
+
             if observed.underlays.contains_key(&address.into()) {
                 draft.refuse(
                     subject,
@@ -176,13 +188,16 @@ impl Wanted {
                 draft.refuse(subject, reason);
                 continue;
             }
+
             let mac = Mac::of_overlay(&desired.node.name.0, network.id.0);
             let overlay =
                 Overlay { vni: network.vni, port: desired.vxlan_port, local: desired.node.underlay, mac };
             self.overlays.insert(link.clone(), (subject.clone(), overlay));
+
             for address in [network.overlay].into_iter().chain(network.options.gateway) {
                 self.addresses.insert((link.clone(), address), subject.clone());
             }
+
             self.routes.insert(network.cidr, (subject.clone(), Route::Unreachable));
             if index == 0 {
                 let route = Route::Source { link, source: network.overlay };
@@ -195,6 +210,7 @@ impl Wanted {
         if !desired.encryption.tunnels.is_empty() {
             self.routes.insert(encryption::RANGE, (Subject::Node, Route::Unreachable));
         }
+
         self.tunnels = tunnels::wanted(desired, peers, draft);
         for tunnels::Wanted { subject, link, address, tunnel, .. } in &self.tunnels {
             self.addresses.insert((link.clone(), *address), subject.clone());
@@ -209,16 +225,19 @@ impl Wanted {
             let Some(network) = desired.networks.iter().find(|network| network.id == part.id) else {
                 continue;
             };
+
             let link = LinkName::of_overlay(network.id.0);
             if !self.overlays.contains_key(&link) {
                 continue;
             }
+
             let mac = Mac::of_overlay(&peer.peer.name.0, network.id.0);
             let route = Route::Overlay { link: link.clone(), via: part.overlay, source: network.overlay };
             let fixed = network.options.fixed.iter().filter(|(_, node)| **node == peer.peer.name);
             for to in fixed.map(|(address, _)| Ipv4Net::host(*address)).chain([part.block]) {
                 self.routes.insert(to, (subject.clone(), route.clone()));
             }
+
             self.neighbours.insert((link.clone(), part.overlay), (subject.clone(), mac));
             if let Some(to) = desired.encryption.destination(&peer.peer.name, peer.underlay) {
                 self.forwarding.insert((link, mac), (subject.clone(), to));
@@ -232,6 +251,7 @@ impl Wanted {
         let address = pod.pod.address;
         let route = Route::Pod { link: link.clone(), source: pod.network.overlay };
         self.routes.insert(Ipv4Net::host(address), (subject.clone(), route));
+
         let end = PodEnd::of(pod.pod, pod.network, self.mtu);
         self.neighbours.insert((link.clone(), address), (subject.clone(), end.mac));
         self.pods.insert(link, (subject, end));
@@ -261,11 +281,14 @@ impl Wanted {
                 port: overlay.port,
                 learning: false,
             };
+
             return link.kind == kind;
         }
+
         if self.tunnels.iter().any(|tunnel| tunnel.link == *name) {
             return link.kind == LinkKind::Wireguard;
         }
+
         let Some((_, end)) = self.pods.get(name) else { return false };
         let is_right = |known: &PodEnd| PodEnd { mtu: end.mtu, ..known.clone() } == *end;
         link.kind == LinkKind::Veth && draft.after.pods.get(name).is_some_and(is_right)
@@ -275,9 +298,11 @@ impl Wanted {
     pub fn settle(&self, draft: &mut Draft) {
         // Before any forwarding entry names a tunnel address, which would otherwise take the default route.
         self.put_routes(self.routes.get_key_value(&encryption::RANGE), draft);
+
         for tunnel in self.tunnels.iter() {
             tunnel.settle(self.mtu + VXLAN_OVERHEAD, draft);
         }
+
         self.settle_overlays(draft);
         self.settle_addresses(draft);
         self.attach_pods(draft);
@@ -305,6 +330,7 @@ impl Wanted {
                     None => continue,
                 },
             };
+
             draft.push(subject.clone(), action);
         }
     }
@@ -324,6 +350,7 @@ impl Wanted {
         for (link, address) in surplus {
             draft.push(self.owner(&link), Action::DeleteAddress { link, address });
         }
+
         for ((link, address), subject) in &self.addresses {
             if !draft.after.addresses.contains(&(link.clone(), *address)) {
                 draft.push(subject.clone(), Action::AddAddress { link: link.clone(), address: *address });
@@ -336,6 +363,7 @@ impl Wanted {
             if draft.after.pods.get(link).is_some_and(|known| known.mtu != end.mtu) {
                 draft.push(subject.clone(), Action::ResizePod { link: link.clone(), end: end.clone() });
             }
+
             let action = match draft.after.links.get(link) {
                 None => Some(Action::AttachPod { link: link.clone(), end: end.clone() }),
                 Some(known) => repair(link, known, Mac::GATEWAY, self.mtu),
@@ -352,6 +380,7 @@ impl Wanted {
         for (link, address) in surplus {
             draft.push(self.owner(&link), Action::DeleteNeighbour { link, address });
         }
+
         for (key, (subject, mac)) in &self.neighbours {
             if draft.after.neighbours.get(key) != Some(mac) {
                 let (link, address) = key.clone();
@@ -368,9 +397,11 @@ impl Wanted {
             .filter(|(key, _)| !self.forwarding.contains_key(key))
             .map(|((link, mac), to)| Action::DeleteForwarding { link: link.clone(), mac: *mac, to: *to })
             .collect();
+
         for action in surplus {
             draft.push(Subject::Node, action);
         }
+
         for (key, (subject, to)) in &self.forwarding {
             if draft.after.forwarding.get(key) != Some(to) {
                 let (link, mac) = key.clone();
@@ -387,9 +418,11 @@ impl Wanted {
             .filter(|(to, _)| !self.routes.contains_key(to))
             .map(|(to, route)| Action::DeleteRoute { to: *to, route: route.clone() })
             .collect();
+
         for action in surplus {
             draft.push(Subject::Node, action);
         }
+
         self.put_routes(&self.routes, draft);
     }
 
@@ -419,6 +452,7 @@ fn overlay_mtu(desired: &Desired, observed: &Observed, draft: &mut Draft) -> u32
     if let Some(underlay) = observed.underlays.get(&desired.node.underlay) {
         return underlay.mtu.saturating_sub(VXLAN_OVERHEAD + desired.encryption.overhead());
     }
+
     draft.refuse(
         Subject::Node,
         format!(
@@ -427,6 +461,7 @@ fn overlay_mtu(desired: &Desired, observed: &Observed, draft: &mut Draft) -> u32
             desired.node.underlay
         ),
     );
+
     let existing = observed.links.iter().find(|(name, _)| name.is_overlay());
     existing.map_or(FALLBACK_MTU - desired.encryption.overhead(), |(_, link)| link.mtu)
 }

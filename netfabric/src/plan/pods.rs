@@ -20,6 +20,7 @@ pub struct Pod<'a> {
 pub fn accepted<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<Pod<'a>> {
     let mut sorted: Vec<&LocalPod> = desired.pods.iter().collect();
     sorted.sort_by(|a, b| a.uid.cmp(&b.uid));
+
     let mut addresses: BTreeMap<Ipv4Addr, &LocalPod> = BTreeMap::new();
     let mut links = BTreeSet::new();
     let mut accepted = Vec::new();
@@ -33,6 +34,7 @@ pub fn accepted<'a>(desired: &'a Desired, draft: &mut Draft) -> Vec<Pod<'a>> {
             Err(reason) => draft.refuse(Subject::Pod(pod.uid.clone()), reason),
         }
     }
+
     accepted
 }
 
@@ -50,29 +52,35 @@ fn check<'a>(
             pod.address
         )
     })?;
+
     if let Some(other) = addresses.get(&pod.address) {
         return Err(format!("address {} is already in use by pod {}", pod.address, other.uid));
     }
+
     let fixed_on = network.options.fixed.get(&pod.address);
     if let Some(node) = fixed_on.filter(|node| **node != desired.node.name) {
         return Err(format!("address {} is the fixed address of a container on {node}", pod.address));
     }
+
     if !(network.block.contains(pod.address) || fixed_on.is_some()) || pod.address == network.overlay {
         return Err(format!(
             "address {} is not a valid pod address: this node allocates from {}, except {}",
             pod.address, network.block, network.overlay
         ));
     }
+
     let link = pod.link();
     if links.contains(&link) {
         return Err(format!(
             "interface name {link} is already in use by another pod; delete and recreate the pod"
         ));
     }
+
     if draft.after.taken_names.contains(&link) {
         return Err(format!(
             "interface {link} already exists and is not managed by skein; remove it (ip link del {link})"
         ));
     }
+
     Ok(Pod { pod, network, link })
 }

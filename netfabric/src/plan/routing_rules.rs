@@ -33,6 +33,7 @@ fn ranges(desired: &Desired) -> Vec<Ipv4Net> {
     if !desired.encryption.tunnels.is_empty() {
         ranges.push(encryption::RANGE);
     }
+
     ranges
 }
 

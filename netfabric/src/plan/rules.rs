@@ -53,14 +53,17 @@ impl<'a> Wanted<'a> {
         let elements = &mut self.elements;
         let observed = self.observed;
         elements.extend(peers.iter().map(|peer| Element::Peer(peer.underlay)));
+
         if let IpAddr::V4(own) = desired.node.underlay {
             elements.remove(&Element::Peer(own));
         }
+
         elements.extend(observed.node_port_addresses(desired).into_iter().map(Element::NodeAddress));
         for pod in pods {
             elements.insert(Element::PodSource(pod.link.clone(), pod.pod.address));
             elements.insert(Element::Hairpin(pod.pod.address, pod.network.overlay));
         }
+
         elements.extend(desired.balanced().map(|(_, balancer)| Element::Balanced(balancer.address)));
     }
 
@@ -82,10 +85,12 @@ impl<'a> Wanted<'a> {
                 _ => {}
             }
         }
+
         for (frontend, Target { endpoints, service }) in frontends {
             let slots = assign(current.get(frontend), endpoints);
             *counts.entry(slots.len() as u16).or_default() += 1;
             self.elements.extend(of_frontend(*frontend, &slots));
+
             if let Some((vip, seconds)) =
                 service.and_then(|one| Some((one.vip, one.traffic.affinity_seconds?)))
             {
@@ -93,6 +98,7 @@ impl<'a> Wanted<'a> {
                 self.chains.push(chosen::sticky(*frontend, vip, endpoints, seconds));
             }
         }
+
         counts.retain(|count, users| *count > 0 && *users > 0);
         self.elements.extend(service_networks(desired, &self.scope.residents));
     }
@@ -103,9 +109,11 @@ impl<'a> Wanted<'a> {
         for slot in 0..most {
             self.add_once(slot_chain(slot), || layout::slot(slot));
         }
+
         for count in history.counts.keys() {
             self.add_once(draw_chain(*count), || layout::draw(*count));
         }
+
         if self.scope.has_same_policies {
             self.kept.extend(history.policy_chains.iter().cloned());
         } else {
@@ -113,6 +121,7 @@ impl<'a> Wanted<'a> {
             history.policy_chains = chains.iter().map(|chain| chain.name.clone()).collect();
             self.chains.extend(chains);
         }
+
         self.chains.extend(common_chains(desired, self.observed.finds_sockets));
     }
 
@@ -140,6 +149,7 @@ impl<'a> Wanted<'a> {
         let Some(table) = self.observed.table.as_ref().filter(|table| table.version == VERSION) else {
             return self.rebuild_all();
         };
+
         let is_installed = |chain: &Chain| table.chains.get(&chain.name) == Some(&chain.rule_ids());
         let put_chains: Vec<Chain> =
             self.chains.iter().filter(|chain| !is_installed(chain)).cloned().collect();
@@ -147,11 +157,13 @@ impl<'a> Wanted<'a> {
             self.chains.iter().map(|chain| &chain.name).chain(&self.kept).collect();
         let delete_chains =
             self.scope.chains(table).into_iter().filter(|name| !names.contains(name)).collect();
+
         let add: Vec<Element> = self.elements.difference(&self.present).cloned().collect();
         let slots: BTreeSet<(Frontend, u16)> = self.elements.iter().filter_map(slot_key).collect();
         let gone = self.present.difference(&self.elements).cloned();
         let (surplus, remove): (Vec<Element>, Vec<Element>) =
             gone.partition(|element| slot_key(element).is_some_and(|key| !slots.contains(&key)));
+
         Changes {
             first: Transaction { put_chains, remove, add, ..Transaction::default() },
             cleanup: Transaction { remove: surplus, delete_chains, ..Transaction::default() },
@@ -165,6 +177,7 @@ impl<'a> Wanted<'a> {
             add: self.elements.iter().cloned().collect(),
             ..Transaction::default()
         };
+
         Changes { first, cleanup: Transaction::default() }
     }
 }
@@ -189,6 +202,7 @@ fn of_frontend(frontend: Frontend, slots: &[Endpoint]) -> Vec<Element> {
     if slots.is_empty() {
         return vec![Element::Empty(frontend)];
     }
+
     let places = (0..).zip(slots).map(|(slot, endpoint)| Element::Slot(frontend, slot, *endpoint));
     places.chain([Element::Draw(frontend, slots.len() as u16)]).collect()
 }

@@ -43,6 +43,7 @@ pub fn service(name: &str, last: u8, endpoints: &[u8]) -> Service {
         local: Vec::new(),
         endpoints,
     };
+
     Service {
         id: ServiceId::from(name),
         vip: Ipv4Addr::new(10, 43, 1, last),

@@ -75,15 +75,18 @@ impl History {
     pub fn advance<'a>(&mut self, desired: &'a Desired, pods: &[Pod<'_>], observed: &Observed) -> Scope<'a> {
         let addresses = observed.node_port_addresses(desired);
         let networks = |desired: &Desired| Vec::from_iter(desired.networks.iter().map(|network| network.id));
+
         // These affect all Services, and rarely change.
         let last = self.last.take().filter(|(last, last_addresses)| {
             networks(last) == networks(desired) && last.dns == desired.dns && *last_addresses == addresses
         });
         let last = last.map(|(last, _)| last);
         let none = Services::default();
+
         if last.is_none() {
             *self = Self::default();
         }
+
         let mut frontends = BTreeSet::new();
         let mut vips = BTreeSet::new();
         for (old, new) in desired.services.changes_since(last.as_ref().map_or(&none, |last| &last.services)) {
@@ -94,12 +97,14 @@ impl History {
                 vips.insert(self.vips.set(service.vip, service, is_present));
             }
         }
+
         vips.extend(desired.dns.iter().flat_map(|dns| [dns.local, dns.fallback]));
         frontends.append(&mut self.local);
         self.local =
             pods.iter().flat_map(of_pod).chain(other_registry(desired)).map(|(one, _)| one).collect();
         frontends.extend(&self.local);
         self.last = Some((desired.clone(), addresses));
+
         Scope {
             is_whole: last.is_none(),
             has_same_policies: last
@@ -119,6 +124,7 @@ impl Scope<'_> {
         if self.is_whole {
             return all.clone();
         }
+
         // Node-wide elements sort before and after the elements of Services.
         let is_of_node = |element: &&Element| !element.is_of_one_service();
         let of_node = all.iter().take_while(is_of_node).chain(all.iter().rev().take_while(is_of_node));
@@ -127,10 +133,12 @@ impl Scope<'_> {
             let slots = all.range(Element::Slot(one, 0, LOWEST)..=Element::Slot(one, u16::MAX, HIGHEST));
             draw.chain(slots).chain(all.get(&Element::Empty(one))).chain(all.get(&Element::Sticky(one)))
         });
+
         let homes = self.vips.iter().flat_map(|&vip| {
             let from = all.range(Element::Home(vip, None)..);
             from.take_while(move |found| matches!(found, Element::Home(address, _) if *address == vip))
         });
+
         of_node.chain(of_frontends).chain(homes).cloned().collect()
     }
 
@@ -139,10 +147,12 @@ impl Scope<'_> {
         if self.is_whole {
             return table.chains.keys().cloned().collect();
         }
+
         let before = table.chains.range(..STICKY_PREFIX.to_owned());
         let after = table.chains.range(format!("{STICKY_PREFIX}{}", char::MAX)..);
         let sticky = self.frontends.iter().map(|one| sticky_chain(*one));
         let sticky = sticky.filter(|name| table.chains.contains_key(name));
+
         before.chain(after).map(|(name, _)| name.clone()).chain(sticky).collect()
     }
 
@@ -151,6 +161,7 @@ impl Scope<'_> {
         if self.is_whole {
             return all.iter().copied().collect();
         }
+
         let to =
             |&frontend| all.range(Flow { frontend, endpoint: LOWEST }..=Flow { frontend, endpoint: HIGHEST });
         self.frontends.iter().flat_map(to).copied().collect()

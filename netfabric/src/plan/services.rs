@@ -41,23 +41,28 @@ pub fn frontends<'a>(
         owners.insert(frontend, "the cluster itself");
         frontends.insert(frontend, Target { endpoints, service: None });
     }
+
     let of_services = scope.claimants.iter().flat_map(|service| {
         let subject = Subject::Service(service.id.clone());
         let owner = service.id.0.as_str();
         let wanted = of_service(service).filter(|(frontend, _)| scope.frontends.contains(frontend));
         wanted.map(move |(frontend, ends)| (subject.clone(), owner, frontend, ends, Some(*service)))
     });
+
     let of_pods = pods.iter().flat_map(|pod| {
         let uid = &pod.pod.uid;
         of_pod(pod)
             .map(move |(frontend, ends)| (Subject::Pod(uid.clone()), uid.0.as_str(), frontend, ends, None))
     });
+
     let mut of_pods: Vec<_> = of_pods.collect();
     of_pods.sort_by_key(|(_, _, frontend, ends, _)| !holds(observed, *frontend, ends));
+
     let addresses = observed.node_port_addresses(desired);
     for (subject, owner, frontend, endpoints, service) in of_services.chain(of_pods) {
         let mut refuse =
             |subject, reason| refused.entry(frontend).or_default().push(Failure { subject, reason });
+
         // Earlier releases allowed such an overlap, so a pod that already has the port keeps it.
         if matches!(subject, Subject::Pod(_))
             && let Some((frontend, other)) = overlapping(frontend, &addresses)
@@ -68,20 +73,24 @@ pub fn frontends<'a>(
             refuse(subject, Reason::PortTaken { frontend, owner: other.into() });
             continue;
         }
+
         if let Some(owner) = owners.get(&frontend) {
             refuse(subject, Reason::PortTaken { frontend, owner: (*owner).into() });
             continue;
         }
+
         if endpoints.len() > MAX_SLOTS {
             let count = endpoints.len();
             let reason =
                 format!("{frontend} has {count} endpoints: only the first {MAX_SLOTS} receive connections");
             refuse(subject, reason.into());
         }
+
         owners.insert(frontend, owner);
         frontends
             .insert(frontend, Target { endpoints: endpoints.into_iter().take(MAX_SLOTS).collect(), service });
     }
+
     frontends
 }
 
@@ -119,11 +128,13 @@ pub fn of_service(service: &Service) -> impl Iterator<Item = (Frontend, BTreeSet
         let at = |address| Frontend::Vip { address, protocol, port: entry.port };
         let node_port =
             entry.node_port.map(|port| (Frontend::NodePort { protocol, port }, traffic.external_local));
+
         // If this node does not hold the address, all of its clients are local.
         let balancer =
             traffic.balancer.as_ref().map(|one| (at(one.address), traffic.external_local && one.held));
         let all =
             [Some((at(service.vip), traffic.internal_local)), node_port, balancer].into_iter().flatten();
+
         all.map(|(frontend, local)| {
             (frontend, if local { &entry.local } else { &entry.endpoints }.iter().copied().collect())
         })
@@ -151,6 +162,7 @@ pub fn assign(current: Option<&BTreeMap<u16, Endpoint>>, wanted: &BTreeSet<Endpo
             *place = Some(*endpoint);
         }
     }
+
     let mut left = left.into_iter();
     slots.into_iter().filter_map(|slot| slot.or_else(|| left.next())).collect()
 }
@@ -166,6 +178,7 @@ pub fn forget(
     flows.retain(|flow| {
         frontends.get(&flow.frontend).is_none_or(|now| !now.endpoints.contains(&flow.endpoint))
     });
+
     let dead: Vec<_> = desired.dead_blocks.difference(&observed.cut_blocks).copied().collect();
     if !flows.is_empty() || !dead.is_empty() {
         draft.push(Subject::Rules, Action::Forget { flows: flows.into_iter().collect(), dead });
@@ -183,6 +196,7 @@ pub fn bypassed(frontends: &Frontends<'_>, change: &Transaction, observed: &Obse
         });
         frontends.collect()
     };
+
     // A frontend in both sets only changes its number of endpoints.
     let opened = &drawn(&change.add) - &drawn(&change.remove);
     let served =
@@ -192,6 +206,7 @@ pub fn bypassed(frontends: &Frontends<'_>, change: &Transaction, observed: &Obse
             || observed.bypassed.contains(frontend)
             || has_new_address && matches!(frontend, Frontend::NodePort { .. })
     };
+
     served.map(|(frontend, _)| *frontend).filter(is_affected).collect()
 }
 

@@ -46,6 +46,7 @@ fn nothing_in_a_valid_state_is_rejected() {
 fn a_node_port_wins_over_a_host_port_and_the_conflict_is_reported() {
     let mut state = desired();
     state.pods[1].host_ports = [30001, 8080].map(host_port).to_vec();
+
     let plan = plan(&state, &empty_machine());
     assert_eq!(plan.refused.len(), 1, "{:?}", plan.refused);
     assert_eq!(plan.refused[0].subject, Subject::Pod("pod-11".into()));
@@ -53,9 +54,11 @@ fn a_node_port_wins_over_a_host_port_and_the_conflict_is_reported() {
         plan.refused[0].reason.to_string(),
         "node port 30001/tcp already belongs to web: choose another port or address"
     );
+
     let mut observed = empty_machine();
     settle(&state, &mut observed);
     assert_settled(&state, &observed);
+
     let elements = observed.table.unwrap().elements;
     let behind = |port| -> Vec<Endpoint> {
         let wanted = Frontend::NodePort { protocol: Protocol::Tcp, port };
@@ -65,6 +68,7 @@ fn a_node_port_wins_over_a_host_port_and_the_conflict_is_reported() {
         });
         slots.collect()
     };
+
     assert_eq!(behind(8080), [Endpoint { address: [10, 42, 1, 11].into(), port: 80 }]);
     assert_eq!(behind(30001).len(), 2, "both of the service's");
 }
@@ -77,16 +81,19 @@ fn a_pod_keeps_its_host_port_against_a_later_pod_regardless_of_uids() {
         for pod in state.pods.iter_mut() {
             pod.host_ports.clear();
         }
+
         state.pods[holder].host_ports = vec![host_port(8080)];
         let mut observed = empty_machine();
         settle(&state, &mut observed);
         state.pods[1 - holder].host_ports = vec![host_port(8080)];
+
         let refused = plan(&state, &observed).refused;
         assert_eq!(refused.len(), 1, "{refused:?}");
         assert_eq!(refused[0].subject, Subject::Pod(state.pods[1 - holder].uid.clone()));
         assert!(
             matches!(&refused[0].reason, Reason::PortTaken { owner, .. } if *owner == state.pods[holder].uid.0)
         );
+
         settle(&state, &mut observed);
         let endpoint = Endpoint { address: state.pods[holder].address, port: 80 };
         let elements = observed.table.unwrap().elements;
@@ -113,11 +120,13 @@ fn surplus_slots_are_removed_in_a_second_transaction() {
     state.services.insert(service("web", 1, &[10, 11, 12]));
     settle(&state, &mut observed);
     state.services.insert(service("web", 1, &[11, 12]));
+
     let tables: Vec<_> = settle(&state, &mut observed)
         .into_iter()
         .filter_map(|action| if let Action::Table(transaction) = action { Some(transaction) } else { None })
         .collect();
     let [first, second] = tables.as_slice() else { panic!("{tables:?}") };
+
     let is_surplus = |element: &Element| matches!(element, Element::Slot(_, 2, _));
     assert!(!first.remove.iter().any(is_surplus), "{first:?}");
     assert!(second.remove.iter().all(is_surplus) && second.remove.len() == 2, "{second:?}");
@@ -128,8 +137,10 @@ fn surplus_slots_are_removed_in_a_second_transaction() {
 fn connections_to_removed_endpoints_are_deleted() {
     let mut observed = empty_machine();
     settle(&desired(), &mut observed);
+
     let mut state = desired();
     state.services.insert(service("web", 1, &[11]));
+
     let forgotten = settle(&state, &mut observed).into_iter().find_map(|action| match action {
         Action::Forget { flows, .. } => Some(flows),
         _ => None,
@@ -145,30 +156,40 @@ fn udp_flows_that_bypass_a_frontend_are_deleted_once_it_has_endpoints() {
     fn forgotten(state: &Desired, observed: &mut Observed) -> Vec<String> {
         let actions = settle(state, observed);
         assert_settled(state, observed);
+
         let frontends = actions.into_iter().flat_map(|action| match action {
             Action::ForgetBypassing { frontends } => frontends,
             _ => BTreeSet::new(),
         });
+
         frontends.map(|frontend| frontend.to_string()).collect()
     }
+
     let udp = |endpoints| {
         let mut service = service("log", 3, endpoints);
         service.ports[0].protocol = Protocol::Udp;
         crate::Services::from_iter([service])
     };
+
     let mut state = desired();
     let mut observed = empty_machine();
     assert_eq!(forgotten(&state, &mut observed), [""; 0], "TCP clients reconnect");
+
     state.services = udp(&[]);
     assert_eq!(forgotten(&state, &mut observed), [""; 0], "no endpoints yet");
+
     state.services = udp(&[10]);
     assert_eq!(forgotten(&state, &mut observed), ["10.43.1.3:80/udp", "node port 30003/udp"]);
+
     state.services = udp(&[10, 11]);
     assert_eq!(forgotten(&state, &mut observed), [""; 0], "scaling does not list the kernel's flows");
+
     state.pods[0].host_ports = vec![HostPort { protocol: Protocol::Udp, ..host_port(514) }];
     assert_eq!(forgotten(&state, &mut observed), ["node port 514/udp"]);
+
     state.node_port_addresses.insert(Ipv4Addr::new(192, 168, 0, 9));
     assert_eq!(forgotten(&state, &mut observed), ["node port 514/udp", "node port 30003/udp"]);
+
     // The state after an agent was killed between updating the rules and deleting the flows.
     observed.bypassed.insert(Frontend::NodePort { protocol: Protocol::Udp, port: 514 });
     assert_eq!(forgotten(&state, &mut observed), ["node port 514/udp"]);
@@ -219,6 +240,7 @@ fn a_new_network_that_overlaps_a_host_subnet_is_skipped() {
     let mut state = desired();
     let mut observed = empty_machine();
     settle(&state, &mut observed);
+
     let id = crate::NetworkId(7);
     let cidr = "192.168.0.0/16".parse().unwrap();
     state.networks.push(crate::Network { id, cidr, ..state.networks[0].clone() });
@@ -244,6 +266,7 @@ fn a_host_port_on_all_addresses_conflicts_with_the_same_port_on_one_of_them() {
         let refused = plan(&state, &observed).refused;
         assert_eq!(refused.len(), conflicts, "{refused:?}");
         assert!(refused.iter().all(|failure| failure.subject == Subject::Pod("pod-10".into())));
+
         // Ports that an earlier release has opened stay open.
         settle(&Desired { node_port_addresses: BTreeSet::new(), ..state.clone() }, &mut observed);
         assert_eq!(plan(&state, &observed).refused, []);
@@ -253,6 +276,7 @@ fn a_host_port_on_all_addresses_conflicts_with_the_same_port_on_one_of_them() {
 #[test]
 fn checksum_offload_is_turned_off_above_vmxnet3_unless_it_is_forced_on() {
     use crate::ChecksumOffload::{Auto, Off, On};
+
     for (driver, checksum_offload, is_off) in [
         ("vmxnet3", Auto, true),
         ("vmxnet3", On, false),
@@ -385,6 +409,7 @@ fn another_interface_with_a_fixed_address_leaves_the_first_alone() {
     let mut state = desired();
     let mut observed = empty_machine();
     settle(&state, &mut observed);
+
     let address = [10, 50, 9, 9].into();
     let options =
         crate::NetworkOptions { is_internal: true, gateway: None, fixed: [(address, "a".into())].into() };
@@ -393,11 +418,14 @@ fn another_interface_with_a_fixed_address_leaves_the_first_alone() {
     let overlay = [10, 50, 1, 1].into();
     state.networks.push(crate::Network { id, name: "back".into(), cidr, vni: 1, block, overlay, options });
     state.pods.push(LocalPod { address, interface: crate::Interface { number: 1, mac: None }, ..pod(10) });
+
     let steps = plan(&state, &observed).steps;
     assert!(!steps.iter().any(|step| matches!(step.action, Action::DeleteLink { .. })));
+
     for step in steps.iter() {
         observed.absorb(&step.action);
     }
+
     assert_eq!((observed.pods.len(), plan(&state, &observed)), (3, Default::default()));
     state.networks[1].options.fixed.insert(address, "b".into());
     assert_eq!(plan(&state, &observed).refused.len(), 1, "another node has claimed the address");

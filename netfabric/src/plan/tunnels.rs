@@ -24,6 +24,7 @@ pub fn wanted(desired: &Desired, peers: &[AcceptedPeer<'_>], draft: &mut Draft) 
     let one = |tunnel: &Tunnel| {
         let sends = encryption.sends_through == Some(tunnel.slot);
         let subject = if sends { Subject::Tunnel } else { Subject::SpareTunnel };
+
         let link = tunnel.slot.link();
         if draft.after.taken_names.contains(&link) {
             let reason = format!(
@@ -32,14 +33,17 @@ pub fn wanted(desired: &Desired, peers: &[AcceptedPeer<'_>], draft: &mut Draft) 
             draft.refuse(subject, reason);
             return None;
         }
+
         let peers = peers.iter().filter_map(|AcceptedPeer { peer, underlay, .. }| {
             let endpoint = Some(SocketAddr::new((*underlay).into(), tunnel.port));
             let allowed = vec![(encryption.address(tunnel.slot, &peer.name)?.into(), 32)];
             Some((*tunnel.peers.get(&peer.name)?, DevicePeer { endpoint, allowed }))
         });
+
         let address = encryption.address(tunnel.slot, &desired.node.name)?;
         Some(Wanted { subject, link, address, tunnel: tunnel.clone(), peers: peers.collect() })
     };
+
     encryption.tunnels.iter().filter_map(one).collect()
 }
 
@@ -47,11 +51,13 @@ impl Wanted {
     pub fn settle(&self, mtu: u32, draft: &mut Draft) {
         let Wanted { subject, link, tunnel, .. } = self;
         let device = draft.after.tunnels.get(link).cloned().unwrap_or_default();
+
         // Use `Subject::Node`, whose actions are never skipped after a failure, so that a revoked key is
         // always removed.
         for key in device.peers.keys().filter(|key| !self.peers.contains_key(key)) {
             draft.push(Subject::Node, Action::DeleteTunnelPeer { link: link.clone(), key: *key });
         }
+
         match draft.after.links.get(link) {
             None => draft.push(subject.clone(), Action::CreateTunnel { link: link.clone(), mtu }),
             Some(known) if known.up && known.mtu == mtu => {}
@@ -60,6 +66,7 @@ impl Wanted {
                 draft.push(subject.clone(), Action::RepairLink { link: link.clone(), mac: None, mtu });
             }
         }
+
         if (device.public_key, device.port) != (Some(tunnel.public_key), tunnel.port) {
             let Tunnel { private_key, public_key, port, .. } = tunnel.clone();
             draft.push(
@@ -67,6 +74,7 @@ impl Wanted {
                 Action::SetTunnelKey { link: link.clone(), private_key, public_key, port },
             );
         }
+
         for (key, peer) in self.peers.iter().filter(|(key, peer)| device.peers.get(key) != Some(peer)) {
             draft.push(
                 subject.clone(),

@@ -57,6 +57,7 @@ pub fn chains(desired: &Desired, finds_sockets: bool) -> Vec<Chain> {
     let local_dns = desired.dns.map(|dns| dns.local);
     // Matches where a socket listens.
     let listening = if finds_sockets { "socket transparent 0 " } else { "" };
+
     // Without a fallback node, ignore the heartbeat: a slow DNS server is better than none.
     let has_stand_in = desired.peers.iter().any(|peer| peer.serves_dns);
     let alive = if has_stand_in { "ip daddr @dns_alive " } else { "" };
@@ -84,9 +85,11 @@ pub fn chains(desired: &Desired, finds_sockets: bool) -> Vec<Chain> {
         base("leave", "type filter hook output priority filter; policy accept;", leave(desired, local_dns)),
         base("source", "type nat hook postrouting priority srcnat; policy accept;", source(desired)),
     ];
+
     let fixed = fixed.into_iter().chain(forgery::chains(desired)).chain(tunnels::chains(desired));
     let overlays = desired.networks.iter().map(|network| from_overlay(desired, network));
     let confined = internal(desired).next().map(|_| plain("confined", confined()));
+
     overlays.chain(apart(&desired.networks)).chain(confined).chain(fixed).collect()
 }
 
@@ -123,10 +126,12 @@ fn apart(networks: &[Network]) -> Vec<Chain> {
         plain("admit", vec!["ip daddr vmap @homes".into(), format!("goto {}", home_chain(Some(first.id)))]),
         plain(&home_chain(None), Vec::new()),
     ];
+
     for Network { id, cidr, .. } in networks {
         chains.push(plain(&format!("apart_{}", id.0), vec![format!("ip daddr != {cidr} goto crossing")]));
         chains.push(plain(&home_chain(Some(*id)), vec![format!("ip saddr != {cidr} goto guest")]));
     }
+
     chains
 }
 
@@ -145,6 +150,7 @@ pub fn draw(count: u16) -> Chain {
             (0..count).map(|slot| format!("{slot} : goto {}", slot_chain(slot))).collect();
         format!("numgen random mod {count} vmap {{ {} }}", arms.join(", "))
     };
+
     plain(&draw_chain(count), vec![rule])
 }
 
@@ -156,11 +162,13 @@ pub fn slot(slot: u16) -> Chain {
         // A key cannot hold a constant, but a masked field can be one. The packet's mark is neither used nor changed.
         let key =
             format!("meta l4proto . th dport . (meta mark & 0x0 | {:#x})", u32::from(slot) << SLOT_SHIFT);
+
         [
             format!("dnat ip to ip daddr . {key} map @vip_slots"),
             format!("ip daddr @node_addresses dnat ip to {key} map @port_slots"),
         ]
     });
+
     plain(&slot_chain(slot), rules.collect())
 }
 
@@ -190,6 +198,7 @@ fn services(desired: &Desired) -> Vec<String> {
     let dns = desired
         .dns
         .map(|dns| format!("ip daddr {} th dport 53 jump stand_in", listed([dns.local, dns.fallback])));
+
     let rules = [
         "ip daddr @balanced jump ranges",
         "ip daddr . meta l4proto . th dport vmap @vip_sticky",
@@ -197,6 +206,7 @@ fn services(desired: &Desired) -> Vec<String> {
         "ip daddr @node_addresses meta l4proto . th dport vmap @port_sticky",
         "ip daddr @node_addresses meta l4proto . th dport vmap @port_draw",
     ];
+
     dns.into_iter().chain(rules.map(String::from)).collect()
 }
 
@@ -212,6 +222,7 @@ fn guard(desired: &Desired) -> Vec<String> {
         // Pods must not reach listeners on localhost, although their interfaces carry replies to it.
         r#"iifname "skp*" ip daddr 127.0.0.0/8 counter name spoofed drop"#.to_owned(),
     ];
+
     if !desired.networks.is_empty() {
         let arm = |network: &Network| format!(r#""{0}" : jump from_{0}"#, LinkName::of_overlay(network.id.0));
         rules.push(format!("iifname vmap {}", listed(desired.networks.iter().map(arm))));
@@ -220,6 +231,7 @@ fn guard(desired: &Desired) -> Vec<String> {
             cidrs(&desired.networks)
         ));
     }
+
     rules
 }
 
@@ -266,6 +278,7 @@ fn from_overlay(desired: &Desired, network: &Network) -> Chain {
         format!("saddr {}{except}", network.block),
         "daddr 127.0.0.0/8".into(),
     ];
+
     let rules = wrong.map(|what| format!("ip {what} counter name spoofed drop"));
     plain(&format!("from_{}", LinkName::of_overlay(network.id.0)), rules.into())
 }
@@ -288,21 +301,26 @@ fn arrive(desired: &Desired, local_dns: Option<Ipv4Addr>) -> Vec<String> {
         ),
         format!("udp dport {port} meta nfproto ipv6 counter name strangers drop"),
     ];
+
     rules.extend(between_networks(&desired.networks));
     rules.push(to_services(desired.service_cidr, local_dns));
     rules.extend(policy::jump(desired, r#"iifname "skp*" "#));
+
     if local_dns.is_some() && !desired.networks.is_empty() {
         // A resolver retries after a timeout, but gives up after a rejection.
         rules.push(format!("udp dport 53 ip daddr {} jump unheard", cidrs(&desired.networks)));
     }
+
     // Programs on the host must not be reachable at a Service's address.
     rules.push("ip daddr @balanced meta l4proto { tcp, udp } ct state new goto refuse".to_owned());
+
     // A client retries after a timeout. By then the proxy is back, or the address has moved.
     rules.push("meta l4proto tcp ct state new ct original ip daddr @balanced jump unheard".to_owned());
     rules.push(
         "ip daddr @node_addresses meta l4proto . th dport @port_empty counter name no_endpoints goto refuse"
             .to_owned(),
     );
+
     rules
 }
 
@@ -313,9 +331,11 @@ fn pass(desired: &Desired) -> Vec<String> {
     let mut rules =
         vec![format!(r#"iifname "skp*" ip daddr @peers udp dport {port} counter name spoofed drop"#)];
     rules.extend(between_networks(&desired.networks));
+
     rules.push(to_services(desired.service_cidr, None));
     rules.extend(internal(desired).map(|cidr| format!("ip saddr {cidr} ip daddr != {cidr} jump confined")));
     rules.extend(policy::jump(desired, ""));
+
     rules
 }
 
@@ -344,8 +364,10 @@ fn source(desired: &Desired) -> Vec<String> {
     if desired.networks.is_empty() {
         return rules;
     }
+
     let cidrs = cidrs(&desired.networks);
     let own = listed(own_address(desired).into_iter().chain([Ipv4Addr::LOCALHOST]).collect::<BTreeSet<_>>());
+
     // Replies return through the node that was addressed, even if another node serves. (A match on the ports
     // of all protocols cannot be read back.)
     for protocol in ["tcp", "udp"] {
@@ -353,16 +375,20 @@ fn source(desired: &Desired) -> Vec<String> {
             "ct status dnat ct original ip daddr @node_addresses meta l4proto {protocol} ct original proto-dst {NODE_PORTS} ip saddr != {own} ip daddr != {cidrs} masquerade"
         ));
     }
+
     rules.push(format!(
         r#"ct status dnat ct original ip daddr @balanced ip daddr != {cidrs} oifname != "lo" masquerade"#
     ));
+
     for Network { id, cidr, overlay, .. } in &desired.networks {
         let link = LinkName::of_overlay(id.0);
         rules.push(format!(r#"oifname "{link}" ip saddr != {cidr} snat ip to {overlay}"#));
         rules.push(format!(r#"oifname "skp*" ip saddr 127.0.0.0/8 ip daddr {cidr} snat ip to {overlay}"#));
     }
+
     rules.push(format!(
         r#"ip saddr {cidrs} ip daddr != {cidrs} oifname != "skp*" oifname != "skx*" oifname != "lo" masquerade"#
     ));
+
     rules
 }

@@ -33,6 +33,7 @@ pub fn parse(items: &[Value]) -> Option<Table> {
         if text(body, "family") != Some("inet") || text(body, owner) != Some(NAME) {
             continue;
         }
+
         present = true;
         match kind.as_str() {
             "chain" => read_chain(&mut table, text(body, "name").unwrap_or_default()),
@@ -41,6 +42,7 @@ pub fn parse(items: &[Value]) -> Option<Table> {
             _ => {}
         }
     }
+
     present.then_some(table)
 }
 
@@ -70,6 +72,7 @@ fn read_elements(table: &mut Table, body: &Value) {
     else {
         return;
     };
+
     for element in elements {
         match read_element(set, element) {
             Some(element) => drop(table.elements.insert(element)),
@@ -85,6 +88,7 @@ fn read_element(set: &str, element: &Value) -> Option<Element> {
         _ => (element, None),
     };
     let parts = concat(key);
+
     Some(match set {
         "peers" => Element::Peer(address(parts.first()?)?),
         "node_addresses" => Element::NodeAddress(address(parts.first()?)?),

@@ -11,22 +11,27 @@ pub fn render(transaction: &Transaction) -> String {
     if transaction.fresh {
         commands.extend(recreate());
     }
+
     let (plain, base): (Vec<_>, Vec<_>) =
         transaction.put_chains.iter().partition(|chain| chain.hook.is_none());
     if !base.is_empty() {
         commands.extend(layout::ADDED_SETS.iter().copied().map(declare_set));
     }
+
     // All chains exist before any rule is written, so that rules may jump to any of them.
     commands.extend(plain.iter().chain(&base).map(|chain| declare(chain)));
     commands.extend(plain.iter().chain(&base).flat_map(|chain| fill(chain)));
     commands.extend(elements("delete", &transaction.remove, false));
     commands.extend(elements("add", &transaction.add, true));
+
     for name in &transaction.delete_chains {
         commands.push(format!("flush chain inet {NAME} {name}"));
     }
+
     for name in &transaction.delete_chains {
         commands.push(format!("delete chain inet {NAME} {name}"));
     }
+
     commands.join("; ")
 }
 
@@ -38,6 +43,7 @@ fn recreate() -> impl Iterator<Item = String> {
         format!("add table inet {NAME}"),
         format!("add chain inet {NAME} {VERSION}"),
     ];
+
     begin.into_iter().chain(layout::SETS.iter().copied().map(declare_set))
 }
 
@@ -71,6 +77,7 @@ fn elements(verb: &str, elements: &[Element], with_values: bool) -> Vec<String> 
         };
         by_set.entry(element.set()).or_default().push(text);
     }
+
     by_set
         .into_iter()
         .map(|(set, texts)| format!("{verb} element inet {NAME} {set} {{ {} }}", texts.join(", ")))
@@ -92,6 +99,7 @@ mod tests {
             add: vec![Element::Slot(frontend, 0, endpoint), Element::Slot(frontend, 1, endpoint)],
             ..Transaction::default()
         };
+
         assert_eq!(
             render(&transaction),
             "delete element inet skein vip_empty { 10.43.0.1 . tcp . 80 }; add element inet skein vip_slots { \

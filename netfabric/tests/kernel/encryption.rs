@@ -38,8 +38,10 @@ async fn apply(
         let peers = [(world.nodes[1 - index].name.as_str().into(), PublicKey(key(1 - index, 1)))].into();
         let private_key = PrivateKey(key(index, 0));
         let public_key = PublicKey(key(index, 1));
+
         Tunnel { slot: *slot, port: 7444 + *slot as u16, private_key, public_key, peers }
     };
+
     let numbers = world.nodes.iter().map(|node| (node.name.as_str().into(), node.number.into())).collect();
     let encryption = Encryption {
         tunnels: slots.iter().map(tunnel).collect(),
@@ -47,6 +49,7 @@ async fn apply(
         refuses_clear_text,
         numbers,
     };
+
     let desired = Arc::new(Desired { encryption, ..world.desired(index) });
     let fabric = world.nodes[index].fabric.as_mut().unwrap();
     assert_eq!(fabric.reconcile(desired.clone()).await.failures, []);
@@ -57,9 +60,11 @@ async fn apply(
 fn probe(world: &World, through: Option<Slot>) {
     let [from, to] = [&world.nodes[0], &world.nodes[1]];
     let [receiver, other_tag] = [7, 8].map(|tag| to.netns.run(move || Prober::open(tag).unwrap()));
+
     let deadline = Instant::now() + Duration::from_secs(30);
     while !receiver.received().contains(&from.overlay()) {
         assert!(Instant::now() < deadline, "no probe arrives through {through:?}");
+
         let origin = Origin {
             name: from.name.as_str().into(),
             overlay: from.overlay(),
@@ -68,10 +73,12 @@ fn probe(world: &World, through: Option<Slot>) {
             vni: 4200,
             vxlan_port: 4789,
         };
+
         let through = through.map_or(to.underlay(), |slot| slot.address(to.number.into())).into();
         let target = Target { name: to.name.as_str().into(), overlay: to.overlay(), through };
         from.netns.run(move || Prober::open(7)?.send(&origin, &[target])).unwrap();
     }
+
     assert!(other_tag.received().is_empty());
 }
 
@@ -88,12 +95,15 @@ async fn a_connection_survives_every_phase_and_pods_cannot_enter_the_tunnel() {
     let server = world.nodes[1].pods[0].address;
     let mut stream = client.netns.run(move || TcpStream::connect((server, 8080)).unwrap());
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+
     stream.read_exact(&mut [0; "n2-10 10.42.1.10\n".len()]).unwrap();
     world.nodes[1].netns.sh("nft 'add table netdev wire; add counter netdev wire clear
         add chain netdev wire in { type filter hook ingress device u0 priority 0; }
         add rule netdev wire in udp dport 4789 counter name clear'");
+
     // A VPN must not divert the tunnel addresses either.
     world.nodes[0].netns.sh(crate::vpn::EXIT_NODE);
+
     let phases: [((&[Slot], _, _), _); 9] = [
         ((&[First], None, false), Some(Some(First))),
         ((&[First], Some(First), false), None),
@@ -105,6 +115,7 @@ async fn a_connection_survives_every_phase_and_pods_cannot_enter_the_tunnel() {
         ((&[Second], None, false), None),
         ((&[], None, false), None),
     ];
+
     for (phase, probed) in phases {
         world.nodes[1].netns.sh("nft reset counter netdev wire clear");
         for index in 0..2 {
@@ -114,15 +125,18 @@ async fn a_connection_survives_every_phase_and_pods_cannot_enter_the_tunnel() {
                 .read_exact(&mut [0; 50_000])
                 .unwrap_or_else(|error| panic!("{phase:?} on {index}: {error}"));
         }
+
         let clear = world.nodes[1].netns.sh("nft list counter netdev wire clear");
         assert!(!phase.2 || clear.contains("packets 0"), "{phase:?}: {clear}");
         assert!(phase.1.is_some() || !clear.contains("packets 0"), "{phase:?}: {clear}");
+
         if let Some(slot) = phase.1 {
             let spoofed = || world.nodes[0].netns.sh("nft list counter inet skein spoofed");
             let before = spoofed();
             assert!(client.netns.udp(&format!("{}:4789", slot.address(2))).is_err());
             assert_ne!(spoofed(), before);
         }
+
         for through in probed {
             probe(&world, through);
         }

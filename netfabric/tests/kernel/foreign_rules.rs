@@ -16,6 +16,7 @@ fn reject_all_but_ssh(netns: &Netns, iptables: &str) {
         "INPUT -j REJECT --reject-with icmp-host-prohibited",
         "FORWARD -j REJECT --reject-with icmp-host-prohibited",
     ];
+
     netns.sh(&rules.map(|rule| format!("{iptables} -A {rule}")).join("; "));
 }
 
@@ -32,8 +33,10 @@ async fn rejects_of_iptables_nft_are_reported_with_a_command_that_fixes_them() {
     let mut world = World::running(2, 1).await;
     let netns = world.nodes[0].netns.clone();
     reject_all_but_ssh(&netns, "iptables-nft");
+
     let report = world.full_pass(0).await;
     let [Condition::NetworkBlocked(text)] = report.conditions.as_slice() else { panic!("{report:?}") };
+
     assert!(text.contains("ip filter INPUT and chain ip filter FORWARD drop"), "{text}");
     netns.sh(command(text));
     assert!(pods_connect(&world), "{text}");
@@ -47,6 +50,7 @@ async fn rejects_of_iptables_legacy_are_found_with_a_command_that_fixes_them() {
     let netns = &world.nodes[0].netns;
     let find = || netns.run(|| netfabric::legacy_firewall_in_the_way(&[(4789, "udp")]));
     assert_eq!(find(), None);
+
     reject_all_but_ssh(netns, "iptables-legacy");
     netns.sh(command(&find().unwrap()));
     assert!(pods_connect(&world));
@@ -61,6 +65,7 @@ async fn a_conditional_reject_is_only_suspected() {
     assert_eq!(world.full_pass(0).await.conditions, []);
     assert!(!pods_connect(&world));
     assert_eq!(netns.run(|| netfabric::suspected_firewall(Hook::Input)), None);
+
     netns.sh(command(&netns.run(|| netfabric::suspected_firewall(Hook::Forward)).unwrap()));
     assert!(pods_connect(&world));
 }
@@ -72,10 +77,12 @@ fn add_set_of_newer_nft(netns: &Netns) {
         bytes.resize(bytes.len().next_multiple_of(4), 0);
         bytes
     };
+
     let message = |kind: u16, flags: u16, payload: &[u8]| {
         let length = (16 + payload.len() as u32).to_ne_bytes();
         [&length[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], payload].concat()
     };
+
     let user_data = [&[0, 4][..], &2u32.to_ne_bytes(), &[3, 8, 0, 4], &4u32.to_ne_bytes(), &[1, 0]].concat();
     let set = [
         vec![libc::NFPROTO_IPV4 as u8, 0, 0, 0],
@@ -86,6 +93,7 @@ fn add_set_of_newer_nft(netns: &Netns) {
         attribute(10, &1u32.to_be_bytes()),
         attribute(13, &user_data),
     ];
+
     let subsystem = libc::NFNL_SUBSYS_NFTABLES as u8;
     let request = libc::NLM_F_REQUEST as u16;
     let new_set = u16::from(subsystem) << 8 | libc::NFT_MSG_NEWSET as u16;
@@ -94,6 +102,7 @@ fn add_set_of_newer_nft(netns: &Netns) {
         message(new_set, request | (libc::NLM_F_CREATE | libc::NLM_F_ACK) as u16, &set.concat()),
         message(libc::NFNL_MSG_BATCH_END as u16, request, &[0, 0, 0, subsystem]),
     ];
+
     netns.sh("nft 'add table ip other; add chain ip other input { type filter hook input priority 0; }'");
     netns.run(move || {
         let socket = Socket::new(NETLINK_NETFILTER).unwrap();

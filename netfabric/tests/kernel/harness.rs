@@ -28,6 +28,7 @@ impl Netns {
         });
         let found = Self { file: Arc::new(file.join().unwrap()) };
         found.sh("ip link set lo up");
+
         found
     }
 
@@ -90,6 +91,7 @@ impl Netns {
             let all = (Ipv4Addr::UNSPECIFIED, port);
             (TcpListener::bind(all).unwrap(), UdpSocket::bind(all).unwrap())
         });
+
         let said = name.to_owned();
         std::thread::spawn(move || {
             for stream in tcp.incoming().flatten() {
@@ -98,6 +100,7 @@ impl Netns {
                 std::thread::spawn(move || converse(&mut stream, &said));
             }
         });
+
         let said = name.to_owned();
         std::thread::spawn(move || {
             let mut buffer = [0; 2000];
@@ -112,6 +115,7 @@ impl Netns {
 fn converse(stream: &mut TcpStream, said: &str) {
     let from = stream.peer_addr().map(|from| from.ip().to_string()).unwrap_or_default();
     let _ = stream.write_all(format!("{said} {from}\n").as_bytes());
+
     let mut buffer = [0; 4096];
     while let Ok(length @ 1..) = stream.read(&mut buffer) {
         if stream.write_all(&buffer[..length]).is_err() {
@@ -176,6 +180,7 @@ impl Node {
             address: Ipv4Addr::new(10, 42, self.number, last),
             host_ports: Vec::new(),
         };
+
         self.pods.push(pod.clone());
         pod
     }
@@ -210,15 +215,18 @@ impl World {
     pub fn bare(count: u8) -> Self {
         let bridge = Netns::new();
         bridge.sh("ip link add br0 type bridge; ip link set br0 up");
+
         let outside = Netns::new();
         plug(&bridge, &outside, 254);
         outside.sh(&format!("ip addr add {OUTSIDE}/32 dev lo"));
+
         let nodes = (1..=count).map(|number| {
             let netns = Netns::new();
             plug(&bridge, &netns, number);
             netns.sh("ip route add default via 192.168.77.254");
             Node { name: format!("n{number}"), number, netns, pods: Vec::new(), fabric: None }
         });
+
         let nodes = nodes.collect();
         Self { bridge, outside, nodes, services: Vec::new(), dead: Vec::new() }
     }
@@ -232,6 +240,7 @@ impl World {
             }
             node.open().await;
         }
+
         world.settle().await;
         world
     }
@@ -244,6 +253,7 @@ impl World {
             assert_eq!(report.failures, [], "{}", self.nodes[index].name);
             reports.push(report);
         }
+
         reports
     }
 
@@ -303,6 +313,7 @@ impl World {
             local: Vec::new(),
             endpoints: endpoints.clone(),
         };
+
         let ports = vec![port(Protocol::Tcp), port(Protocol::Udp)];
         self.services.push(Service {
             id: "default/web".into(),

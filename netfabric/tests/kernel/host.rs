@@ -24,12 +24,14 @@ async fn another_programs_packet_mark_survives_on_host_and_service_traffic() {
     let mut world = World::running(1, 3).await;
     let endpoints: Vec<Ipv4Addr> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
     world.web(&endpoints);
+
     // A chain of an earlier release, which an upgrade must remove.
     world.nodes[0]
         .netns
         .sh("nft 'add chain inet skein settle { type filter hook prerouting priority -99; }; \
          add rule inet skein settle meta mark set meta mark & 0xf000ffff'");
     pass(&mut world, 0, |_| {}).await;
+
     let node = &world.nodes[0];
     // All bits are set before skein's chains, and a packet that has lost one is dropped after them.
     node.netns.sh("nft 'add table ip other'; for hook in prerouting output; do nft \"
@@ -37,10 +39,12 @@ async fn another_programs_packet_mark_survives_on_host_and_service_traffic() {
         add rule ip other set_$hook meta mark set 0xffffffff;
         add chain ip other check_$hook { type filter hook $hook priority 50; };
         add rule ip other check_$hook meta mark != 0xffffffff drop\"; done");
+
     node.netns.serve("host", 7000);
     world.outside.serve("outside", 7000);
     assert!(world.outside.tcp("192.168.77.1:7000").unwrap().starts_with("host "));
     assert!(node.netns.udp("192.168.77.254:7000").unwrap().starts_with("outside "));
+
     let vip = format!("{VIP}:80");
     for (client, to) in
         [(&node.netns, &*vip), (&node.pods[0].netns, &vip), (&world.outside, "192.168.77.1:30080")]
@@ -57,11 +61,14 @@ async fn published_ports_follow_the_hosts_addresses_in_the_ranges() {
     let mut world = World::running(1, 1).await;
     let port = HostPort { protocol: Protocol::Tcp, port: 8081, target: 8080, address: None };
     world.nodes[0].pods[0].host_ports = vec![port];
+
     let ranges = |desired: &mut Desired| desired.node_port_ranges = vec!["192.168.77.64/26".parse().unwrap()];
     pass(&mut world, 0, ranges).await;
     world.nodes[0].netns.sh("ip addr add 192.168.77.70/24 dev u0; ip addr add 192.168.77.200/24 dev u0");
+
     let disturbed = world.nodes[0].fabric.as_ref().unwrap().disturbed();
     tokio::time::timeout(stretch(Duration::from_secs(10)), disturbed).await.unwrap();
+
     let report = pass(&mut world, 0, ranges).await;
     assert_eq!(
         Vec::from_iter(report.node_port_addresses),
@@ -78,14 +85,18 @@ async fn pods_reach_each_other_with_checksum_offload_off_and_on_another_port() {
     let set = |offload| {
         move |desired: &mut Desired| (desired.vxlan_port, desired.checksum_offload) = (8472, offload)
     };
+
     for index in 0..2 {
         pass(&mut world, index, set(ChecksumOffload::Off)).await;
     }
+
     assert!(world.nodes[0].netns.sh("ip -d link show skx0").contains("dstport 8472"));
     let to = format!("{}:8080", world.nodes[1].pods[0].address);
     assert!(world.nodes[0].pods[0].netns.tcp(&to).unwrap().starts_with("n2-10 "));
+
     // Each pass reads the setting back from the kernel.
     use ChecksumOffload::{Auto, Off, On};
+
     for (offload, changes) in [(Off, 0), (Auto, 0), (On, 1), (On, 0), (Auto, 0), (Off, 1)] {
         assert_eq!(pass(&mut world, 0, set(offload)).await.changes, changes, "{offload:?}");
     }
@@ -101,6 +112,7 @@ async fn only_other_programs_addresses_routes_and_ports_count_as_overlaps() {
     };
     let is_taken = |port| netns.run(move || is_vxlan_port_taken(port).unwrap());
     assert_eq!((found(), is_taken(4789), is_taken(7000)), (vec![], false, false));
+
     netns.sh("ip addr add 10.42.200.5/24 dev u0; ip route add 10.0.0.0/8 via 192.168.77.254 table 52
         ip link add flannel.1 up type vxlan id 1 dstport 4789");
     netns.serve("other", 7000);

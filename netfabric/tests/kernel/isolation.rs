@@ -9,6 +9,7 @@ async fn vxlan_from_a_stranger_is_dropped() {
     let world = World::running(2, 1).await;
     let stranger = Netns::new();
     plug(&world.bridge, &stranger, 66);
+
     let victim = &world.nodes[0];
     let mac = victim.netns.sh("cat /sys/class/net/skx0/address 2>/dev/null || ip -o link show skx0 | grep -o 'ether [^ ]*' | cut -c7-");
     let join = |vni: u32| {
@@ -21,10 +22,12 @@ async fn vxlan_from_a_stranger_is_dropped() {
             mac = mac.trim()
         )
     };
+
     stranger.sh(&join(4200));
     stranger.try_sh(&format!("ping -c2 -i0.2 -W1 {}", victim.pods[0].address));
     let counter = victim.netns.sh("nft list counter inet skein strangers");
     assert!(counter.contains("packets 2"), "{counter}");
+
     let received = victim.netns.sh("ip -s -o link show skx0 | grep -o 'RX:[^T]*'");
     assert!(received.split_whitespace().any(|word| word == "0"), "{received}");
 }
@@ -33,22 +36,28 @@ async fn vxlan_from_a_stranger_is_dropped() {
 async fn a_pod_cannot_pretend() {
     let mut world = World::running(2, 2).await;
     world.outside.serve("outside", 9000);
+
     let [liar, other] = [world.nodes[0].pods[0].clone(), world.nodes[0].pods[1].clone()];
     let far = world.nodes[1].pods[0].address;
+
     for source in [other.address.to_string(), "10.42.2.99".to_owned()] {
         liar.netns.sh(&format!("ip addr add {source}/32 dev eth0"));
         for to in [far, other.address, world.nodes[0].underlay()] {
             if source == to.to_string() {
                 continue;
             }
+
             let ping = format!("ping -c1 -W1 -I {source} {to}");
             assert!(!liar.netns.try_sh(&ping).status.success(), "{ping}");
         }
+
         liar.netns.sh(&format!("ip addr del {source}/32 dev eth0"));
     }
+
     let spoofed = world.nodes[0].netns.sh("nft list counter inet skein spoofed");
     assert!(!spoofed.contains("packets 0"), "{spoofed}");
     assert!(liar.netns.pings(far, 56), "with its own address it is heard");
+
     // After masquerading, the pod's VXLAN packets would appear to come from a node.
     let peer = world.nodes[1].underlay();
     liar.netns
@@ -72,6 +81,7 @@ async fn networks_do_not_reach_each_other() {
         overlay: block.address(),
         options: Default::default(),
     });
+
     let others = [Netns::new(), Netns::new()];
     for (netns, last) in others.iter().zip(10u8..) {
         desired.pods.push(LocalPod {
@@ -82,15 +92,19 @@ async fn networks_do_not_reach_each_other() {
             interface: Default::default(),
         });
     }
+
     let fabric = world.nodes[0].fabric.as_mut().unwrap();
     assert_eq!(fabric.reconcile(desired.clone().into()).await.failures, []);
     assert!(others[0].pings([10, 50, 1, 11].into(), 56), "inside of the network");
+
     let pod = &world.nodes[0].pods[0];
     assert!(!others[0].pings(pod.address, 56));
     assert!(!pod.netns.pings([10, 50, 1, 10].into(), 56));
     assert!(!pod.netns.pings(block.address(), 56), "nor the node's address in the other network");
+
     let crossed = world.nodes[0].netns.sh("nft list counter inet skein crossed");
     assert!(crossed.contains("packets 3"), "{crossed}");
+
     let fabric = world.nodes[0].fabric.as_mut().unwrap();
     assert_eq!(fabric.reconcile_full(desired.into()).await.changes, 0);
 }
@@ -103,9 +117,11 @@ async fn a_neighbour_reaches_only_published_ports_unless_it_is_allowed() {
     world.settle().await;
     world.outside.serve("outside", 9000);
     assert!(world.nodes[1].pods[0].netns.tcp("192.168.77.254:9000").is_ok());
+
     for index in 0..2 {
         let node = world.nodes[index].underlay();
         world.outside.sh(&format!("ip route replace 10.42.0.0/15 via {node}"));
+
         for (allowed, is_open) in
             [("", false), ("192.168.77.0/24", true), ("192.0.2.0/24", false), ("0.0.0.0/0", true)]
         {
@@ -113,9 +129,11 @@ async fn a_neighbour_reaches_only_published_ports_unless_it_is_allowed() {
             desired.allowed_sources.extend(allowed.parse::<Ipv4Net>());
             let fabric = world.nodes[index].fabric.as_mut().unwrap();
             assert_eq!(fabric.reconcile(desired.into()).await.failures, []);
+
             for to in [format!("{pod}:8080"), format!("{}:80", crate::harness::VIP)] {
                 assert_eq!(world.outside.udp(&to).is_ok(), is_open, "{to} via {node} with {allowed:?}");
             }
+
             assert!(world.outside.tcp(&format!("{node}:30080")).is_ok());
         }
     }

@@ -23,10 +23,13 @@ fn records(count: u8) -> Records {
         endpoints: Vec::new(),
         ports: vec![NamedPort { name: Some("http".to_owned()), protocol: Protocol::Tcp, port: 80 }],
     };
+
     let mut services = vec![service("web".to_owned(), VIP)];
     services.extend((0..count).map(|n| service(format!("s{n}"), Ipv4Addr::new(10, 43, 2, n))));
+
     let addresses = ServiceAddresses::Alias("web.default.svc.cluster.local".to_owned());
     services.push(NamedService { addresses, ..service("other".to_owned(), VIP) });
+
     let pod =
         NamedPod { namespace: "default".to_owned(), address: [10, 42, 1, 10].into(), names: Vec::new() };
     let endpoint =
@@ -34,6 +37,7 @@ fn records(count: u8) -> Records {
     let addresses = ServiceAddresses::Endpoints;
     let endpoints = (1..=50).map(endpoint).collect();
     services.push(NamedService { addresses, endpoints, ..service("many".to_owned(), VIP) });
+
     Records::build("default", &services, &[pod])
 }
 
@@ -65,6 +69,7 @@ fn at(world: &World, index: usize) -> Vec<SocketAddr> {
 async fn pods_find_services_and_pods_by_name() {
     let world = World::running(1, 1).await;
     let (_server, _sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
+
     let pod = &world.nodes[0].pods[0].netns;
     let short = async |what: &str| dig(pod, &format!("@{LOCAL} +short {what}")).await.trim().to_owned();
     assert_eq!(short("web.default.svc.cluster.local").await, "10.43.1.1");
@@ -74,6 +79,7 @@ async fn pods_find_services_and_pods_by_name() {
         "web.default.svc.cluster.local.\n10.43.1.1",
         "a name for another one"
     );
+
     assert_eq!(short("TXT dns-version.cluster.local").await, "\"1.1.0\"");
     assert_eq!(short("10-42-1-10.default.pod.cluster.local").await, "10.42.1.10");
     assert_eq!(short("-x 10.43.1.1").await, "web.default.svc.cluster.local.");
@@ -90,11 +96,14 @@ async fn missing_names_and_missing_types_are_distinguished() {
     let pod = &world.nodes[0].pods[0].netns;
     let nothing = dig(pod, &format!("@{LOCAL} nope.default.svc.cluster.local")).await;
     assert!(nothing.contains("status: NXDOMAIN") && nothing.contains("SOA"), "{nothing}");
+
     let no_v6 = dig(pod, &format!("@{LOCAL} AAAA web.default.svc.cluster.local")).await;
     assert!(no_v6.contains("status: NOERROR") && no_v6.contains("ANSWER: 0"), "{no_v6}");
     assert!(no_v6.contains("SOA"), "clients may remember it: {no_v6}");
+
     let above = dig(pod, &format!("@{LOCAL} default.svc.cluster.local")).await;
     assert!(above.contains("status: NOERROR") && above.contains("ANSWER: 0"), "{above}");
+
     let started = Instant::now();
     let outside = dig(pod, &format!("@{LOCAL} example.com")).await;
     assert!(outside.contains("status: SERVFAIL"), "{outside}");
@@ -108,6 +117,7 @@ async fn record_changes_take_effect_immediately() {
     let pod = &world.nodes[0].pods[0].netns;
     let question = format!("@{LOCAL} +short s7.default.svc.cluster.local");
     assert_eq!(dig(pod, &question).await, "");
+
     sender.send(records(8)).unwrap();
     assert_eq!(dig(pod, &question).await.trim(), "10.43.2.7");
 }
@@ -122,9 +132,11 @@ async fn other_names_are_forwarded_and_cached() {
     let dead: SocketAddr = "192.168.77.254:5353".parse().unwrap();
     let sockets = world.nodes[0].netns.run(|| Sockets::bind(&["10.42.1.0:53".parse().unwrap()]).unwrap());
     let (_sender, receiver) = watch::channel(Records::default());
+
     // The forwarder creates its sockets in the runtime's namespace, so query from there.
     let node = world.nodes[0].netns.clone();
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
+
     let (ready, is_ready) = std::sync::mpsc::channel::<()>();
     let thread = node.spawn(move || {
         let runtime =
@@ -133,14 +145,18 @@ async fn other_names_are_forwarded_and_cached() {
         let mut server = DnsServer::new(receiver, vec![dead, outside], [10, 43, 0, 10].into());
         server.listen_on(sockets).unwrap();
         ready.send(()).unwrap();
+
         let _ = stopped.recv();
     });
+
     is_ready.recv().unwrap();
     let pod = &world.nodes[0].pods[0].netns;
     let question = "@10.42.1.0 +short -x 10.43.1.1";
     assert_eq!(dig(pod, question).await.trim(), "web.default.svc.cluster.local.");
+
     drop(server);
     assert_eq!(dig(pod, question).await.trim(), "web.default.svc.cluster.local.", "from the cache");
+
     drop(stop);
     thread.join().unwrap();
 }
@@ -152,16 +168,21 @@ async fn other_nodes_answer_while_the_local_server_is_down() {
         (0..3).map(|index| serve(&world.nodes[index].netns, at(&world, index), Vec::new())).collect();
     let pod = &world.nodes[0].pods[0].netns;
     let ask = |server: &str| format!("@{server} +short web.default.svc.cluster.local");
+
     for _ in 0..6 {
         assert_eq!(dig(pod, &ask(FALLBACK)).await.trim(), "10.43.1.1");
     }
+
     let tracked = world.nodes[0].netns.sh("conntrack -L -p udp 2>/dev/null");
     assert!(!tracked.contains("dst=10.43.0.10"), "the local address costs no tracked connection: {tracked}");
+
     drop(servers.remove(0));
     tokio::task::yield_now().await;
+
     for how in ["+notcp", "+tcp"] {
         assert_eq!(dig(pod, &format!("{how} {}", ask(LOCAL))).await.trim(), "10.43.1.1");
     }
+
     assert_eq!(dig(pod, &ask(FALLBACK)).await.trim(), "10.43.1.1");
 }
 
@@ -176,6 +197,7 @@ async fn without_a_server_a_query_is_dropped_so_that_the_client_retries() {
 async fn responses_fit_the_clients_size_limit_and_are_complete_over_tcp() {
     let world = World::running(1, 1).await;
     let (_server, _sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
+
     for (how, expected) in [
         ("+ignore +noedns many.default.svc", " tc "),
         ("+ignore +bufsize=600 many.default.svc", " tc "),
@@ -193,8 +215,10 @@ async fn another_node_answers_for_a_frozen_server() {
     let world = World::running(2, 1).await;
     let node = &world.nodes[0];
     let (_other, _records) = serve(&world.nodes[1].netns, at(&world, 1), Vec::new());
+
     // The server runs only while this runtime is driven.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+
     let netns = node.netns.clone();
     let addresses = at(&world, 0);
     let (runtime, _frozen) = node.netns.run(move || {
@@ -205,23 +229,28 @@ async fn another_node_answers_for_a_frozen_server() {
             }
             server
         });
+
         while netns.sh("nft list set inet skein dns_alive").contains(LOCAL) {
             std::thread::sleep(Duration::from_millis(100));
         }
+
         (runtime, server)
     });
+
     for client in [&node.pods[0].netns, &node.netns] {
         for how in ["+notcp", "+tcp"] {
             let answer = dig(client, &format!("{how} @{LOCAL} +short web.default.svc.cluster.local")).await;
             assert_eq!(answer.trim(), "10.43.1.1");
         }
     }
+
     runtime.shutdown_background();
 }
 
 #[tokio::test]
 async fn one_pod_cannot_take_all_tcp_connections() {
     use tokio::io::AsyncReadExt;
+
     let world = World::running(1, 2).await;
     let (_server, _sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
     let [greedy, other] = [0, 1].map(|index| &world.nodes[0].pods[index].netns);
@@ -229,8 +258,10 @@ async fn one_pod_cannot_take_all_tcp_connections() {
         greedy.run(|| (0..257).map(|_| std::net::TcpStream::connect((LOCAL, 53)).unwrap()).collect());
     let surplus = streams.pop().unwrap();
     surplus.set_nonblocking(true).unwrap();
+
     let mut surplus = tokio::net::TcpStream::from_std(surplus).unwrap();
     assert!(tokio::time::timeout(Duration::from_secs(5), surplus.read_u8()).await.unwrap().is_err());
+
     let question = format!("@{LOCAL} +short web.default.svc.cluster.local");
     assert_eq!(dig(other, &format!("+tcp {question}")).await.trim(), "10.43.1.1");
     assert_eq!(dig(greedy, &question).await.trim(), "10.43.1.1");

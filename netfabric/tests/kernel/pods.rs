@@ -25,6 +25,7 @@ async fn attaching_a_pod_changes_no_more_among_thirty_than_beside_one() {
         assert!(report.failures.is_empty());
         changes.push(report.changes);
     }
+
     assert_eq!(changes[0], changes[1]);
 }
 

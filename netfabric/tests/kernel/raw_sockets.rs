@@ -31,6 +31,7 @@ fn ip(from: Ipv4Addr, to: Ipv4Addr, fragment: u16, options: &[u8], payload: &[u8
         [words.map(u16::to_be_bytes).as_flattened(), &from.octets(), &to.octets(), options].concat();
     let sum: u32 = header.chunks(2).map(|word| u32::from(word[0]) << 8 | u32::from(word[1])).sum();
     header[10..12].copy_from_slice(&(!((sum % 0xffff) as u16)).to_be_bytes());
+
     [&header, payload].concat()
 }
 
@@ -60,6 +61,7 @@ fn send_in_all_ways(pod: &Pod, from: Ipv4Addr, to: Ipv4Addr) {
         let socket = Socket::new(Domain::IPV4, Type::RAW, Some(libc::IPPROTO_RAW.into())).unwrap();
         socket.send_to(&packet, &SocketAddr::from((to, 0)).into()).unwrap();
     });
+
     let own = Mac::of_pod(pod.address);
     for (way, to_mac, from_mac, kind) in [
         ("frame", Mac::GATEWAY, own, IPV4),
@@ -88,6 +90,7 @@ fn received(socket: &UdpSocket, witness: &Netns, address: Ipv4Addr) -> Vec<Strin
         let length = socket.recv(&mut buffer).unwrap();
         String::from_utf8_lossy(&buffer[..length]).into_owned()
     };
+
     std::iter::repeat_with(next).take_while(|text| text != "end").collect()
 }
 
@@ -109,6 +112,7 @@ async fn a_forged_source_is_dropped_however_it_is_sent() {
             ["raw IP", "frame", "VLAN 0"].iter().all(|way| honest.contains(&way.to_string())),
             "{honest:?}"
         );
+
         for from in [neighbour.address, node.overlay(), world.nodes[1].underlay(), [10, 43, 0, 10].into()] {
             send_in_all_ways(sender, from, to);
             assert_eq!(received(&socket, &sender.netns, to), NOTHING, "from {from} to {to}");
@@ -136,6 +140,7 @@ async fn networks_and_policies_hold_for_crafted_packets() {
     let overlay = world.nodes[0].overlay();
     let apart = Netns::new();
     let apart_address = Ipv4Addr::new(10, 50, 1, 10);
+
     let mut desired = world.desired(0);
     desired.networks.push(Network {
         id: NetworkId(1),
@@ -146,6 +151,7 @@ async fn networks_and_policies_hold_for_crafted_packets() {
         overlay: [10, 50, 1, 0].into(),
         options: Default::default(),
     });
+
     let uid = "apart".into();
     let netns = apart.path();
     desired.pods.push(LocalPod {
@@ -155,12 +161,15 @@ async fn networks_and_policies_hold_for_crafted_packets() {
         host_ports: Vec::new(),
         interface: Default::default(),
     });
+
     let allowed = vec![Allowed { peers: vec![friend.address..=friend.address], proxies: true, ports: None }];
     desired.filters.push(Filter { pod: protected.address, direction: Direction::Ingress, allowed });
     let fabric = world.nodes[0].fabric.as_mut().unwrap();
     assert_eq!(fabric.reconcile(desired.into()).await.failures, []);
+
     let node = &world.nodes[0].netns;
     assert!(far.netns.pings(friend.address, 56));
+
     for (netns, to, witness) in
         [(&protected.netns, protected.address, &friend.netns), (&apart, apart_address, node)]
     {
@@ -168,6 +177,7 @@ async fn networks_and_policies_hold_for_crafted_packets() {
         for netns in [node, netns] {
             netns.sh("echo 1 > /proc/sys/net/ipv4/conf/all/accept_source_route");
         }
+
         let socket = bind(netns, PORT);
         for pod in [&sender, &far] {
             send_in_all_ways(pod, pod.address, to);
@@ -175,6 +185,7 @@ async fn networks_and_policies_hold_for_crafted_packets() {
             let route = [&[131, 7, 4][..], &to.octets(), &[0]].concat();
             send(pod, &ip(pod.address, overlay, 0, &route, &udp(PORT, PORT, b"source route")));
         }
+
         assert_eq!(received(&socket, witness, to), NOTHING, "to {to}");
     }
 }
@@ -182,12 +193,15 @@ async fn networks_and_policies_hold_for_crafted_packets() {
 #[tokio::test]
 async fn ipv6_from_a_pod_is_dropped_even_if_the_host_enables_it() {
     const EXPERIMENTAL: u8 = 253;
+
     let world = World::running(1, 1).await;
     let node = &world.nodes[0].netns;
     let pod = &world.nodes[0].pods[0];
     node.sh("echo 0 > /proc/sys/net/ipv6/conf/all/disable_ipv6");
+
     let open = || Socket::new(Domain::IPV6, Type::RAW.nonblocking(), Some(i32::from(EXPERIMENTAL).into()));
     let socket = UdpSocket::from(node.run(open).unwrap());
+
     let [from, to] = ["fe80::2", "ff02::1"].map(|text| text.parse::<std::net::Ipv6Addr>().unwrap().octets());
     let packet = [&[0x60, 0, 0, 0, 0, 1, EXPERIMENTAL, 255][..], &from, &to, b"x"].concat();
     let send =
@@ -195,6 +209,7 @@ async fn ipv6_from_a_pod_is_dropped_even_if_the_host_enables_it() {
     send();
     node.sh("nft flush chain inet skein guard");
     assert!(socket.recv(&mut [0; 8]).is_err());
+
     send();
     socket.set_nonblocking(false).unwrap();
     socket.set_read_timeout(Some(stretch(Duration::from_secs(10)))).unwrap();
@@ -209,25 +224,30 @@ async fn forged_arp_changes_nothing_on_the_node() {
     let sender = &node.pods[0];
     let neighbour = &node.pods[1];
     node.netns.run(move || arp::yield_when_announced(&[held].into())).unwrap();
+
     let mac = Mac([2, 0, 0, 0, 0, 66]);
     let forge = |operation: u8, from: Ipv4Addr, to: Ipv4Addr| {
         let arp = [&[0, 1, 8, 0, 6, 4, 0, operation][..], &mac.0, &from.octets(), &[0; 6], &to.octets()];
         send_frame(sender, BROADCAST, mac, &[8, 6], &arp.concat());
     };
     let before = node.netns.sh("ip -4 neighbour");
+
     for from in [sender.address, neighbour.address, [192, 168, 77, 254].into(), held] {
         for operation in [1, 2] {
             forge(operation, from, from);
             forge(operation, from, node.underlay());
         }
     }
+
     assert_eq!(node.netns.sh("ip -4 neighbour"), before);
     let yielded = node.netns.sh("nft list set arp skein yielded");
     assert!(!yielded.contains(&held.to_string()), "the node still answers for its address: {yielded}");
+
     let probe = node.netns.spawn(move || arp::claimed(&[held].into()).unwrap());
     while !probe.is_finished() {
         forge(2, held, held);
     }
+
     assert_eq!(probe.join().unwrap(), BTreeSet::new(), "no address conflict");
 }
 
@@ -240,6 +260,7 @@ async fn vxlan_from_a_pod_reaches_no_overlay() {
     let second = Ipv4Addr::new(192, 168, 77, 102);
     peer.netns.sh(&format!("ip addr add {second}/24 dev u0"));
     assert!(sender.netns.pings(second, 56) && sender.netns.pings(peer.underlay(), 56));
+
     for (node, other, more) in [(own, peer, Ipv4Addr::BROADCAST), (peer, own, second)] {
         let target = &node.pods[1];
         let mac = Mac::of_overlay(&node.name, 0);
@@ -249,12 +270,14 @@ async fn vxlan_from_a_pod_reaches_no_overlay() {
             [&[8, 0, 0, 0][..], &(4200_u32 << 8).to_be_bytes(), &mac.0, &[2; 6], IPV4, &inner].concat()
         };
         bind(&other.netns, 0).send_to(&vxlan("from a node"), (node.underlay(), VXLAN_PORT)).unwrap();
+
         for to in [node.underlay(), node.overlay(), more] {
             for from in [sender.address, other.underlay()] {
                 let packet = udp(PORT, VXLAN_PORT, &vxlan(&format!("from {from} to {to}")));
                 send(sender, &ip(from, to, 0, &[], &packet));
             }
         }
+
         assert_eq!(received(&socket, &sender.netns, target.address), ["from a node"]);
     }
 }
@@ -266,6 +289,7 @@ async fn a_pod_cannot_divert_a_peers_vxlan_to_itself() {
     let peer = &world.nodes[1];
     let pod = &world.nodes[0].pods[0];
     assert!(pod.netns.pings(peer.underlay(), 56));
+
     let socket = bind(&pod.netns, VXLAN_PORT);
     socket.send_to(b"opens a flow", (peer.underlay(), PORT)).unwrap();
     bind(&peer.netns, PORT).send_to(b"overlay traffic", (own.underlay(), VXLAN_PORT)).unwrap();

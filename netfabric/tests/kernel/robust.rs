@@ -15,6 +15,7 @@ async fn a_second_pass_changes_nothing() {
     let addresses: Vec<_> = world.nodes[1].pods.iter().map(|pod| pod.address).collect();
     world.web(&addresses);
     world.settle().await;
+
     for index in 0..2 {
         assert_eq!(world.pass(index).await.changes, 0);
         let report = world.full_pass(index).await;
@@ -28,23 +29,28 @@ async fn a_restart_adopts_existing_state_and_keeps_connections() {
     let far = world.nodes[1].pods[0].address;
     world.web(&[far]);
     world.settle().await;
+
     let mut stream = world.nodes[0].pods[0].netns.run(|| TcpStream::connect((VIP, 80)).unwrap());
     stream.set_read_timeout(Some(stretch(Duration::from_secs(2)))).unwrap();
     let mut greeting = [0; 64];
     assert!(stream.read(&mut greeting).unwrap() > 0);
+
     let mut echoes = |stream: &mut TcpStream| {
         stream.write_all(b"still there?").unwrap();
         stream.read(&mut greeting).unwrap()
     };
+
     for node in &mut world.nodes {
         node.fabric = None;
     }
+
     assert_eq!(echoes(&mut stream), 12, "with no fabric at all");
     for index in 0..2 {
         world.nodes[index].open().await;
         let report = world.pass(index).await;
         assert_eq!((report.changes, report.failures), (0, vec![]), "everything is as it should be");
     }
+
     assert_eq!(echoes(&mut stream), 12);
 }
 
@@ -54,6 +60,7 @@ async fn external_damage_is_repaired() {
     let all: Vec<_> = world.nodes.iter().flat_map(|node| node.pods.iter().map(|pod| pod.address)).collect();
     world.web(&all);
     world.settle().await;
+
     let breakages = [
         "nft flush ruleset",
         "nft delete table inet skein",
@@ -72,12 +79,14 @@ async fn external_damage_is_repaired() {
         "ip addr del 10.42.1.0/32 dev skx0",
         "for link in $(ip -o link | grep -o 'skp[0-9a-f]*'); do ip link del $link; done",
     ];
+
     for breakage in breakages {
         // Once while the fabric is running, and once while it is stopped.
         for dropped in [false, true] {
             if dropped {
                 world.nodes[0].fabric = None;
             }
+
             world.nodes[0].netns.sh(breakage);
             if dropped {
                 world.nodes[0].open().await;
@@ -86,6 +95,7 @@ async fn external_damage_is_repaired() {
             } else {
                 mended(&mut world, breakage).await;
             }
+
             let pod = &world.nodes[0].pods[0];
             let far = world.nodes[1].pods[0].address;
             assert!(pod.netns.tcp(&format!("{far}:8080")).is_ok(), "{breakage}: no way to the other node");
@@ -125,6 +135,7 @@ async fn own_changes_and_changes_to_foreign_objects_do_not_trigger_a_pass() {
     quiet(&world, "its start").await;
     world.nodes[0].netns.sh("ip link del skx0");
     mended(&mut world, "the overlay's device").await;
+
     quiet(&world, "what it mended").await;
     world.web(&all[1..]);
     world.nodes[0].serving_pod();
@@ -142,6 +153,7 @@ async fn a_burst_of_changes_causes_few_passes_and_is_fully_repaired() {
         let script = "for i in $(seq 40); do nft flush table inet skein; nft add table ip theirs; nft delete table ip theirs; sleep 0.01; done";
         assert!(std::process::Command::new("sh").args(["-ec", script]).status().unwrap().success());
     });
+
     let mut passes = 0;
     while !storm.is_finished() {
         let fabric = world.nodes[0].fabric.as_ref().unwrap();
@@ -150,8 +162,10 @@ async fn a_burst_of_changes_causes_few_passes_and_is_fully_repaired() {
             passes += 1;
         }
     }
+
     storm.join().unwrap();
     assert!((1..40).contains(&passes), "{passes} passes for 40 changes");
+
     netns.sh("nft flush table inet skein");
     mended(&mut world, "the storm's end").await;
 }
@@ -164,18 +178,22 @@ async fn foreign_objects_are_not_touched() {
                    ip neigh add 192.168.77.9 lladdr 02:00:00:00:00:09 dev u0 nud permanent; \
                    nft add table ip theirs; nft add chain ip theirs c '{ type nat hook postrouting priority 100; }'; \
                    nft add rule ip theirs c ip daddr 10.97.0.0/16 counter; ip addr add 10.96.0.1/32 dev lo";
+
     let look = "ip -o link | grep -v 'sk[px][0-9]' | sed 's/^[0-9]*: //; s/ link-netnsid.*//'; ip route | grep -v 'proto 83'; \
                 ip neigh show nud permanent | grep -v sk; nft list table ip theirs; ip -o addr show dev lo | grep -v skein | sed 's/^[0-9]*: //'; \
                 ip -o link show skx7 | sed 's/^[0-9]*: //'; ip -o link show skpfeedbeef | sed 's/^[0-9]*: //'";
     world.nodes[0].netns.sh(foreign);
+
     let before = world.nodes[0].netns.sh(look);
     for node in &mut world.nodes {
         node.serving_pod();
         node.open().await;
     }
+
     world.settle().await;
     assert!(world.nodes[0].pods[0].netns.pings(world.nodes[1].pods[0].address, 56));
     assert_eq!(world.nodes[0].netns.sh(look), before);
+
     world.nodes[0].pods.clear();
     world.settle().await;
     world.nodes[0].fabric = None;
@@ -189,14 +207,17 @@ async fn reset_leaves_nothing() {
     let look = "ip -o link | sed 's/^[0-9]*: //; s/@if[0-9]*//; s/ link-netnsid.*//' | sort; ip -4 -o addr | sed 's/^[0-9]*: //' | sort; \
                 ip route | sort; ip neigh show nud permanent; bridge fdb show | grep -v 33:33 | sort; nft list ruleset";
     let before = world.nodes[0].netns.sh(look);
+
     for node in &mut world.nodes {
         node.serving_pod();
         node.open().await;
     }
+
     let pod = world.nodes[0].pods[0].address;
     world.web(&[pod]);
     world.settle().await;
     assert_ne!(world.nodes[0].netns.sh(look), before);
+
     world.nodes[0].fabric = None;
     Fabric::reset(FabricConfig { netns: Some(world.nodes[0].netns.path()) }).await.unwrap();
     assert_eq!(world.nodes[0].netns.sh(look), before);
@@ -206,8 +227,10 @@ async fn reset_leaves_nothing() {
 async fn a_missing_namespace_fails_only_its_pod() {
     let mut world = World::running(1, 1).await;
     world.nodes[0].pod();
+
     let mut desired = world.desired(0);
     desired.pods[1].netns = "/proc/self/fd/99999".into();
+
     let fabric = world.nodes[0].fabric.as_mut().unwrap();
     let report = fabric.reconcile(desired.into()).await;
     assert_eq!(report.failures.len(), 1, "{report:?}");
@@ -224,6 +247,7 @@ async fn a_pod_restart_under_the_same_name_is_detected() {
     fresh.serve("again", 8080);
     world.nodes[0].pods[0].netns = fresh;
     assert_eq!(world.pass(0).await.failures, []);
+
     let node = &world.nodes[0];
     assert!(node.netns.tcp(&format!("{}:8080", node.pods[0].address)).unwrap().starts_with("again"));
 }
@@ -236,15 +260,19 @@ async fn a_foreign_firewall_is_reported_with_a_command_that_fixes_it() {
     netns.sh("nft add table ip filter; nft add chain ip filter FORWARD '{ type filter hook forward priority 0; policy drop; }'");
     let report = told(&mut world, "a chain that drops").await;
     assert!(!world.nodes[0].pods[0].netns.pings(far, 56), "the drop beats our accept");
+
     let [Condition::NetworkBlocked(text)] = report.conditions.as_slice() else { panic!("{report:?}") };
     assert!(text.contains("ip filter FORWARD"), "{text}");
+
     let line = text.split_once("with: ").unwrap().1;
     netns.sh(line);
     assert!(world.nodes[0].pods[0].netns.pings(far, 56), "{line}");
     assert_eq!(told(&mut world, "the line that helps").await.conditions, []);
+
     netns.sh("nft add chain ip filter INPUT '{ type filter hook input priority 0; policy drop; }'");
     let report = told(&mut world, "another chain").await;
     let [Condition::NetworkBlocked(text)] = report.conditions.as_slice() else { panic!("{report:?}") };
+
     netns.sh(text.split_once("with: ").unwrap().1);
     assert!(world.nodes[0].pods[0].netns.pings(far, 56), "{text}");
 }
@@ -255,6 +283,7 @@ async fn the_timeout_of_half_closed_connections_is_raised_and_never_lowered() {
     let mut world = World::running(1, 0).await;
     let netns = world.nodes[0].netns.clone();
     assert_eq!(netns.sh(&format!("cat {path}; echo 7200 > {path}")), "3600\n");
+
     world.full_pass(0).await;
     assert_eq!(netns.sh(&format!("cat {path}")), "7200\n");
 }
@@ -264,11 +293,13 @@ async fn a_firewall_reload_that_replaces_only_its_own_table_keeps_connections() 
     let mut world = World::running(2, 1).await;
     world.web(&[world.nodes[1].pods[0].address]);
     world.settle().await;
+
     let node = &world.nodes[0];
     let address = node.underlay();
     let mut stream = world.outside.run(move || TcpStream::connect((address, 30080)).unwrap());
     stream.set_read_timeout(Some(stretch(Duration::from_secs(2)))).unwrap();
     assert!(stream.read(&mut [0; 64]).unwrap() > 0);
+
     for _ in 0..2 {
         node.netns.sh("printf 'table inet filter\ndelete table inet filter\ntable inet filter {\nchain input { type filter hook input priority filter; }\n}\n' | nft -f -");
         stream.write_all(b"x").unwrap();

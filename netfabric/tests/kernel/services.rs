@@ -23,6 +23,7 @@ async fn a_service_is_reachable_from_pods_and_hosts() {
     let far = world.nodes[1].pods[0].address;
     world.web(&[far]);
     world.settle().await;
+
     let [a, b] = [&world.nodes[0], &world.nodes[1]];
     assert_eq!(a.pods[0].netns.tcp(&vip()).unwrap(), format!("n2-10 {}", a.pods[0].address));
     assert_eq!(a.pods[0].netns.udp(&vip()).unwrap(), format!("n2-10 {}", a.pods[0].address));
@@ -36,9 +37,11 @@ async fn a_service_is_reachable_from_the_endpoints_node_and_the_endpoint_itself(
     let own = world.nodes[0].pods[0].clone();
     world.web(&[own.address]);
     world.settle().await;
+
     let node = &world.nodes[0];
     let neighbour = &node.pods[1];
     assert_eq!(neighbour.netns.tcp(&vip()).unwrap(), format!("n1-10 {}", neighbour.address));
+
     // A pod that reaches itself sees the node as the source. Otherwise its reply would never leave the pod.
     assert_eq!(own.netns.tcp(&vip()).unwrap(), format!("n1-10 {}", node.overlay()));
     assert_eq!(own.netns.udp(&vip()).unwrap(), format!("n1-10 {}", node.overlay()));
@@ -50,11 +53,13 @@ async fn node_ports_are_reachable_on_every_node() {
     let only = world.nodes[1].pods[0].address;
     world.web(&[only]);
     world.settle().await;
+
     for node in &world.nodes {
         let at = format!("{}:30080", node.underlay());
         let seen: Ipv4Addr = if node.number == 2 { [192, 168, 77, 254].into() } else { node.overlay() };
         assert_eq!(world.outside.tcp(&at).unwrap(), format!("n2-10 {seen}"), "{at}");
         assert_eq!(world.outside.udp(&at).unwrap(), format!("n2-10 {seen}"), "{at}");
+
         for client in &world.nodes {
             assert!(client.netns.tcp(&at).is_ok(), "{} at {at}", client.name);
             assert!(client.pods[0].netns.tcp(&at).is_ok(), "{} at {at}", client.pods[0].uid);
@@ -71,19 +76,24 @@ async fn a_host_port_forwards_to_its_pod_on_its_node_until_the_pod_is_removed() 
         target: 8080,
         address: None,
     });
+
     world.nodes[0].pods[1].host_ports = ports.to_vec();
     world.settle().await;
+
     let [own, other] = [&world.nodes[0], &world.nodes[1]];
     let at = format!("{}:8081", own.underlay());
     assert_eq!(world.outside.tcp(&at).unwrap(), "n1-11 192.168.77.254", "the client's own address is seen");
     assert_eq!(world.outside.udp(&at).unwrap(), "n1-11 192.168.77.254");
+
     for client in [&own.netns, &other.netns, &own.pods[0].netns, &own.pods[1].netns, &other.pods[0].netns] {
         assert!(client.tcp(&at).unwrap().starts_with("n1-11 "));
         assert!(client.udp(&at).unwrap().starts_with("n1-11 "));
     }
+
     let elsewhere = world.outside.tcp(&format!("{}:8081", other.underlay())).unwrap_err();
     assert_eq!(elsewhere.kind(), ErrorKind::ConnectionRefused, "no other node has it");
     assert_eq!(world.full_pass(0).await.changes, 0, "a second pass has nothing to do");
+
     world.nodes[0].pods.pop();
     world.settle().await;
     let gone = world.outside.tcp(&at).unwrap_err();
@@ -95,6 +105,7 @@ async fn without_endpoints_connections_are_refused_at_once() {
     let mut world = World::running(1, 1).await;
     world.web(&[]);
     world.settle().await;
+
     let node = &world.nodes[0];
     let refused = |from: &Netns, to: String| {
         let started = Instant::now();
@@ -102,11 +113,13 @@ async fn without_endpoints_connections_are_refused_at_once() {
         assert_eq!(error.kind(), ErrorKind::ConnectionRefused, "{to}: {error}");
         assert!(started.elapsed() < stretch(Duration::from_millis(300)), "{to} took {:?}", started.elapsed());
     };
+
     refused(&node.pods[0].netns, vip());
     refused(&node.netns, vip());
     refused(&world.outside, format!("{}:30080", node.underlay()));
     refused(&node.pods[0].netns, "10.43.9.9:1234".to_owned());
     assert_eq!(node.pods[0].netns.udp(&vip()).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+
     let counters = node.netns.sh("nft list counters table inet skein");
     assert!(!counters.contains("counter untranslated {\n\t\tpackets 0"), "{counters}");
     assert!(!counters.contains("counter no_endpoints {\n\t\tpackets 0"), "{counters}");
@@ -123,6 +136,7 @@ impl Load {
     fn start(from: &[&Netns], to: &str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let made = Arc::new(AtomicUsize::new(0));
+
         let to: SocketAddr = to.parse().unwrap();
         let threads = from.iter().map(|netns| {
             let stop = stop.clone();
@@ -136,9 +150,11 @@ impl Load {
                     }
                     made.fetch_add(1, Ordering::Relaxed);
                 }
+
                 failures
             })
         });
+
         Self { threads: threads.collect(), stop, made }
     }
 
@@ -159,6 +175,7 @@ impl Load {
             self.threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
         let made = self.made.load(Ordering::Relaxed);
         assert_eq!(failures, Vec::<String>::new(), "of {made}");
+
         made
     }
 }
@@ -171,8 +188,10 @@ async fn scaling_up_and_down_loses_no_connection() {
     let all = [far[0], near[0], far[1], near[1], far[2]];
     world.web(&all[..1]);
     world.settle().await;
+
     let clients = [world.nodes[0].pods[4].netns.clone(), world.nodes[1].netns.clone()];
     let load = Load::start(&[&clients[0], &clients[1]], &vip());
+
     for _ in 0..8 {
         for count in [2, 3, 4, 5, 4, 3, 2, 1, 5, 1] {
             // From the front, so that slots in the middle have to move.
@@ -183,6 +202,7 @@ async fn scaling_up_and_down_loses_no_connection() {
             load.goes_on().await;
         }
     }
+
     let made = load.stop();
     println!("{made} new connections while endpoints changed 80 times");
     assert!(made > 300, "only {made} connections: nothing was tested");
@@ -195,8 +215,10 @@ async fn a_connection_whose_slot_was_deleted_after_its_draw_reaches_the_first_en
     world.web(&all);
     world.settle().await;
     world.nodes[0].fabric = None;
+
     let netns = &world.nodes[0].netns;
     netns.sh(&format!("nft delete element inet skein vip_slots {{ {VIP} . tcp . 80 . 0x10000 }}"));
+
     for _ in 0..40 {
         assert!(netns.tcp(&vip()).unwrap().starts_with(&world.nodes[0].pods[0].uid));
     }
@@ -208,6 +230,7 @@ async fn every_endpoint_gets_its_share() {
     let all: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
     world.web(&all);
     world.settle().await;
+
     let heard: Vec<String> = world.nodes[0].netns.run(|| {
         let to = (VIP, 80).into();
         (0..400).map(|_| tcp(to, stretch(Duration::from_secs(1))).unwrap()).collect()
@@ -224,6 +247,7 @@ async fn udp_clients_of_a_removed_endpoint_move_to_another() {
     let [near, far] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
     world.web(&[far]);
     world.settle().await;
+
     // A single socket, so the kernel always sees the same flow.
     let socket = world.nodes[0].netns.run(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
@@ -232,6 +256,7 @@ async fn udp_clients_of_a_removed_endpoint_move_to_another() {
         socket
     });
     assert!(udp(&socket).unwrap().starts_with("n2-10"));
+
     world.web(&[near]);
     world.settle().await;
     assert!(udp(&socket).unwrap().starts_with("n1-10"));
@@ -243,8 +268,10 @@ async fn a_syn_to_an_unresponsive_endpoint_is_retried_elsewhere() {
     let [near, far] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
     world.web(&[far]);
     world.settle().await;
+
     // Populate the ARP cache, as gossip between nodes would. Otherwise the SYN waits for ARP.
     assert!(world.nodes[0].netns.pings(world.nodes[1].underlay(), 56));
+
     world.bridge.sh("ip link set p2 down");
     let client = world.nodes[0].netns.spawn(|| {
         let started = Instant::now();
@@ -260,12 +287,15 @@ async fn a_syn_to_an_unresponsive_endpoint_is_retried_elsewhere() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
+
     tokio::time::timeout(stretch(Duration::from_secs(5)), under_way).await.expect("the SYN is under way");
     world.web(&[near]);
     let report = world.pass(0).await;
     assert_eq!(report.failures, []);
+
     let (said, took) = client.join().unwrap();
     assert!(said.unwrap().starts_with("n1-10"));
+
     println!("a SYN that was under way was answered elsewhere after {took:?}");
     assert!(took < Duration::from_millis(2500), "{took:?}");
 }
@@ -276,6 +306,7 @@ async fn established_connections_persist_until_the_node_is_dead() {
     let [near, far] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
     world.web(&[far]);
     world.settle().await;
+
     let stream = world.nodes[0].netns.run(|| std::net::TcpStream::connect((VIP, 80)).unwrap());
     let tracked = |world: &World| {
         let table = world.nodes[0].netns.sh("conntrack -L -p tcp 2>/dev/null");
@@ -284,10 +315,12 @@ async fn established_connections_persist_until_the_node_is_dead() {
     world.web(&[near]);
     world.settle().await;
     assert_eq!(tracked(&world), 1, "a graceful leave cuts nobody");
+
     world.dead = vec![2];
     assert_eq!(world.pass(0).await.failures, []);
     assert_eq!(tracked(&world), 0);
     assert_eq!(world.pass(0).await.changes, 0, "cut once only");
+
     drop(stream);
 }
 
@@ -296,11 +329,14 @@ async fn two_services_with_one_address_do_not_mix() {
     let mut world = World::running(1, 2).await;
     let [first, second] = [world.nodes[0].pods[0].address, world.nodes[0].pods[1].address];
     world.web(&[first]);
+
     let mut other = world.services[0].clone();
     other.id = "default/zz-other".into();
+
     for port in &mut other.ports {
         port.endpoints[0].address = second;
     }
+
     world.services.push(other);
     let report = world.pass(0).await;
     assert_eq!(report.failures.len(), 4, "two protocols, address and node port each: {report:?}");

@@ -23,6 +23,7 @@ impl Bed {
             avoid_as_voter: false,
             dead: false,
         };
+
         let peer =
             |n: u64| PeerStatus { id: NodeId(n), matched: 100, recent_active: true, in_snapshot: false };
         let ids = |range: std::ops::RangeInclusive<u64>| range.map(NodeId).collect::<Vec<_>>();
@@ -48,6 +49,7 @@ impl Bed {
             feeds: 0,
             diverged: None,
         };
+
         let members = (1..=machines).map(candidate).collect();
         Bed { slow: Vec::new(), members, status, autopilot: Autopilot::new(), now: 1_000, pinned: None }
     }
@@ -89,6 +91,7 @@ impl Bed {
             }
             self.now += 250;
         }
+
         Next::Nothing
     }
 
@@ -101,6 +104,7 @@ impl Bed {
                 Next::Change(changes) => self.take(&changes),
             }
         }
+
         panic!("never settles: {:?}", self.status);
     }
 
@@ -115,8 +119,10 @@ impl Bed {
         for change in changes {
             let id = change.node();
             self.status.voters.retain(|voter| *voter != id);
+
             let learned = self.status.learners.contains(&id);
             self.status.learners.retain(|learner| *learner != id);
+
             match change {
                 MemberChange::AddVoter(_) => {
                     assert!(learned, "{id} votes without having learned");
@@ -131,6 +137,7 @@ impl Bed {
                 MemberChange::Remove(_) => self.status.peers.retain(|peer| peer.id != id),
             }
         }
+
         self.status.voters.sort_unstable();
         assert!(self.status.voters.contains(&self.status.id), "a leader never takes itself out");
         assert!(!self.status.voters.is_empty());
@@ -160,6 +167,7 @@ fn one_three_or_five_vote_by_how_many_may() {
 fn newcomers_learn_first_and_become_voters_together() {
     let mut bed = Bed::of(3, 1);
     assert_eq!(bed.look(), Next::Change(vec![learn(2)]));
+
     let mut bed = Bed::of(3, 1).learn(&[2, 3]);
     bed.peer(3).matched = 0;
     assert_eq!(
@@ -167,6 +175,7 @@ fn newcomers_learn_first_and_become_voters_together() {
         Next::Nothing,
         "one that holds nothing is not ready, and two voters are no gain"
     );
+
     bed.peer(3).matched = 100;
     assert_eq!(bed.within(2_000), Next::Change(vec![add(2), add(3)]));
 }
@@ -175,6 +184,7 @@ fn newcomers_learn_first_and_become_voters_together() {
 fn who_lags_does_not_vote_however_fast_the_log_grows() {
     let mut bed = Bed::of(3, 1).learn(&[2, 3]);
     bed.status.commit = 100_000;
+
     for _ in 0..20 {
         bed.status.commit += 5_000;
         bed.peer(2).matched = bed.status.commit - 100;
@@ -182,6 +192,7 @@ fn who_lags_does_not_vote_however_fast_the_log_grows() {
         assert_eq!(bed.look(), Next::Nothing);
         bed.now += 250;
     }
+
     bed.peer(3).matched = bed.status.commit - 100;
     bed.status.commit += 5_000;
     bed.peer(2).matched += 5_000;
@@ -195,6 +206,7 @@ fn a_dead_voter_is_replaced_in_one_change_after_three_seconds() {
     bed.dies(2);
     assert_eq!(bed.within(2_900), Next::Nothing);
     assert_eq!(bed.within(500), Next::Change(vec![learn(4)]));
+
     bed.take(&[learn(4)]);
     assert_eq!(bed.within(500), Next::Change(vec![remove(2), add(4)]));
 }
@@ -206,9 +218,11 @@ fn who_does_not_catch_up_in_five_seconds_observes_again_and_another_is_taken() {
     bed.slow.push(4);
     bed.dies(2);
     assert_eq!(bed.within(4_000), Next::Change(vec![learn(4)]));
+
     bed.take(&[learn(4)]);
     assert_eq!(bed.within(4_500), Next::Nothing, "it has its time");
     assert_eq!(bed.within(1_000), Next::Change(vec![learn(5)]));
+
     bed.take(&[learn(5)]);
     assert_eq!(bed.settle(), [1, 3, 5]);
     assert_eq!(bed.status.learners, []);
@@ -221,9 +235,11 @@ fn a_learner_that_is_sent_a_state_has_more_time() {
     bed.slow.push(4);
     bed.dies(2);
     assert_eq!(bed.within(4_000), Next::Change(vec![learn(4)]));
+
     bed.take(&[learn(4)]);
     bed.peer(4).in_snapshot = true;
     assert_eq!(bed.within(25_000), Next::Nothing);
+
     bed.peer(4).in_snapshot = false;
     bed.peer(4).matched = 100;
     assert_eq!(bed.within(500), Next::Change(vec![remove(2), add(4)]));
@@ -243,6 +259,7 @@ fn without_a_spare_five_shrink_to_three_and_three_stay() {
     let voters = bed.settle();
     assert_eq!(voters.len(), 3);
     assert!(!voters.contains(&4));
+
     let mut bed = Bed::of(3, 3);
     bed.dies(3);
     assert_eq!(bed.settle(), [1, 2, 3], "three never shrink because of deaths");
@@ -252,12 +269,14 @@ fn without_a_spare_five_shrink_to_three_and_three_stay() {
 fn one_after_another_dies_from_seven_down_to_two_and_a_majority_lives_at_each_step() {
     let mut bed = Bed::of(7, 1);
     assert_eq!(bed.settle().len(), 5);
+
     for victim in (3..=7).rev() {
         bed.dies(victim);
         let voters = bed.settle();
         let living = voters.iter().filter(|id| **id < victim).count();
         assert!(living * 2 > voters.len(), "after {victim}: {voters:?}");
     }
+
     assert_eq!(bed.status.voters.len(), 3);
 }
 
@@ -266,6 +285,7 @@ fn a_reboot_of_one_of_three_changes_nothing() {
     let mut bed = Bed::of(3, 3);
     bed.dies(2);
     assert_eq!(bed.within(20_000), Next::Nothing);
+
     bed.member(2).dead = false;
     bed.peer(2).recent_active = true;
     assert_eq!(bed.within(20_000), Next::Nothing);
@@ -277,6 +297,7 @@ fn nothing_is_asked_for_without_a_majority_that_answers() {
     bed.dies(2);
     bed.peer(3).recent_active = false;
     assert_eq!(bed.within(10_000), Next::Nothing, "only the leader of three answers");
+
     bed.status.joint = true;
     bed.peer(3).recent_active = true;
     assert_eq!(bed.within(10_000), Next::Nothing, "one change at a time");
@@ -288,10 +309,13 @@ fn voters_spread_over_zones() {
     for (id, zone) in [(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "b"), (6, "c")] {
         bed.member(id).zone = zone.into();
     }
+
     bed.pinned = Some(3);
     assert_eq!(bed.settle(), [1, 4, 6]);
+
     bed.dies(4);
     assert_eq!(bed.settle(), [1, 5, 6], "the dead one's zone first");
+
     bed.dies(5);
     assert_eq!(bed.settle().len(), 3, "two in one zone rather than too few");
 }
@@ -301,8 +325,10 @@ fn a_pinned_count_is_kept_as_far_as_there_are_machines() {
     let mut bed = Bed::of(9, 1);
     bed.pinned = Some(7);
     assert_eq!(bed.settle().len(), 7);
+
     bed.pinned = Some(1);
     assert_eq!(bed.settle(), [1]);
+
     let mut bed = Bed::of(4, 1);
     bed.pinned = Some(7);
     assert_eq!(bed.settle().len(), 3, "odd, and no more than there are");
@@ -314,6 +340,7 @@ fn who_may_not_vote_does_not_and_a_leader_hands_over_first() {
     bed.member(1).may_vote = false;
     assert_eq!(bed.within(1_000), Next::HandOver(NodeId(3)));
     assert_eq!(bed.settle(), [2, 3, 4]);
+
     let mut bed = Bed::of(2, 1).learn(&[2]);
     bed.member(1).may_vote = false;
     assert_eq!(bed.within(1_000), Next::Change(vec![add(2)]), "the heir becomes a voter first");
@@ -325,11 +352,14 @@ fn who_is_drained_gives_its_vote_to_a_spare_and_keeps_it_where_there_is_none() {
     let mut bed = Bed::of(4, 3);
     bed.member(2).avoid_as_voter = true;
     assert_eq!(bed.settle(), [1, 3, 4]);
+
     let mut bed = Bed::of(3, 3);
     bed.member(2).avoid_as_voter = true;
     assert_eq!(bed.settle(), [1, 2, 3], "three machines are three, whoever is being worked on");
+
     bed.member(1).avoid_as_voter = true;
     assert_eq!(bed.within(1_000), Next::HandOver(NodeId(3)), "but it need not lead");
+
     let mut bed = Bed::of(5, 5);
     bed.member(2).avoid_as_voter = true;
     assert_eq!(bed.settle().len(), 3, "four that are left have three voters");
@@ -343,6 +373,7 @@ fn a_voter_that_came_back_as_another_leaves_when_that_one_can_take_its_place() {
     for hinder in hindered {
         let mut bed = Bed::of(3, 3);
         bed.members.retain(|member| member.id.0 != 3);
+
         bed.members.push(Candidate {
             id: NodeId(4),
             zone: String::new(),
@@ -350,8 +381,10 @@ fn a_voter_that_came_back_as_another_leaves_when_that_one_can_take_its_place() {
             avoid_as_voter: false,
             dead: false,
         });
+
         hinder(bed.member(4));
         assert_eq!(bed.settle(), [1, 2, 3], "three do not become fewer meanwhile");
+
         bed.member(4).avoid_as_voter = false;
         bed.member(4).dead = false;
         assert_eq!(bed.settle(), [1, 2, 4]);
@@ -364,9 +397,11 @@ fn a_removed_member_leaves_and_one_that_leads_hands_over() {
     bed.members.retain(|member| member.id.0 != 2);
     assert_eq!(bed.settle(), [1, 3, 4]);
     assert!(!bed.status.learners.contains(&NodeId(2)));
+
     let mut bed = Bed::of(4, 3);
     bed.members.retain(|member| member.id.0 != 1);
     assert_eq!(bed.settle(), [2, 3, 4]);
+
     let mut bed = Bed::of(3, 3);
     bed.members.retain(|member| member.id.0 != 3);
     assert_eq!(bed.settle().len(), 1, "two members have one voter");
@@ -379,6 +414,7 @@ fn what_is_settled_stays_settled_whoever_leads() {
         for id in 1..=machines {
             bed.member(id).zone = ["a", "b", "c"][(id % 3) as usize].into();
         }
+
         let voters = bed.settle();
         for leader in voters.clone().into_iter().filter(|id| *id != bed.status.id.0).collect::<Vec<_>>() {
             bed.lead(NodeId(leader));
@@ -396,16 +432,20 @@ fn a_voter_that_lives_and_acknowledges_nothing_is_replaced_and_one_look_says_not
         assert_eq!(bed.look(), Next::Nothing);
         bed.now += 250;
     }
+
     bed.peer(3).recent_active = false;
     assert_eq!(bed.within(timing::MUTE_VOTER_MS - 1_000), Next::Nothing);
     assert_eq!(bed.settle(), [1, 2, 4]);
+
     let mut bed = Bed::of(3, 3);
     bed.peer(3).recent_active = false;
     assert_eq!(bed.within(60_000), Next::Nothing, "three stay three");
+
     let mut bed = Bed::of(5, 5);
     bed.peer(3).recent_active = false;
     bed.slow.push(3);
     assert_eq!(bed.within(timing::MUTE_VOTER_MS + 1_000), Next::Change(vec![remove(3), remove(5)]));
+
     bed.take(&[remove(3), remove(5)]);
     assert_eq!(bed.within(timing::PROMOTION_REST_MS - 5_000), Next::Nothing, "it does not come and go");
 }
@@ -426,14 +466,18 @@ fn newcomers_that_are_late_are_tried_again_soon_and_then_seldom() {
             peer.matched = 0;
             peer.recent_active = false;
         }
+
         let removed = bed.within(timing::PROMOTION_MS + 1_000);
         let Next::Change(first) = removed else { panic!("{removed:?}") };
+
         bed.now += 250;
         bed.take(&first);
+
         let Next::Change(second) = bed.look() else { panic!("both go") };
         bed.take(&second);
         let again = bed.within(timing::PROMOTION_MS + 1_000);
         assert_eq!(again != Next::Nothing, round == 0, "{again:?}");
+
         if round == 0 {
             bed.take(&[learn(2), learn(3)]);
         }

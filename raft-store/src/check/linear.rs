@@ -66,6 +66,7 @@ impl Search {
         // next index.
         let mut chosen: Vec<(usize, u64)> = Vec::new();
         let mut value = 0;
+
         let mut from = 0;
         let mut first = 0;
         let counts = |operation: &Operation| usize::from(operation.returned != u64::MAX);
@@ -75,9 +76,11 @@ impl Search {
             while first < self.known && self.done[first] {
                 first += 1;
             }
+
             if left == 0 {
                 return Ok(true);
             }
+
             match self.next(first, from, value) {
                 Some((index, after)) => {
                     chosen.push((index, value));
@@ -109,6 +112,7 @@ impl Search {
             if operation.called > earliest_return {
                 break;
             }
+
             earliest_return = earliest_return.min(operation.returned);
             if index >= from
                 && let Some(after) = step(value, operation.act)
@@ -117,6 +121,7 @@ impl Search {
                 return Some((index, after));
             }
         }
+
         for index in from.max(self.known)..self.operations.len() {
             let operation = self.operations[index];
             if !self.done[index]
@@ -127,6 +132,7 @@ impl Search {
                 return Some((index, after));
             }
         }
+
         None
     }
 
@@ -136,6 +142,7 @@ impl Search {
         for (at, done) in self.done.iter().enumerate() {
             bits[at / 64] |= u64::from(*done) << (at % 64);
         }
+
         self.done[index] = false;
         self.visited.insert((bits, after))
     }
@@ -152,10 +159,13 @@ mod tests {
     #[test]
     fn a_register_that_anybody_could_have_seen_is_linearizable() {
         use Act::*;
+
         let concurrent = [op(Write(1), 0, 10), op(Read(0), 1, 5), op(Read(1), 2, 12), op(Write(2), 3, 20)];
         assert!(is_linearizable(&concurrent));
+
         let swaps = [op(Swap(0, 1, true), 0, 5), op(Swap(0, 2, false), 1, 9), op(Swap(1, 3, true), 6, 8)];
         assert!(is_linearizable(&swaps));
+
         let unknown = [op(Write(1), 0, u64::MAX), op(Read(0), 5, 6), op(Read(1), 7, 8)];
         assert!(is_linearizable(&unknown));
         assert!(
@@ -167,6 +177,7 @@ mod tests {
     #[test]
     fn many_unknown_outcomes_do_not_blow_the_search_up() {
         use Act::*;
+
         let mut all = Vec::new();
         for n in 1..2_000 {
             all.push(op(Write(n), 10 * n, 10 * n + 5));
@@ -175,6 +186,7 @@ mod tests {
                 all.push(op(Write(1_000_000 + n), 10 * n, u64::MAX));
             }
         }
+
         assert_eq!(within(&all, 1_000_000), Ok(true));
         all.push(op(Read(1_000_040), 25_000, 25_001));
         assert_eq!(within(&all, 1_000_000), Ok(true));
@@ -184,10 +196,12 @@ mod tests {
     #[test]
     fn stale_reads_lost_writes_and_double_swaps_are_not() {
         use Act::*;
+
         assert!(!is_linearizable(&[op(Write(1), 0, 1), op(Read(0), 2, 3)]));
         assert!(!is_linearizable(&[op(Write(1), 0, 1), op(Read(1), 2, 3), op(Read(0), 4, 5)]));
         assert!(!is_linearizable(&[op(Swap(0, 1, true), 0, 5), op(Swap(0, 2, true), 1, 9)]));
         assert!(!is_linearizable(&[op(Write(1), 0, 1), op(Write(2), 2, 3), op(Swap(2, 4, false), 4, 5)]));
+
         let flip = [op(Write(1), 0, 9), op(Write(2), 0, 9), op(Read(1), 10, 11), op(Read(2), 12, 13)];
         assert!(!is_linearizable(&flip));
     }

@@ -26,6 +26,7 @@ impl<K: Ord + Debug, V> Picture<K, V> {
                 self.at
             ));
         }
+
         self.at = revision;
         Ok(match after {
             Some(value) => self.entries.insert(key, value),
@@ -74,19 +75,23 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
             if *revision <= from {
                 return Err(format!("A4: a watch from {from} received {key:?} at {revision}"));
             }
+
             if *revision <= last {
                 return Err(format!(
                     "A4: {key:?} at {revision} was delivered after {last}: out of order or twice"
                 ));
             }
+
             last = *revision;
             if self.at(*revision, key) != Some(after) {
                 return Err(format!("A4: a watch received {after:?} for {key:?} at {revision}"));
             }
         }
+
         if until.is_some_and(|until| until < last) {
             return Err(format!("A4: a bookmark at {until:?} after a change at {last}"));
         }
+
         let until = until.unwrap_or(last).max(from);
         let mut heard = told.iter().map(|(revision, key, _)| (*revision, key)).peekable();
         for ((revision, key), after) in self.changes.iter().filter(|((at, _), _)| *at > from && *at <= until)
@@ -97,6 +102,7 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -109,6 +115,7 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
                 None => state.remove(key),
             };
         }
+
         state
     }
 }

@@ -158,12 +158,15 @@ impl Follower {
     pub(crate) fn look(&mut self, now: Millis, standing: Standing, voters: &[NodeId]) -> Look {
         self.led = standing.leader.or(self.led);
         let leader = self.led;
+
         // A member that needs a snapshot too large for one message gets it over a feed, like an observer.
         let standing = Standing { member: standing.member && !self.is_lacking(now), ..standing };
         self.follow_target(now, standing.applied);
+
         if self.fed().is_some() && self.better(leader, voters).next().is_none() {
             self.in_vain = 0;
         }
+
         let moves = self.could_do_better(now, leader, voters);
         if moves {
             // Exponential backoff: a voter may be behind only briefly, but one at its subscriber limit stays
@@ -172,14 +175,17 @@ impl Follower {
             self.better_from = Millis(now.0 + wait_ms);
             self.in_vain += 1;
         }
+
         self.remember_silence(now);
         let rest_ms = self.to_leave(now, standing).or(moves.then_some(timing::FEED_RETRY_MS));
         let left = rest_ms.map(|rest_ms| self.leave(now, rest_ms));
         let left = left.flatten();
+
         // Other feeders may be briefly behind. Until they catch up, do not fall back to the leader.
         if moves && let Some(leader) = leader {
             self.not_before.insert(leader, Millis(now.0 + timing::FEED_REST_MS));
         }
+
         let asks = self.source.is_none() && needs(standing, left.is_some());
         Look { left, asked: asks.then(|| self.ask(now, voters, leader)).flatten() }
     }
@@ -244,6 +250,7 @@ impl Follower {
             now.since(source.began) >= timing::FEED_SETTLED_MS + later_ms && now >= self.better_from;
         let answers = |peer| self.peers.get(&peer) == Some(&false) && !self.silent.contains_key(&peer);
         let rests = |peer| self.not_before.get(&peer).is_some_and(|until| *until > now);
+
         settled && self.better(leader, voters).any(|peer| answers(peer) && !rests(peer))
     }
 
@@ -258,6 +265,7 @@ impl Follower {
         let second = second.filter(|feeder| voters.contains(feeder) && self.peers.len() <= limits::FEEDS);
         let voting =
             self.peers.keys().copied().filter(move |peer| voters.contains(peer) && Some(*peer) != leader);
+
         voting.filter(move |peer| any || second.is_some_and(|second| *peer < second))
     }
 
@@ -276,6 +284,7 @@ impl Follower {
         if self.rests_until > now {
             return None;
         }
+
         let votes = |peer: &NodeId| voters.contains(peer);
         let named_by_voter = self.refused_by.as_ref().is_some_and(votes);
         let rank = |peer: &NodeId| {
@@ -293,6 +302,7 @@ impl Follower {
                 3
             }
         };
+
         let chance = |peer: &NodeId| {
             if votes(peer) {
                 0
@@ -300,9 +310,11 @@ impl Follower {
                 crate::replica::mix(self.seed ^ peer.0.rotate_left(17) ^ self.streams)
             }
         };
+
         let free = self.peers.keys().filter(|peer| !self.not_before.contains_key(peer));
         let feeder = *free.min_by_key(|peer| (rank(peer), chance(peer), **peer))?;
         self.streams += 1;
+
         self.source = Some(Source {
             feeder,
             stream: self.streams,
@@ -314,6 +326,7 @@ impl Follower {
             since_bytes: 0,
             target: None,
         });
+
         Some((feeder, self.streams))
     }
 
@@ -322,6 +335,7 @@ impl Follower {
         let Some(source) = &mut self.source else { return };
         source.heard = now;
         self.refusals = 0;
+
         self.hinted.clear();
         self.silent.remove(&source.feeder);
         source.news = Some(news);
@@ -353,6 +367,7 @@ impl Follower {
         if !late && source.since_bytes < limits::FEED_CREDIT_BYTES / 8 {
             return None;
         }
+
         source.acknowledged = now;
         source.since_bytes = 0;
         Some((source.feeder, source.stream))
@@ -365,14 +380,18 @@ impl Follower {
             Reason::Full => timing::FEED_REST_MS,
             Reason::ScopeNotServed | Reason::Diverged => timing::FEED_SHUN_MS,
         };
+
         self.refused_by = self.source.map(|source| source.feeder);
         self.hinted = others.into_iter().take(limits::FEED_HINTS).collect();
+
         // Back off, so that nodes do not keep polling each other while no feeder has a free slot or the needed entries.
         self.refusals += 1;
+
         if self.refusals.is_multiple_of(limits::FEED_REFUSALS) {
             let turns = self.refusals / limits::FEED_REFUSALS;
             self.rests_until = Millis(now.0 + (turns * timing::FEED_RETRY_MS).min(timing::FEED_REST_MS));
         }
+
         self.leave(now, rest_ms);
     }
 
@@ -405,6 +424,7 @@ impl Follower {
                 return false;
             }
         }
+
         true
     }
 }
@@ -429,23 +449,28 @@ pub(crate) fn fit(batch: Batch, me: u64, term: u64, log: &RaftLog<Memory>) -> Fi
     if !batch.is_sound() || batch.is_news() {
         return Fit::Nonsense;
     }
+
     let end = batch.end();
     let commit = batch.news.commit.min(end);
     let term = term.max(batch.news.term);
+
     let (mut index, mut anchor_term) = batch.after;
     if planted!(StaleFeedWithGap) && index > log.last_index() {
         index = log.last_index();
         anchor_term = log.last_term();
     }
+
     // Skip entries that are already committed locally, and check only the last of them.
     let known = (log.committed.saturating_sub(index) as usize).min(batch.entries.len());
     if known > 0 {
         index = index + known as u64;
         anchor_term = batch.entries[known - 1].term;
     }
+
     if index > log.last_index() {
         return Fit::Gap;
     }
+
     let ours = log.term(index).unwrap_or(0);
     if ours != anchor_term {
         return match (index > log.committed, ours) {
@@ -455,6 +480,7 @@ pub(crate) fn fit(batch: Batch, me: u64, term: u64, log: &RaftLog<Memory>) -> Fi
             (false, _) => Fit::Diverged(index),
         };
     }
+
     let rest = batch.entries.into_iter().skip(known).zip(index + 1..);
     let entries = rest.map(|(entry, index)| entry.into_entry(index)).collect();
     step(append(me, term, (index, anchor_term), commit, entries))

@@ -68,6 +68,7 @@ impl Growing {
     pub(crate) fn offer(&mut self, piece: Piece) -> Option<Want> {
         let next = self.taken + self.waiting.len() as u64;
         self.term = self.term.max(piece.news.term);
+
         match piece.number {
             number if number < next => Some(Want::More),
             number if number > next => Some(Want::Missing),

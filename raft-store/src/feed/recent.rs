@@ -18,8 +18,10 @@ impl Recent {
         if index != self.last + 1 {
             self.hashes.clear();
         }
+
         self.last = index;
         self.hashes.push_back(hash);
+
         if self.hashes.len() > KEPT {
             self.hashes.pop_front();
         }

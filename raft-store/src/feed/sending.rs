@@ -60,10 +60,12 @@ impl Sending {
             self.moved = now;
             self.again_ms = timing::FEED_PIECE_AGAIN_MS;
         }
+
         if gap && self.first == pieces {
             // Retransmit soon, but not once for every chunk that follows the missing one.
             self.again_ms = self.again_ms.min(timing::FEED_AGAIN_MS);
         }
+
         // Right after progress, a lower count may only be a delayed response.
         self.lost |= gap && pieces < self.first && now.since(self.moved) >= timing::FEED_PIECE_AGAIN_MS;
     }
@@ -85,6 +87,7 @@ impl Sending {
             messages.push(self.message(news, number, &data));
             self.under_way.push_back(data);
         }
+
         messages
     }
 
@@ -94,8 +97,10 @@ impl Sending {
         if self.under_way.is_empty() || now.since(self.moved.max(self.repeated)) < wait_ms {
             return Vec::new();
         }
+
         self.again_ms = (wait_ms.max(timing::FEED_PIECE_AGAIN_MS) * 2).min(timing::FEED_AGAIN_MOST_MS);
         self.repeated = now;
+
         let numbered = (self.first..).zip(&self.under_way);
         numbered.map(|(number, data)| self.message(news, number, data)).collect()
     }
@@ -109,6 +114,7 @@ impl Sending {
             }
             self.encoded.extend_from_slice(&more);
         }
+
         let rest = self.encoded.split_off(piece_bytes);
         std::mem::replace(&mut self.encoded, rest)
     }

@@ -129,7 +129,9 @@ impl Feeder {
         if self.feeds.get(&from).is_some_and(|feed| feed.stream >= stream) {
             return Ok(());
         }
+
         self.feeds.remove(&from);
+
         if scope != Scope::Full {
             Err(Reason::ScopeNotServed)
         } else if !stock.fresh || stock.applied.index == 0 || !has(&place, stock) {
@@ -171,6 +173,7 @@ impl Feeder {
         let slowest = self.feeds.iter().filter(lags).min_by_key(|(_, feed)| feed.acked).map(|(to, _)| *to);
         let Some(to) = slowest.filter(|_| self.feeds.len() <= self.places(stock)) else { return false };
         let Some(feed) = self.feeds.remove(&to) else { return false };
+
         let others = self.better(Reason::Full, &stock.others, stock.applied.index);
         self.parting.push(feed.refused(to, Reason::Full, &others));
         true
@@ -186,19 +189,23 @@ impl Feeder {
     ) {
         let known = |feed: &&mut Feeding| feed.stream == stream && index < TERM_INDEX_LIMIT;
         let Some(feed) = self.feeds.get_mut(&from).filter(known) else { return };
+
         feed.heard = now;
         if index > feed.acked {
             feed.acked = index;
             feed.moved = now;
             feed.again.2 = timing::FEED_AGAIN_MS;
         }
+
         while feed.under_way.front().is_some_and(|(end, _)| *end <= index) {
             feed.under_way.pop_front();
         }
+
         if feed.state.as_ref().is_some_and(|state| state.index() <= index) {
             feed.state = None;
             feed.next = feed.next.max(index + 1);
         }
+
         if !fits && feed.state.is_none() {
             feed.send_again(now, index);
         }
@@ -221,6 +228,7 @@ impl Feeder {
     ) {
         let Some(feed) = self.feeds.get_mut(&from).filter(|feed| feed.stream == stream) else { return };
         feed.heard = now;
+
         let Some(state) = feed.state.as_mut().filter(|state| state.index() == index) else { return };
         match want {
             Want::More | Want::Missing => {
@@ -257,11 +265,13 @@ impl Feeder {
         for feed in self.feeds.values_mut() {
             feed.look(now, stock);
         }
+
         let mut said = self.shed(now, stock);
         let mut shared: Shared = None;
         let mut states = self.feeds.values().filter(|feed| feed.state.is_some()).count();
         let turns: Vec<Millis> = (0..PARTS).map(|part| turn(part, self.fed[part])).collect();
         self.due = None;
+
         for (to, feed) in &mut self.feeds {
             let turn = turns[feed.number % PARTS];
             let mut out = Vec::new();
@@ -270,13 +280,16 @@ impl Feeder {
             } else if feed.waits(stock) {
                 self.due = self.due.map_or(Some(turn), |due| Some(due.min(turn)));
             }
+
             if !out.is_empty() {
                 self.fed[feed.number % PARTS] = Some(now);
             }
+
             if feed.lacks(stock) && now >= feed.no_state_before && states < limits::FEED_STATES {
                 states += 1;
                 feed.begin_state(now, stock);
             }
+
             if let Some(state) = &mut feed.state {
                 out.extend(state.messages(now, stock.news, stock.piece_bytes).into_iter().map(Arc::new));
             }
@@ -286,9 +299,11 @@ impl Feeder {
             if !out.is_empty() {
                 feed.said = now;
             }
+
             let stream = feed.stream;
             said.extend(out.into_iter().map(|body| Said { to: *to, stream, body }));
         }
+
         said
     }
 
@@ -298,25 +313,31 @@ impl Feeder {
         // has its own timeout.
         self.feeds.retain(|_, feed| feed.state.is_some() || now.since(feed.heard) < timing::FEED_LOST_MS);
         self.stale_since = if stock.fresh { None } else { self.stale_since.or(Some(now)) };
+
         let stale = self.stale_since.is_some_and(|at| now.since(at) >= timing::FEED_STALE_MS);
         let (keep, reason) = if stale { (0, Reason::Behind) } else { (self.places(stock), Reason::Full) };
+
         let mut said = std::mem::take(&mut self.parting);
         let surplus = self.feeds.len().saturating_sub(keep);
         if surplus == 0 {
             return said;
         }
+
         // Keep snapshot receivers until they catch up, because they would have to start over elsewhere.
         let may_go =
             |(id, feed): &(&NodeId, &Feeding)| stale || !(feed.takes_state() || stock.members.contains(**id));
         let ranked = |(id, feed): (&NodeId, &Feeding)| (feed.rank(stock.applied.index), *id);
         let mut going: Vec<_> = self.feeds.iter().filter(may_go).map(ranked).collect();
+
         // Prefer to keep caught-up subscribers, which can serve the evicted ones and are suggested to them.
         // The oldest subscribers feed the most nodes.
         going.sort_unstable();
+
         let going = going.into_iter().rev().take(surplus);
         let gone: Vec<_> = going.filter_map(|(_, id)| Some((id, self.feeds.remove(&id)?))).collect();
         let others = self.better(reason, &stock.others, stock.applied.index);
         said.extend(gone.into_iter().map(|(to, feed)| feed.refused(to, reason, &others)));
+
         said
     }
 }
@@ -377,6 +398,7 @@ impl Feeding {
         if after == index && now.since(at) < wait_ms {
             return;
         }
+
         let wait_ms = if after == index { (wait_ms * 2).min(timing::FEED_AGAIN_MOST_MS) } else { wait_ms };
         self.again = (index, now, wait_ms);
         self.next = index + 1;
@@ -388,16 +410,20 @@ impl Feeding {
         if self.state.as_ref().is_some_and(|state| state.is_stuck(now)) {
             self.begin_anew(now);
         }
+
         let lacks = self.lacks(stock);
         let sent_a_state = self.state.is_some() || (lacks && now >= self.no_state_before);
+
         if self.acked >= stock.applied.index {
             self.moved = now;
         }
+
         // A subscriber with a full disk keeps responding, but stores nothing.
         let takes = now.since(self.moved) < timing::FEED_LAG_MS;
         if sent_a_state || (!lacks && takes && self.acked + limits::FEED_LACKS >= stock.applied.index) {
             self.near = now;
         }
+
         self.stuck = !sent_a_state && !takes;
         if self.state.is_none() {
             self.behind = self.behind.map(|index| index.min(stock.applied.index));
@@ -427,6 +453,7 @@ impl Feeding {
             self.next = end + 1;
             out.push(body);
         }
+
         out
     }
 
@@ -498,6 +525,7 @@ fn batch(stock: &Stock<'_>, next: u64, shared: &mut Shared) -> Option<(u64, Body
     if let Some((_, end, body)) = shared.as_ref().filter(|(first, ..)| *first == next) {
         return Some((*end, body.clone()));
     }
+
     let last = offered(stock);
     let term = stock.log.term_of(next - 1)?;
     let entries = stock.log.some(next, last, limits::FEED_BATCH_BYTES)?;
@@ -507,11 +535,14 @@ fn batch(stock: &Stock<'_>, next: u64, shared: &mut Shared) -> Option<(u64, Body
         entries: entries.into_iter().map(FedEntry::of).collect(),
         hash: None,
     };
+
     if planted!(StaleFeedUncommitted) {
         batch.news.commit = batch.news.commit.max(batch.end());
     }
+
     let end = batch.end();
     batch.hash = stock.recent.at(end);
+
     let body = Arc::new(encode(&Feed::Batch(batch)));
     *shared = Some((next, end, body.clone()));
     Some((end, body))

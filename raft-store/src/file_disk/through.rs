@@ -58,6 +58,7 @@ impl Write {
             Some(direct) => direct.write_all_at(bytes, self.offset),
             None => self.file.write_all_at(bytes, self.offset),
         };
+
         let written = match written {
             // The device has larger sectors, or the filesystem accepts `O_DIRECT` on open but not on write.
             Err(error) if self.direct.is_some() && Errno::from_io_error(&error) == Some(Errno::INVAL) => {
@@ -66,6 +67,7 @@ impl Write {
             }
             written => written,
         };
+
         written.map_err(|error| ("writing", error))?;
         self.file.sync_data().map_err(|error| ("sync", error))
     }
@@ -101,13 +103,16 @@ impl Writes {
     fn prepare(&mut self, offset: u64, sectors: &[u8]) -> Result<Write, DiskError> {
         let no_file = || DiskError::new("writing", "a deleted file", io::ErrorKind::NotFound.into());
         let target = self.target.as_ref().ok_or_else(no_file)?;
+
         let mut buffer = std::mem::take(&mut self.buffer);
         if buffer.len() < sectors.len() + PAGE {
             buffer = vec![0; sectors.len() + PAGE];
         }
+
         // If the aligned offset cannot be computed, the kernel rejects the direct write.
         let begin = buffer.as_ptr().align_offset(PAGE).min(PAGE);
         buffer[begin..begin + sectors.len()].copy_from_slice(sectors);
+
         let whole = offset.is_multiple_of(SECTOR as u64) && sectors.len().is_multiple_of(SECTOR);
         Ok(Write {
             file: target.file.clone(),
@@ -155,6 +160,7 @@ mod tests {
             let file =
                 File::options().read(true).write(true).create(true).truncate(true).open(&path).unwrap();
             file.write_all_at(&[0; 8 * SECTOR], 0).unwrap();
+
             let mut fixture = Fixture { path, file: Arc::new(file), writes: Writes::default() };
             fixture.writes.turn_to("log", &fixture.path, fixture.file.clone());
             fixture
@@ -177,11 +183,13 @@ mod tests {
     fn bytes_arrive_by_either_way_and_in_any_order() {
         let mut of = Fixture::new("ways");
         of.writes.perform(2 * SECTOR as u64, &[7; 2 * SECTOR]).unwrap();
+
         // A partial sector goes through the page cache, on top of data that was written directly.
         of.writes.perform(2 * SECTOR as u64 + 100, &[8; 50]).unwrap();
         of.writes.perform(3 * SECTOR as u64, &[9; SECTOR]).unwrap();
         of.writes.perform(SECTOR as u64, &[6; SECTOR]).unwrap();
         of.writes.perform(0, &[5; SECTOR]).unwrap();
+
         let mut mixed = [7; SECTOR];
         mixed[100..150].fill(8);
         assert_eq!(
@@ -199,15 +207,19 @@ mod tests {
             // The filesystem does not support `O_DIRECT` (an old tmpfs). The other tests cover the fallback.
             return;
         }
+
         // Misalign the write, as it would be on a device with larger sectors.
         write.offset = 8;
         let done = write.perform();
         assert!(write.refused);
+
         of.writes.end(write, done).unwrap();
         assert!(of.writes.by_cache);
+
         let mut written = [4; SECTOR];
         written[..8].fill(0);
         assert_eq!(of.sector(0), written);
+
         let next = of.writes.prepare(0, &[5; SECTOR]).unwrap();
         assert!(next.direct.is_none());
     }

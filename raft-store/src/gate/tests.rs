@@ -32,10 +32,12 @@ fn message(kind: MessageType, from: u64, to: u64, term: u64) -> Message {
 fn leader() -> Replica<MemDisk> {
     let mut replica = Replica::create_first(MemDisk::new(), config(1)).unwrap();
     replica.advance(Millis(0)).unwrap();
+
     let changes = vec![MemberChange::AddLearner(NodeId(2))];
     replica.handle(Millis(1), Input::ChangeMembers { id: ProposalId(1), changes });
     replica.advance(Millis(1)).unwrap();
     assert_eq!(replica.status().learners, [NodeId(2)]);
+
     replica
 }
 
@@ -53,6 +55,7 @@ fn give(replica: &mut Replica<MemDisk>, from: u64, message: &Message) -> u64 {
 fn what_is_local_or_addressed_wrongly_is_refused() {
     let mut replica = leader();
     let term = replica.status().term;
+
     let local = [
         MessageType::MsgHup,
         MessageType::MsgBeat,
@@ -62,9 +65,11 @@ fn what_is_local_or_addressed_wrongly_is_refused() {
         MessageType::MsgCheckQuorum,
         MessageType::MsgTransferLeader,
     ];
+
     for kind in local {
         assert_eq!(give(&mut replica, 2, &message(kind, 2, 1, term)), 1, "{kind:?}");
     }
+
     let response = MessageType::MsgHeartbeatResponse;
     assert_eq!(give(&mut replica, 3, &message(response, 2, 1, term)), 1, "claims to be another");
     assert_eq!(give(&mut replica, 2, &message(response, 2, 7, term)), 1, "not to us");
@@ -82,6 +87,7 @@ fn another_cluster_and_another_version_are_refused() {
         bytes[at] ^= 8;
         replica.handle(Millis(2), Input::Message { from: NodeId(2), bytes });
     }
+
     assert_eq!(replica.status().refused_messages, 17);
 }
 
@@ -91,6 +97,7 @@ fn a_stranger_does_not_depose_a_leader() {
     let term = replica.status().term;
     let mut vote = message(MessageType::MsgRequestVote, 99, 1, 1_000);
     assert_eq!(give(&mut replica, 99, &vote), 1);
+
     vote.context = TRANSFER.to_vec();
     assert_eq!(give(&mut replica, 99, &vote), 1);
     assert_eq!(replica.status().term, term);
@@ -101,11 +108,14 @@ fn empty_read_indexes_and_foreign_contexts_are_refused() {
     let mut replica = leader();
     let mut ask = message(MessageType::MsgReadIndex, 2, 1, 0);
     assert_eq!(give(&mut replica, 2, &ask), 1, "raft would panic");
+
     ask.entries = vec![Entry { data: b"anything".to_vec(), ..Entry::default() }];
     assert_eq!(give(&mut replica, 2, &ask), 1);
+
     let context = |asker| ReadContext { asker: NodeId(asker), boot: 1, counter: 1 }.encode();
     ask.entries[0].data = context(3);
     assert_eq!(give(&mut replica, 2, &ask), 1, "another's context");
+
     ask.entries[0].data = context(2);
     assert_eq!(give(&mut replica, 2, &ask), 0);
 }
@@ -119,6 +129,7 @@ fn an_append_that_does_not_fit_together_is_refused() {
         entries,
         ..message(MessageType::MsgAppend, 1, 2, 5)
     };
+
     let mut replica = joining();
     let wrong = [
         append(7, 0, vec![entry(8, 5)]),
@@ -131,9 +142,11 @@ fn an_append_that_does_not_fit_together_is_refused() {
         append(0, 0, vec![Entry { entry_type: 9, ..entry(1, 5) }]),
         append(u64::MAX - 1, 5, vec![]),
     ];
+
     for message in &wrong {
         assert_eq!(give(&mut replica, 1, message), 1, "{message:?}");
     }
+
     assert_eq!(give(&mut replica, 1, &append(4, 5, vec![entry(5, 5)])), 0, "a gap is raft's to reject");
     replica.advance(Millis(3)).unwrap();
 }
@@ -143,6 +156,7 @@ fn a_heartbeat_beyond_our_log_never_reaches_raft() {
     let beyond = |from, to| Message { commit: 10, ..message(MessageType::MsgHeartbeat, from, to, 5) };
     let mut replica = leader();
     assert_eq!(give(&mut replica, 2, &beyond(2, 1)), 1, "from a learner: refused");
+
     replica.advance(Millis(3)).unwrap();
     let mut replica = joining();
     give(&mut replica, 1, &beyond(1, 2));
@@ -160,9 +174,11 @@ fn unusable_snapshots_are_refused() {
         let snapshot = Some(Snapshot { data, metadata: Some(metadata) });
         Message { snapshot, ..message(MessageType::MsgSnapshot, 1, 2, 5) }
     };
+
     let data = snapshot::encode(&good);
     let mut flipped = data.clone();
     flipped[10] ^= 1;
+
     let mut replica = joining();
     let wrong = [
         snapshot(flipped, conf(&[2]), 1, 1),
@@ -173,9 +189,11 @@ fn unusable_snapshots_are_refused() {
         snapshot(data.clone(), conf(&[2]), 1, 9),
         message(MessageType::MsgSnapshot, 1, 2, 5),
     ];
+
     for message in &wrong {
         assert_eq!(give(&mut replica, 1, message), 1, "{:?}", message.snapshot);
     }
+
     assert_eq!(give(&mut replica, 1, &snapshot(data, conf(&[2]), 1, 1)), 0);
     replica.advance(Millis(3)).unwrap();
     assert_eq!(replica.status().voters, [NodeId(2)]);
@@ -200,11 +218,13 @@ fn record_messages() -> Vec<Vec<u8>> {
                 }
             }
         }
+
         for (from, bytes) in seen.iter().rev().take(4).cloned().collect::<Vec<_>>() {
             let to = if from == 1 { &mut two } else { &mut one };
             to.handle(Millis(step * 25), Input::Message { from: NodeId(from), bytes });
         }
     }
+
     seen.into_iter().map(|(_, bytes)| bytes).collect()
 }
 

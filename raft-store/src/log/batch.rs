@@ -60,6 +60,7 @@ impl Batch {
         let mut bytes = Vec::with_capacity(self.encoded_length());
         bytes.resize(HEADER_BYTES, 0);
         self.encode_body(&mut bytes);
+
         let length = bytes.len() - HEADER_BYTES;
         let body_checksum = checksum(salt, &bytes[HEADER_BYTES..]);
         let after = before.then(sequence, &bytes[HEADER_BYTES..]);
@@ -68,9 +69,11 @@ impl Batch {
         bytes[16..20].copy_from_slice(&(length as u32).to_le_bytes());
         bytes[20..24].copy_from_slice(&body_checksum.to_le_bytes());
         bytes[24..56].copy_from_slice(&before.0);
+
         let header_checksum = checksum(salt, &bytes[8..HEADER_BYTES]);
         bytes[4..8].copy_from_slice(&header_checksum.to_le_bytes());
         bytes.resize(span(length), 0);
+
         (bytes, after)
     }
 
@@ -79,6 +82,7 @@ impl Batch {
         for number in [term, vote, commit].iter() {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
+
         bytes.extend_from_slice(&(self.entries.len() as u32).to_le_bytes());
         for entry in &self.entries {
             bytes.extend_from_slice(&(entry.encoded_len() as u32).to_le_bytes());
@@ -90,6 +94,7 @@ impl Batch {
         let number = |n: usize| u64::from_le_bytes(array(&body[8 * n..8 * n + 8]));
         let count = u32::from_le_bytes(array(body.get(HARD_STATE_BYTES..HARD_STATE_BYTES + 4)?));
         let hard_state = HardState { term: number(0), vote: number(1), commit: number(2) };
+
         let mut rest = &body[HARD_STATE_BYTES + 4..];
         let mut entries = Vec::new();
         for _ in 0..count {
@@ -98,6 +103,7 @@ impl Batch {
             entries.push(Entry::decode(rest.get(4..end)?).ok()?);
             rest = &rest[end..];
         }
+
         rest.is_empty().then_some(Batch { hard_state, entries })
     }
 }
@@ -118,6 +124,7 @@ pub(crate) fn decode_header(bytes: &[u8], salt: u32) -> Option<Header> {
     if word(0) != MAGIC || word(4) != checksum(salt, &header[8..]) {
         return None;
     }
+
     Some(Header {
         sequence: u64::from_le_bytes(array(&header[8..16])),
         length: word(16) as usize,
@@ -134,6 +141,7 @@ pub(crate) fn decode(header: &Header, bytes: &[u8], salt: u32) -> Option<(Batch,
     if checksum(salt, body) != header.body_checksum || padding.iter().any(|byte| *byte != 0) {
         return None;
     }
+
     let chain = header.chain_before.then(header.sequence, body);
     Batch::decode_body(body).map(|batch| (batch, chain))
 }
@@ -144,14 +152,17 @@ pub(crate) fn sealed(bytes: &[u8], salt: u32) -> Vec<u8> {
     if bytes.len() < HEADER_BYTES {
         return bytes;
     }
+
     let length = u32::from_le_bytes(array(&bytes[16..20])) as usize;
     if let Some(body) = length.checked_add(HEADER_BYTES).and_then(|end| bytes.get(HEADER_BYTES..end)) {
         let body_checksum = checksum(salt, body);
         bytes[20..24].copy_from_slice(&body_checksum.to_le_bytes());
     }
+
     bytes[0..4].copy_from_slice(&MAGIC.to_le_bytes());
     let header_checksum = checksum(salt, &bytes[8..HEADER_BYTES]);
     bytes[4..8].copy_from_slice(&header_checksum.to_le_bytes());
+
     bytes
 }
 

@@ -31,17 +31,20 @@ impl<D: Disk> Log<D> {
     /// Creates the file. Like `write_fed`, it returns false and leaves no file if the disk has no space.
     pub(crate) fn begin_fed(&mut self, index: u64) -> Result<bool, LogError> {
         self.drop_fed()?;
+
         // The last transfer needed more space than is free, so avoid filling the disk again. The state may
         // have shrunk since, so each attempt lowers the requirement a little.
         if self.failed_transfer_bytes > 0 && !self.has_room(self.failed_transfer_bytes + self.segment_bytes) {
             self.failed_transfer_bytes -= self.failed_transfer_bytes / 8;
             return Ok(false);
         }
+
         let file = match Aside::create(&mut self.disk, TEMPORARY) {
             Err(error) if error.is_full() => return Ok(false),
             made => made?,
         };
         self.fed = Some(FedFile { index, whole: false, file });
+
         let header = snapfile::header(&self.identity, self.next_sequence - 1);
         self.write_fed(&header, u64::MAX)
     }
@@ -52,16 +55,19 @@ impl<D: Disk> Log<D> {
         // Leave space for another log segment, which may be needed during the transfer.
         let has_room = self.has_room(bytes.len() as u64 + self.segment_bytes);
         let written = if has_room { fed.file.write(&mut self.disk, bytes) } else { Ok(()) };
+
         let full = matches!(&written, Err(error) if error.is_full());
         if !has_room || full {
             self.failed_transfer_bytes = fed.file.length + bytes.len() as u64;
             self.disk.remove(TEMPORARY)?;
             return Ok(false);
         }
+
         written?;
         if fed.file.length - fed.file.checked >= step_bytes {
             fed.file.check(&mut self.disk)?;
         }
+
         self.fed = Some(fed);
         Ok(true)
     }

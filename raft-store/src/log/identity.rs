@@ -43,6 +43,7 @@ impl Identity {
         if bytes.len() < PREFIX_BYTES || &bytes[..8] != kind.magic {
             return Prefix::NotAFile;
         }
+
         let version = u32::from_le_bytes(array(&bytes[8..12]));
         let cluster = ClusterId(array(&bytes[12..28]));
         let node = NodeId(u64::from_le_bytes(array(&bytes[28..36])));

@@ -67,14 +67,17 @@ impl Maintenance {
         if self.restores_reserve {
             log.restore_reserve()?;
         }
+
         if let Some(state) = self.snapshot
             && !log.is_disk_full()
         {
             log.begin_snapshot(&state, state.applied_index)?;
         }
+
         if let Some(step) = self.step {
             log.continue_snapshot(step.bytes, step.may_be_long)?;
         }
+
         Ok(())
     }
 }

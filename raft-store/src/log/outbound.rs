@@ -38,8 +38,10 @@ impl Cleared {
                 parts.push(Cleared(std::mem::replace(&mut rest, next)));
                 bytes = length(&entry);
             }
+
             rest.entries.push(entry);
         }
+
         parts.push(Cleared(rest));
         parts
     }

@@ -157,6 +157,7 @@ pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Foun
     let names = disk.list()?;
     let mut ordinals: Vec<u64> = names.iter().filter_map(|name| segment::ordinal(name)).collect();
     ordinals.sort_unstable();
+
     let (snapshot, replay) = read_snapshot_and_log(disk, identity, &names, &ordinals)?;
     let mut replay = replay?;
     let mut stale = std::mem::take(&mut replay.stale);
@@ -165,15 +166,19 @@ pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Foun
     } else {
         replay.finish(snapshot)
     };
+
     if matches!(&found, Err(error) if !matches!(error, OpenError::Empty)) {
         return found;
     }
+
     let index = found.as_ref().map_or(0, |found| found.snapshot_index);
     stale.extend(names.iter().filter(|name| is_leftover(name, index)).cloned());
+
     if let Ok(found) = &mut found {
         found.obsolete_files = defer_large_deletions(disk, &mut stale)?;
         found.snapshot_bytes = if index == 0 { 0 } else { disk.length(&snapfile::name(index))? };
     }
+
     clean(disk, stale)?;
     found
 }
@@ -192,10 +197,12 @@ fn read_snapshot_and_log<'a, D: Disk>(
         let covered = index.map(|index| covered(disk, identity, ordinals, index)).transpose()?;
         replay(disk, identity, ordinals, covered.unwrap_or_default())
     };
+
     let length = index.map(|index| disk.length(&snapfile::name(index))).transpose()?.unwrap_or(0);
     if length < snapshot::APART {
         return Ok((read_snapshot(disk, identity, index)?, log()));
     }
+
     #[expect(clippy::disallowed_methods, reason = "runs only at startup; the thread is joined here")]
     thread::scope(|scope| {
         let log = thread::Builder::new().name("log".into()).spawn_scoped(scope, log);
@@ -221,21 +228,26 @@ fn covered<D: Disk>(
         let ours = check_owner(identity, segment::KIND, &name, &bytes[..count]).is_ok();
         let sound =
             Segment::decode_header(&bytes[..count]).filter(|header| ours && header.ordinal == ordinal);
+
         sound.map(|header| Ok(Segment { length: disk.length(&name)?, ..header })).transpose()
     };
+
     let mut segments = Vec::new();
     for ordinal in ordinals {
         let Some(segment) = header(*ordinal)? else { break };
         segments.push(segment);
     }
+
     let follows = |pair: &&[Segment]| {
         let oldest = &pair[0];
         let next = &pair[1];
         next.ordinal == oldest.ordinal + 1 && next.first_sequence >= oldest.first_sequence
     };
+
     let covered =
         segments.windows(2).take_while(|pair| follows(pair) && pair[1].begins_within(index)).count();
     segments.truncate(covered);
+
     Ok(segments)
 }
 
@@ -253,6 +265,7 @@ fn replay<'a, D: Disk>(
         for ordinal in ordinals.iter().skip(covered.len()) {
             replay.segment(disk, *ordinal, Some(*ordinal) == last)?;
         }
+
         let found = &mut replay.found;
         let met = found.segments.first().is_some_and(|first| first.first_sequence < found.next_sequence);
         if met || covered.is_empty() {
@@ -260,6 +273,7 @@ fn replay<'a, D: Disk>(
             found.segments = covered;
             return Ok(replay);
         }
+
         covered.pop();
     }
 }
@@ -268,17 +282,20 @@ fn replay<'a, D: Disk>(
 fn defer_large_deletions<D: Disk>(disk: &mut D, stale: &mut Vec<String>) -> Result<Vec<String>, DiskError> {
     let is_big = |disk: &D, name: &str| disk.length(name).map(|length| length > snapfile::AT_ONCE);
     let mut obsolete_files = Vec::new();
+
     // The temporary name will be reused. The rename replaces any existing file of the other name.
     if stale.iter().any(|name| name == snapfile::TEMPORARY) && is_big(disk, snapfile::TEMPORARY)? {
         disk.rename(snapfile::TEMPORARY, snapfile::OLD)?;
         stale.retain(|name| name != snapfile::TEMPORARY && name != snapfile::OLD);
         obsolete_files.push(snapfile::OLD.to_owned());
     }
+
     for name in std::mem::take(stale) {
         // Segments and partial snapshots from a feed are deleted immediately, because their names will be reused.
         let may_wait = name == snapfile::OLD || snapfile::index(&name).is_some();
         if may_wait && is_big(disk, &name)? { obsolete_files.push(name) } else { stale.push(name) }
     }
+
     obsolete_files.sort();
     obsolete_files.dedup();
     Ok(obsolete_files)
@@ -303,6 +320,7 @@ fn clean<D: Disk>(disk: &mut D, stale: Vec<String>) -> Result<(), OpenError> {
     if stale.is_empty() {
         return Ok(());
     }
+
     stale.iter().try_for_each(|name| disk.remove(name))?;
     Ok(disk.sync_dir()?)
 }
@@ -325,13 +343,16 @@ impl Replay<'_> {
         let Some(header) = Segment::decode_header(&bytes) else {
             return self.broken_header(&name, &bytes, is_last);
         };
+
         check_owner(self.identity, segment::KIND, &name, &bytes)?;
         self.enter(&name, &header)?;
+
         let end = self.batches(&name, &header, &bytes, is_last)?;
         self.found.log_bytes += end as u64;
         self.found.segments.push(Segment { length: end as u64, ..header });
         bytes.truncate(end);
         self.found.last_segment = bytes;
+
         Ok(())
     }
 
@@ -342,6 +363,7 @@ impl Replay<'_> {
         if !is_last || body.iter().any(|byte| *byte != 0) {
             return Err(corrupt(name, 0, "the segment's header is unreadable"));
         }
+
         self.stale.push(name.to_owned());
         Ok(())
     }
@@ -362,12 +384,14 @@ impl Replay<'_> {
                     "the segment does not follow the previous one; some segments are missing",
                 ));
             }
+
             if header.base != found.last {
                 // A snapshot from the leader replaced the log here.
                 found.entries.clear();
                 found.base = header.base;
             }
         }
+
         found.last = header.base;
         found.boot = found.boot.max(header.boot);
         Ok(())
@@ -389,6 +413,7 @@ impl Replay<'_> {
                 at += span;
                 continue;
             }
+
             if is_last && rest.iter().all(|byte| *byte == 0) {
                 return Ok(at);
             }
@@ -398,9 +423,11 @@ impl Replay<'_> {
             if !planted!(DamageTakenForTear) {
                 classify_tail(name, at, rest, header, self.found.next_sequence)?;
             }
+
             self.found.cut = Some((name.to_owned(), at as u64));
             return Ok(at);
         }
+
         Ok(at)
     }
 
@@ -410,6 +437,7 @@ impl Replay<'_> {
         if header.sequence != self.found.next_sequence || header.chain_before != self.found.chain {
             return None;
         }
+
         let (batch, chain) = batch::decode(&header, rest, salt)?;
         Some((header.span(), batch, chain))
     }
@@ -424,17 +452,21 @@ impl Replay<'_> {
                 found.base = (entry.index - 1, 0);
                 found.last = found.base;
             }
+
             let follows = entry.index > found.base.0 && entry.index <= found.last.0 + 1;
             if !follows || entry.term < found.base.1 || entry.index <= found.hard_state.commit {
                 return Err(corrupt(name, at, "an entry does not follow the previous entries"));
             }
+
             found.entries.truncate((entry.index - found.base.0 - 1) as usize);
             found.last = (entry.index, entry.term);
             found.entries.push(&entry);
         }
+
         found.hard_state = batch.hard_state;
         found.next_sequence += 1;
         found.chain = chain;
+
         Ok(())
     }
 
@@ -442,6 +474,7 @@ impl Replay<'_> {
     fn finish(self, snapshot: Snapshot) -> Result<Found, OpenError> {
         let mut found = self.found;
         let end = found.segments.last().map(Segment::name).unwrap_or_default();
+
         let Some((file, sequence, state)) = snapshot else {
             return if found.base == (0, 0) && found.entries.is_empty() {
                 Ok(found)
@@ -449,11 +482,14 @@ impl Replay<'_> {
                 Err(corrupt(&end, 0, "the snapshot that this log continues is missing"))
             };
         };
+
         if found.next_sequence <= sequence {
             return Err(corrupt(&end, 0, "batches that were synced before the snapshot are missing"));
         }
+
         let index = state.applied_index;
         let term = state.applied_term;
+
         if found.base.0 > index {
             return Err(corrupt(
                 &file,
@@ -461,21 +497,25 @@ impl Replay<'_> {
                 "the snapshot is older than the start of the log; a newer one is missing",
             ));
         }
+
         if found.term_at(index) == Some(term) {
             found.forget_to(index, term);
         } else {
             // The crash happened after the leader's snapshot was installed, but before the new log was started.
             found.restart_at(index, term);
         }
+
         found.hard_state.commit = found.hard_state.commit.max(index);
         if found.hard_state.term < found.last.1 {
             // This happens only after an interrupted snapshot install, so this node cannot have voted in that term.
             found.hard_state.term = found.last.1;
             found.hard_state.vote = 0;
         }
+
         if found.hard_state.commit > found.last.0 {
             return Err(corrupt(&end, 0, "committed entries are missing"));
         }
+
         found.snapshot_index = index;
         found.state = Some(state);
         Ok(found)
@@ -533,6 +573,7 @@ fn classify_tail(
             Ok(())
         };
     }
+
     let later = (SECTOR..rest.len()).step_by(SECTOR).any(|offset| {
         let tail = &rest[offset..];
         batch::decode_header(tail, salt).is_some_and(|header| header.sequence > expected)
@@ -544,13 +585,16 @@ fn read_snapshot<D: Disk>(disk: &D, identity: &Identity, index: Option<u64>) -> 
     let Some(index) = index else {
         return Ok(None);
     };
+
     let file = snapfile::name(index);
     let mut header = [0; snapfile::HEADER_BYTES];
     let count = disk.read_at(&file, 0, &mut header)?;
     let Some(sequence) = snapfile::sequence(&header[..count]) else {
         return Err(corrupt(&file, 0, "the snapshot's header is unreadable"));
     };
+
     check_owner(identity, snapfile::KIND, &file, &header)?;
+
     match snapfile::read(disk, &file)? {
         Ok(state) if state.applied_index == index => Ok(Some((file, sequence, state))),
         Ok(_) => Err(corrupt(&file, 0, "the snapshot does not match its file name")),

@@ -60,15 +60,18 @@ impl Segment {
     pub(crate) fn encode_header(&self, identity: &Identity) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES);
         identity.write_prefix(KIND, &mut bytes);
+
         let numbers =
             [self.ordinal, self.first_sequence, self.boot, self.base.0, self.base.1, u64::from(self.salt)];
         for number in numbers.iter() {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
+
         bytes.extend_from_slice(&self.chain.0);
         let checksum = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&checksum.to_le_bytes());
         bytes.resize(HEADER_BYTES, 0);
+
         bytes
     }
 
@@ -76,12 +79,14 @@ impl Segment {
     pub(crate) fn decode_header(bytes: &[u8]) -> Option<Segment> {
         let header = bytes.get(..HEADER_BYTES)?;
         let (fields, rest) = header.split_at(FIELDS_BYTES);
+
         let (checksum, padding) = rest.split_at(4);
         if crc32c::crc32c(fields) != u32::from_le_bytes(array(checksum))
             || padding.iter().any(|byte| *byte != 0)
         {
             return None;
         }
+
         let number = |n: usize| u64::from_le_bytes(array(&fields[PREFIX_BYTES + 8 * n..]));
         Some(Segment {
             ordinal: number(0),

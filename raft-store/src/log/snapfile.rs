@@ -46,6 +46,7 @@ impl Aside {
         if disk.list()?.iter().any(|there| there == name) {
             disk.remove(name)?;
         }
+
         disk.create(name, 0)?;
         Ok(Aside { name, length: 0, checked: 0, checksum: 0 })
     }
@@ -62,21 +63,26 @@ impl Aside {
         if !planted!(SnapshotNotSynced) {
             disk.sync(self.name)?;
         }
+
         let mut checksum = 0;
         let mut piece = Vec::new();
         while self.checked < self.length {
             let left = usize::try_from(self.length - self.checked).unwrap_or(usize::MAX);
             piece.resize(left.min(AT_A_TIME), 0);
+
             let count = disk.read_at(self.name, self.checked, &mut piece)?;
             if count < piece.len() {
                 break;
             }
+
             checksum = crc32c::crc32c_append(checksum, &piece);
             self.checked += count as u64;
         }
+
         if self.checked < self.length || checksum != self.checksum {
             return Err(LogError::ReadBack { file: self.name.to_owned() });
         }
+
         self.checksum = 0;
         Ok(())
     }
@@ -135,6 +141,7 @@ impl Writing {
             left = left.saturating_sub(piece.len());
             ends = piece.len() < about;
         }
+
         self.file.check(disk)?;
         if ends { self.file.put(disk, self.index).map(Some) } else { Ok(None) }
     }

@@ -70,10 +70,12 @@ fn a_torn_last_batch_is_cut_wherever_it_tears() {
         let mut log = log_with(&disk, 5);
         disk.fail_sync(Some(0));
         assert!(log.append(batch(5, vec![entry(6, 2, 1_200)])).is_err());
+
         disk.fail_sync(None);
         disk.crash(seed);
         let found = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert!(found.last == (5, 2) || found.last == (6, 2), "seed {seed}: {:?}", found.last);
+
         // The truncated log can be continued.
         let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap();
         let next = log.last.0 + 1;
@@ -87,6 +89,7 @@ fn a_torn_last_batch_is_cut_wherever_it_tears() {
 fn a_value_that_looks_like_a_batch_does_not_pass_for_one() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 5);
+
     // The best forgery that a client can make: a batch that is valid except for the salt.
     let (forged, _) = batch(5, vec![entry(7, 2, 10)]).encode(99, &log.chain, 0);
     let data: Vec<u8> = forged.iter().copied().cycle().take(forged.len() * 8).collect();
@@ -95,6 +98,7 @@ fn a_value_that_looks_like_a_batch_does_not_pass_for_one() {
         &log.chain,
         log.current().salt,
     );
+
     let name = newest_segment(&disk);
     // Only the later part of the write reached the disk.
     let mut torn = bytes;
@@ -108,6 +112,7 @@ fn a_value_that_looks_like_a_batch_does_not_pass_for_one() {
 fn damage_before_a_valid_batch_is_corruption_and_changes_nothing() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 8));
+
     let name = newest_segment(&disk);
     let before = disk.read(&name).unwrap();
     let first = segment::HEADER_BYTES;
@@ -116,6 +121,7 @@ fn damage_before_a_valid_batch_is_corruption_and_changes_nothing() {
         let error = reopen(&disk).err().unwrap();
         assert!(matches!(&error, OpenError::Corrupt { file, .. } if *file == name), "{offset}: {error}");
         assert!(error.to_string().contains("skein node reset"), "{error}");
+
         disk.flip(&name, offset, 0x40);
         assert_eq!(disk.read(&name).unwrap(), before);
     }
@@ -125,9 +131,11 @@ fn damage_before_a_valid_batch_is_corruption_and_changes_nothing() {
 fn a_missing_segment_is_corruption() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 100));
+
     let mut names: Vec<String> =
         disk.list().unwrap().into_iter().filter(|name| segment::ordinal(name).is_some()).collect();
     names.sort();
+
     for name in &names[..names.len() - 1] {
         let image = disk.image();
         image.clone().remove(name).unwrap();
@@ -147,12 +155,14 @@ fn save_snapshot(log: &mut Log<MemDisk>, state: &State, commit: u64) -> Result<(
 fn a_rotten_snapshot_is_never_used() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 5));
+
     let name = snapfile::name(1);
     for offset in 0..disk.read(&name).unwrap().len() {
         disk.flip(&name, offset, 4);
         assert!(reopen(&disk).is_err(), "flipped at {offset}");
         disk.flip(&name, offset, 4);
     }
+
     assert!(reopen(&disk).is_ok());
 }
 
@@ -167,6 +177,7 @@ fn a_snapshot_that_reads_back_differently_is_not_put_into_place() {
     let state = State { applied_index: 5, applied_term: 2, ..State::first(NodeId(9)) };
     log.begin_snapshot(&state, 5).unwrap();
     assert!(disk.flip(snapfile::TEMPORARY, snapfile::HEADER_BYTES - 3, 4));
+
     let done = log.continue_snapshot(16, true);
     assert!(is_read_back_wrong(&done, snapfile::TEMPORARY), "{done:?}");
     assert_eq!(reopen(&disk).unwrap().snapshot_index, 1, "the one before it is still there");
@@ -181,8 +192,10 @@ fn a_fed_state_that_reads_back_differently_is_not_used() {
         assert!(log.begin_fed(9).unwrap());
         assert!(log.write_fed(&[7; 90], u64::MAX).unwrap());
         assert!(disk.flip(fedfile::TEMPORARY, snapfile::HEADER_BYTES + 3, 4));
+
         let done = log.write_fed(&[7; 90], step).map(drop);
         assert_eq!(is_read_back_wrong(&done, fedfile::TEMPORARY), pieces_checked);
+
         if !pieces_checked {
             let done = log.end_fed();
             assert!(is_read_back_wrong(&done, fedfile::TEMPORARY), "{done:?}");
@@ -198,6 +211,7 @@ fn losing_batches_that_a_snapshot_saw_is_corruption() {
     let state = State { applied_index: 5, applied_term: 2, ..State::first(NodeId(9)) };
     log.append(batch(5, vec![entry(6, 2, 40)])).unwrap();
     save_snapshot(&mut log, &state, 5).unwrap();
+
     let newer = disk.read(&snapfile::name(5)).unwrap();
     let mut mixed = early.clone();
     mixed.create(&snapfile::name(5), 0).unwrap();
@@ -208,17 +222,22 @@ fn losing_batches_that_a_snapshot_saw_is_corruption() {
 #[test]
 fn a_big_snapshot_that_is_not_needed_any_more_goes_bit_by_bit() {
     const BIG: u64 = 5 * snapfile::AT_ONCE / 2;
+
     let disk = MemDisk::new();
     drop(log_with(&disk, 5));
+
     // Leftovers of an earlier run, and of a crash while writing a snapshot.
     for name in ["snap-0000000000000000", snapfile::TEMPORARY] {
         disk.clone().create(name, BIG).unwrap();
     }
+
     let found = reopen(&disk).unwrap();
     assert!(!disk.list().unwrap().iter().any(|name| name == snapfile::TEMPORARY), "its name is free");
+
     let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap();
     let snapshots = || disk.list().unwrap().into_iter().filter(|name| name.starts_with("snap")).count();
     assert_eq!(snapshots(), 3);
+
     let mut used = disk.used();
     for left in [3, 3, 2, 2, 2, 1] {
         log.continue_snapshot(100, true).unwrap();
@@ -226,6 +245,7 @@ fn a_big_snapshot_that_is_not_needed_any_more_goes_bit_by_bit() {
         used = disk.used();
         assert_eq!(snapshots(), left);
     }
+
     let state = State { applied_index: 5, applied_term: 2, ..State::first(NodeId(9)) };
     save_snapshot(&mut log, &state, 5).unwrap();
     log.continue_snapshot(100, true).unwrap();
@@ -264,6 +284,7 @@ fn what_cannot_be_read_is_not_taken_for_damage() {
         let mut log = log_with(&disk, 40);
         save_snapshot(&mut log, &state, 40).unwrap();
         drop(log);
+
         let before = disk.image();
         let same = |name: &String| disk.read(name).unwrap() == before.read(name).unwrap();
         for reads in 0.. {
@@ -271,10 +292,12 @@ fn what_cannot_be_read_is_not_taken_for_damage() {
             let found = reopen(&disk);
             let failed = disk.failed_at().is_some();
             disk.fail_read(None);
+
             if !failed {
                 assert_eq!(found.unwrap().last, (40, 2), "no read failed, so all are tried");
                 break;
             }
+
             match found {
                 Err(OpenError::Disk(error)) => files.insert(error.file),
                 other => panic!("read {reads}: {:?}", other.err()),
@@ -282,6 +305,7 @@ fn what_cannot_be_read_is_not_taken_for_damage() {
             assert!(disk.list().unwrap().iter().all(same), "nothing was changed");
         }
     }
+
     assert!(files.iter().any(|file| file.starts_with("snap-")), "{files:?}");
     assert!(files.iter().any(|file| segment::ordinal(file).is_some()), "{files:?}");
 }
@@ -294,11 +318,14 @@ fn how_big_the_snapshot_is_is_known_after_a_start() {
     save_snapshot(&mut log, &state, 5).unwrap();
     let length = log.snapshot_bytes;
     assert!(length > 50_000);
+
     log.append(batch(5, vec![entry(6, 2, 2_000)])).unwrap();
     assert!(!log.wants_snapshot(1_000, 6), "an eighth of it is more");
+
     drop(log);
     let found = reopen(&disk).unwrap();
     assert_eq!(found.snapshot_bytes, length);
+
     let log = Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap();
     assert!(!log.wants_snapshot(1_000, 6), "and after a start");
 }
@@ -311,22 +338,29 @@ fn segments_that_the_snapshot_covers_are_not_read_and_go_later() {
     save_snapshot(&mut log, &state, 60).unwrap();
     let covered = log.segments.iter().zip(&log.segments[1..]).filter(|(_, next)| next.base.0 <= 55).count();
     assert!(covered > 2);
+
     let names: Vec<String> = log.segments.iter().map(Segment::name).collect();
     drop(log);
+
     for name in &names[..covered] {
         disk.flip(name, segment::HEADER_BYTES + 30, 4);
     }
+
     let found = reopen(&disk).unwrap();
     assert_eq!(indexes(&found), (56..=60).collect::<Vec<_>>());
     assert_eq!(found.hard_state, HardState { term: 2, vote: 9, commit: 60 });
     assert!(found.log_bytes < 3 * SEGMENT, "what is not needed does not ask for a snapshot");
+
     let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap();
     assert_eq!(log.segments.len(), names.len() + 1, "they are still known");
+
     for _ in 0..=covered {
         log.continue_snapshot(100, true).unwrap();
     }
+
     assert!(!disk.list().unwrap().contains(&names[covered - 1]));
     assert_eq!(reopen(&disk).unwrap().last, (60, 2));
+
     // The first segment that is still needed is verified as usual.
     disk.flip(&names[covered], segment::HEADER_BYTES + 30, 4);
     assert!(matches!(reopen(&disk), Err(OpenError::Corrupt { .. })));
@@ -339,12 +373,14 @@ fn term_and_vote_are_found_where_only_covered_segments_have_batches() {
     let state = State { applied_index: 60, applied_term: 2, ..State::first(NodeId(9)) };
     save_snapshot(&mut log, &state, 60).unwrap();
     drop(log);
+
     // Two restarts without writes: the newest segments are empty, and the snapshot covers all others.
     for seed in [6, 7] {
         let found = reopen(&disk).unwrap();
         assert_eq!((found.hard_state.term, found.hard_state.vote, found.last), (2, 9, (60, 2)));
         drop(Log::start(disk.clone(), OURS, SEGMENT, seed, found).unwrap());
     }
+
     let found = reopen(&disk).unwrap();
     assert_eq!((found.hard_state.term, found.hard_state.vote, found.last), (2, 9, (60, 2)));
     assert!(found.entries.is_empty());
@@ -354,11 +390,14 @@ fn term_and_vote_are_found_where_only_covered_segments_have_batches() {
 fn files_of_another_cluster_node_or_version_are_refused_by_name() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 5));
+
     let other = |identity| recover(&mut disk.clone(), &identity).err().unwrap();
     let cluster = other(Identity { cluster: ClusterId([2; 16]), ..OURS });
     assert!(matches!(cluster, OpenError::OtherCluster { .. }), "{cluster}");
+
     let node = other(Identity { node: NodeId(8), ..OURS });
     assert!(matches!(node, OpenError::OtherNode { .. }), "{node}");
+
     let name = newest_segment(&disk);
     let mut header = disk.read(&name).unwrap()[..segment::HEADER_BYTES].to_vec();
     let mut of_version = |version: u32| {
@@ -367,6 +406,7 @@ fn files_of_another_cluster_node_or_version_are_refused_by_name() {
         disk.clone().write_at(&name, 0, &header).unwrap();
         reopen(&disk).err().unwrap()
     };
+
     for version in [2, 4] {
         let other = of_version(version);
         assert!(

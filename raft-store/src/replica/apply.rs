@@ -50,9 +50,11 @@ impl<D: Disk> Replica<D> {
             self.state.mark_applied(entry.index, entry.term, &entry.data);
             return Ok(());
         }
+
         self.apply_by_type(entry)?;
         self.marks.applied(self.state.applied_index, self.state.hash);
         self.compare_with_feeder();
+
         Ok(())
     }
 
@@ -78,6 +80,7 @@ impl<D: Disk> Replica<D> {
     fn apply_command(&mut self, entry: &Entry) -> Result<(), Fatal> {
         let index = entry.index;
         let term = entry.term;
+
         let newest = self.config.supported.newest;
         let command = codec::decode_command_for(&entry.data, newest)
             .map_err(|source| Fatal::Command { index, source })?;
@@ -86,18 +89,22 @@ impl<D: Disk> Replica<D> {
         {
             return Err(Fatal::Command { index, source: CodecError::ClusterVersion { needed, newest } });
         }
+
         let begins = matches!(command, Command::Epoch { term: begun } if begun == self.node.raft.term);
         let outcome = self.state.apply(index, term, command, &entry.data);
+
         if begins {
             // A new leader drops read requests until it has committed an entry.
             self.reads.leader_changed();
         }
+
         if begins && self.is_established() {
             self.effects.push(Effect::EpochBegan { epoch: Epoch(term) });
         }
         if let Some(id) = self.proposals.applied(index, term) {
             self.effects.push(Effect::Answer { id, outcome });
         }
+
         Ok(())
     }
 
@@ -109,14 +116,17 @@ impl<D: Disk> Replica<D> {
         let change = change.map_err(|error| Fatal::Consensus(format!("entry {}: {error}", entry.index)))?;
         // Raft may immediately request a snapshot for a lagging peer.
         self.share_state();
+
         match self.node.apply_conf_change(&change) {
             Ok(conf) => self.state.set_members(Members::from_raft(&conf)),
             // The change is invalid for the current membership. Every replica ignores it in the same way.
             Err(error) => tracing::warn!(index = entry.index, %error, "Raft rejected a membership entry"),
         }
+
         self.node.mut_store().let_state_go();
         self.state.mark_applied(entry.index, entry.term, &entry.data);
         self.members_applied(entry.index, entry.term);
+
         Ok(())
     }
 }

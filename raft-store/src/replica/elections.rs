@@ -118,15 +118,18 @@ impl<D: Disk> Replica<D> {
                 && set.at == at
                 && Arc::ptr_eq(&set.members, &self.state.members)
         };
+
         if self.elections.set.as_ref().is_some_and(holds) {
             return;
         }
+
         let term = raft.term;
         let leader = self.leader();
         let elections = &mut self.elections;
         let was_candidate = elections.set.as_ref().is_some_and(|set| is_candidate(set.at.1));
         elections.attempts += u64::from(is_candidate(at.1) && !was_candidate);
         elections.leader = leader.or(elections.leader);
+
         let draw = mix(self.config.seed ^ mix(term) ^ mix(elections.attempts << 32));
         let turn = turn(&self.state.members.voters, elections.leader, self.config.id);
         let ticks = ticks(timing::ELECTION_MIN_TICKS, timing::ELECTION_MAX_TICKS, turn, draw);
@@ -163,6 +166,7 @@ fn ticks(min: usize, max: usize, turn: Option<(usize, usize)>, draw: u64) -> usi
     };
     let is_last = first + to == max;
     let to = if !is_last && to - from > 1 { to - 1 } else { to };
+
     first + from + (draw % (to - from) as u64) as usize
 }
 
@@ -209,9 +213,11 @@ mod tests {
                 drawn.sort_unstable();
                 drawn.dedup();
                 assert_eq!(drawn.first(), Some(&next), "turn {turn} of {of}");
+
                 next += drawn.len() + 1;
                 assert_eq!(drawn.last(), Some(&(next - 2)));
             }
+
             assert_eq!(next, MAX + 1);
         }
     }

@@ -28,6 +28,7 @@ impl Expiry {
         if now.since(self.looked) < timing::EXPIRY_LOOK_MS && self.seen.is_some() {
             return Vec::new();
         }
+
         self.looked = now;
         let changed = self.seen.and_then(|seen| {
             let changes = state.history.after(seen).ok()?;
@@ -35,6 +36,7 @@ impl Expiry {
             let keys = changes.map(Change::key).filter(matters);
             Some(keys.map(Key::from).collect::<Vec<Key>>())
         });
+
         let keys = match changed {
             Some(keys) => keys,
             None => {
@@ -43,10 +45,12 @@ impl Expiry {
                 state.ttls.keys().take(counted).cloned().collect()
             }
         };
+
         self.seen = Some(state.revision);
         for key in keys {
             self.count(now, state, key);
         }
+
         self.take_due(now, state)
     }
 
@@ -56,10 +60,12 @@ impl Expiry {
         if known.map(|(_, revision)| *revision) == entry.map(|(_, entry)| entry.mod_revision()) {
             return;
         }
+
         let before = self.due.remove(&key).map(|(at, _)| at);
         if let Some(at) = before {
             self.queue.remove(&(at, key.clone()));
         }
+
         if let Some((seconds, entry)) = entry {
             let anew = Millis(now.0 + u64::from(*seconds) * 1_000);
             let at = before.filter(|_| planted!(TimeNotCountedAnew)).unwrap_or(anew);
@@ -78,6 +84,7 @@ impl Expiry {
             values += state.get(&key.0).map_or(0, |entry| entry.value().len());
             *at <= now && bytes <= limits::EXPIRED_AT_ONCE && values <= limits::EXPIRED_VALUES
         };
+
         let due = self.queue.iter().take_while(fits);
         due.filter_map(|(_, key)| self.due.get(key).map(|(_, revision)| (key.clone(), *revision))).collect()
     }
@@ -92,9 +99,11 @@ impl<D: Disk> Replica<D> {
             }
             return;
         }
+
         if self.log.is_disk_full() || self.own_is_under_way() {
             return;
         }
+
         let keys = self.expiry.look(self.now, &self.state);
         if !keys.is_empty() {
             self.propose_own(&Command::Expire { keys, epoch: self.state.epoch });
@@ -140,6 +149,7 @@ mod tests {
         fn put(&mut self, value: &str, seconds: Option<u32>) {
             self.sequence += 1;
             let key = "k".into();
+
             let value = value.into();
             let op = match seconds {
                 Some(seconds) => Op::PutFor { key, value, seconds },
@@ -170,8 +180,10 @@ mod tests {
         bed.put("v", Some(10));
         bed.run(9_000);
         assert!(bed.there());
+
         bed.run(3_000);
         assert!(!bed.there());
+
         let revision = bed.replica.view().revision();
         bed.run(60_000);
         assert_eq!(bed.replica.view().revision(), revision, "at rest nothing is written");
@@ -185,6 +197,7 @@ mod tests {
         bed.put("w", Some(10));
         bed.run(8_000);
         assert!(bed.there());
+
         bed.put("x", None);
         bed.run(60_000);
         assert!(bed.there());
@@ -198,9 +211,11 @@ mod tests {
         bed.put("v", Some(10));
         bed.run(8_000);
         assert!(bed.there(), "done again it counts anew");
+
         bed.put("v", None);
         bed.run(60_000);
         assert!(bed.there(), "a plain put was acknowledged: the key stays");
+
         bed.put("v", Some(10));
         bed.run(12_000);
         assert!(!bed.there(), "a time that begins later counts too");
@@ -214,6 +229,7 @@ mod tests {
         bed.replica = Replica::open(bed.disk.image(), config()).unwrap();
         bed.run(8_000);
         assert!(bed.there());
+
         bed.run(4_000);
         assert!(!bed.there());
     }
@@ -227,10 +243,12 @@ mod tests {
                 value: "v".into(),
                 seconds: 10,
             };
+
             let transaction = Transaction { compares: vec![], ops: (0..1_000).map(put).collect() };
             let sequence = round + 1;
             bed.propose(Command::Transact { session: SessionId(1), sequence, epoch: None, transaction });
         }
+
         assert_eq!(bed.replica.view().len(), 5_000);
         bed.run(13_000);
         assert_eq!(bed.replica.view().len(), 0);
@@ -241,14 +259,17 @@ mod tests {
         let mut bed = Bed::new();
         bed.put("v", Some(10));
         bed.disk.set_capacity(Some(bed.disk.used()));
+
         while !bed.replica.is_disk_full() {
             bed.put(&"w".repeat(100_000), Some(10));
             bed.run(100);
         }
+
         let written = bed.replica.status().last_index;
         // Longer than the history's retention, so a compaction would be due too.
         bed.run(500_000);
         assert_eq!(bed.replica.status().last_index, written);
+
         bed.disk.set_capacity(None);
         bed.run(15_000);
         assert!(!bed.there());

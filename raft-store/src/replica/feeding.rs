@@ -28,6 +28,7 @@ impl<D: Disk> Replica<D> {
                         feeder.subscribe(now, (from, stream), (scope, place), stock)
                     }
                 });
+
                 if let Err(reason) = taken {
                     let others = self.feeder.better(reason, &self.others(), self.state.applied_index);
                     self.say(from, stream, &Feed::Refused { reason, others });
@@ -45,6 +46,7 @@ impl<D: Disk> Replica<D> {
                 if reason == feed::Reason::Diverged {
                     return self.differs(self.state.applied_index);
                 }
+
                 self.follower.refused(self.now, reason, others);
                 self.look_for_a_feed();
             }
@@ -67,9 +69,11 @@ impl<D: Disk> Replica<D> {
     pub(super) fn tell_who_lacks(&mut self) {
         let lacking = self.node.mut_store().take_lacking();
         let lacks = Feed::Lacks { term: self.node.raft.term, base: self.node.store().base() };
+
         if !self.leads() {
             return;
         }
+
         for peer in lacking {
             if self.housekeeping.tells_lack(peer, self.now) {
                 self.say(peer, 0, &lacks);
@@ -85,10 +89,12 @@ impl<D: Disk> Replica<D> {
         if self.leader() != Some(from) || raft.term != term || self.leads() {
             return;
         }
+
         if self.state.applied_index < base {
             self.follower.lacks(self.now);
             return self.look_for_a_feed();
         }
+
         let kind = MessageType::MsgAppend as i32;
         let told = Message { msg_type: kind, from: from.0, to: raft.id, term, ..Message::default() };
         if let Err(error) = self.node.step(told) {
@@ -103,11 +109,13 @@ impl<D: Disk> Replica<D> {
         if let Some((feeder, stream)) = look.left {
             self.say(feeder, stream, &Feed::Leave);
         }
+
         if let Some((feeder, stream)) = look.asked {
             let scope = feed::Scope::Full;
             let from = self.place();
             self.say(feeder, stream, &Feed::Subscribe { scope, from });
         }
+
         // An observer with neither a feed nor recent Raft messages no longer knows the leader.
         let deaf = self.follower.fed().is_none() && standing.silent_ms >= timing::FEED_LEADERLESS_MS;
         if deaf && !standing.member && !standing.leads {
@@ -125,6 +133,7 @@ impl<D: Disk> Replica<D> {
         if self.feeder.feeds() == 0 {
             return;
         }
+
         let now = self.now;
         let said = self.with_feeder(|feeder, stock| feeder.pump(now, stock));
         for Said { to, stream, body } in said {
@@ -163,6 +172,7 @@ impl<D: Disk> Replica<D> {
         let index = self.state.applied_index;
         let hash = self.state.hash;
         self.recent.applied(index, hash);
+
         if !self.follower.agrees(index, hash) && !planted!(FeedsNotCompared) {
             self.differs(index);
         }
@@ -212,17 +222,22 @@ impl<D: Disk> Replica<D> {
         if !batch.is_sound() {
             return self.refuse(from, "invalid replication batch");
         }
+
         self.follower.heard(self.now, batch.news);
         let news = batch.news;
         self.learn_leader(news);
+
         if !batch.entries.is_empty() && self.log.is_disk_full() {
             return self.refuse(from, "the disk is full");
         }
+
         let raft = &self.node.raft;
         let index = self.durable_commit();
+
         if batch.is_news() {
             return self.say(from, stream, &Feed::Ack { index, fits: true });
         }
+
         let expected = batch.hash.map(|hash| (batch.end(), hash));
         let bytes = batch.entries.iter().map(|entry| entry.data.len() as u64).sum();
         match follow::fit(batch, raft.id, raft.term, &raft.raft_log) {
@@ -247,9 +262,11 @@ impl<D: Disk> Replica<D> {
         let leader = raft.leader_id;
         let elapsed = raft.election_elapsed;
         let followed = raft.state == raft::StateRole::Follower;
+
         if let Err(error) = self.node.step(message) {
             self.refuse(NodeId(feed::FEED), &error.to_string());
         }
+
         let member = self.is_member();
         let raft = &mut self.node.raft;
         let same = raft.term == term && followed;
@@ -263,6 +280,7 @@ impl<D: Disk> Replica<D> {
         if self.is_member() || self.leads() {
             return;
         }
+
         let leader = if news.leader == self.config.id.0 { raft::INVALID_ID } else { news.leader };
         self.node.raft.leader_id = leader;
     }
@@ -274,6 +292,7 @@ impl<D: Disk> Replica<D> {
             replication from that source has stopped. The leader compares all nodes and reports the \
             one that diverged");
         self.say(feeder, stream, &Feed::Leave);
+
         // The leader that this feeder named may have diverged too, so do not serve reads that it confirmed.
         if !self.is_member() {
             self.node.raft.leader_id = raft::INVALID_ID;
@@ -309,6 +328,7 @@ impl<D: Disk> Replica<D> {
             let near = news.hops + 1 < limits::FEED_HOPS && !self.follower.lags(self.now);
             (near && self.has_news()).then_some(news.hops + 1)
         };
+
         // A member that hears from the leader but needs a snapshot is not current.
         let lacks = self.follower.is_lacking(self.now);
         let hears = self.heard.is_some() && standing.silent_ms < timing::FEED_SILENCE_MS && !lacks;
@@ -342,6 +362,7 @@ impl<D: Disk> Replica<D> {
         let mut feeder = std::mem::take(&mut self.feeder);
         let hops = self.hops();
         let far = hops.is_none() && self.has_news();
+
         let raft = &self.node.raft;
         let leader = self.leader().filter(|_| hops.is_some()).map_or(0, |leader| leader.0);
         let stock = Stock {
@@ -362,6 +383,7 @@ impl<D: Disk> Replica<D> {
             others: self.others(),
             piece_bytes: self.config.feed_piece_bytes,
         };
+
         let done = work(&mut feeder, &stock);
         self.feeder = feeder;
         done

@@ -103,11 +103,13 @@ impl Housekeeping {
         if self.samples.back().is_some_and(|(at, _)| now.since(*at) < timing::HISTORY_SAMPLE_MS) {
             return None;
         }
+
         self.samples.push_back((now, revision));
         let mut floor = None;
         while self.samples.front().is_some_and(|(at, _)| now.since(*at) >= timing::HISTORY_MS) {
             floor = self.samples.pop_front().map(|(_, revision)| revision);
         }
+
         floor
     }
 }
@@ -160,13 +162,16 @@ impl<D: Disk> Replica<D> {
     pub(super) fn see_who_answers(&mut self) {
         let leads = self.leads();
         let led = std::mem::replace(&mut self.housekeeping.led, leads);
+
         if !leads {
             self.housekeeping.lacks_told.clear();
             return self.housekeeping.answered.clear();
         }
+
         let me = self.config.id.0;
         let now = self.now;
         let others = self.node.raft.prs().iter().filter(|(id, _)| **id != me);
+
         // A new leader does not know which peers were responsive, so it assumes that all were.
         let active = others.filter(|(_, peer)| peer.recent_active || !led);
         let answered = &mut self.housekeeping.answered;
@@ -188,6 +193,7 @@ impl<D: Disk> Replica<D> {
             _ if peer.matched < base => Some(base + 1),
             _ => Some(peer.matched + 1),
         });
+
         lacking.chain(self.feeder.needs()).filter(|index| *index > base).min()
     }
 
@@ -196,6 +202,7 @@ impl<D: Disk> Replica<D> {
         if !self.is_established() {
             return self.housekeeping.samples.clear();
         }
+
         let floor = self.housekeeping.sample(self.now, self.state.revision);
         let moves = |floor: &Revision| self.state.history.oldest().is_some_and(|oldest| oldest <= *floor);
         let may = !self.log.is_disk_full() && !self.own_is_under_way();

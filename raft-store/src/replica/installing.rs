@@ -39,9 +39,11 @@ impl<D: Disk> Replica<D> {
         if piece.data.len() > limits::FEED_PIECE_BYTES || !piece.is_sound() {
             return self.refuse(from, "invalid snapshot chunk");
         }
+
         self.follower.heard(self.now, piece.news);
         self.follower.takes_state(self.now);
         self.learn_leader(piece.news);
+
         let (index, term) = piece.place;
         let log = &self.node.raft.raft_log;
         let committed = log.committed;
@@ -57,26 +59,31 @@ impl<D: Disk> Replica<D> {
         } else {
             return self.grow(from, stream, piece);
         }
+
         self.growing = None;
     }
 
     fn grow(&mut self, from: NodeId, stream: u64, piece: Piece) {
         let place = piece.place;
         let source = (from, stream);
+
         // Ignore a delayed chunk of a snapshot that the feeder has abandoned. The feeder will not resend the
         // acknowledged chunks of the newer one.
         let newer = |growing: &Growing| growing.source() == source && growing.place() > place;
         if self.growing.as_ref().is_some_and(newer) {
             return;
         }
+
         let same = |growing: &Growing| growing.source() == source && growing.place() == place;
         let mut growing = match self.growing.take().filter(same) {
             Some(growing) => growing,
             None => Growing::new(from, stream, place, self.state.objects.clone()),
         };
+
         if let Some(want) = growing.offer(piece) {
             self.say(from, stream, &Feed::Took { index: place.0, pieces: growing.taken(), want });
         }
+
         self.growing = Some(growing);
     }
 
@@ -90,6 +97,7 @@ impl<D: Disk> Replica<D> {
             self.growing = Some(growing);
             return Ok(());
         }
+
         let (from, stream) = growing.source();
         let (index, _) = growing.place();
         let written = self.write_pieces(&mut growing)?;
@@ -104,6 +112,7 @@ impl<D: Disk> Replica<D> {
             self.say(from, stream, &Feed::Took { index, pieces: growing.taken(), want: Want::More });
             self.growing = Some(growing);
         }
+
         Ok(())
     }
 
@@ -112,12 +121,14 @@ impl<D: Disk> Replica<D> {
         if growing.taken() == 0 && !self.log.blocking().begin_fed(growing.place().0)? {
             return Ok(false);
         }
+
         while let Some(piece) = growing.next() {
             if !self.log.blocking().write_fed(&piece, 4 * self.config.snapshot_step_bytes as u64)? {
                 return Ok(false);
             }
             growing.take(&piece);
         }
+
         Ok(true)
     }
 
@@ -151,33 +162,39 @@ impl<D: Disk> Replica<D> {
         let Installing { state, from, stream, term } = installing;
         let index = state.applied_index;
         let applied_term = state.applied_term;
+
         let log = &self.node.raft.raft_log;
         if self.leads() || index <= log.committed || log.match_term(index, applied_term) {
             self.log.blocking().drop_fed()?;
             return Ok(());
         }
+
         let supported = self.config.supported;
         if !supported.holds(state.version) {
             return Err(Fatal::ClusterVersion { cluster: state.version, supported });
         }
+
         let leader = self.node.raft.leader_id;
         let own = self.node.raft.hard_state();
         let term = own.term.max(term).max(applied_term);
         let vote = if term == own.term { own.vote } else { raft::INVALID_ID };
         let hard_state = HardState { term, vote, commit: index };
         self.log.blocking().install(&state, hard_state.clone(), Vec::new())?;
+
         let memory = Memory::new((index, applied_term), Tail::default(), hard_state, state.clone())
             .in_messages_of(self.config.snapshot_message_bytes);
         let settings = open::settings(&self.config, index);
         self.node = RawNode::new(&settings, memory, &raft_log_drain::logger())
             .map_err(|error| Fatal::Consensus(error.to_string()))?;
         self.set_election_timeout();
+
         self.node.raft.leader_id =
             if self.state.members.is_empty() || !self.is_member() { leader } else { 0 };
         self.replace_state(state);
         self.incoming = None;
         self.reads.leader_changed();
         self.say(from, stream, &Feed::Ack { index, fits: true });
+
         Ok(())
     }
 }

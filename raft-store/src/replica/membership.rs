@@ -42,6 +42,7 @@ impl<D: Disk> Replica<D> {
             Ok(false) => self.members_changed(),
             Err(outcome) => outcome,
         };
+
         self.answer(Some(id), outcome);
     }
 
@@ -50,6 +51,7 @@ impl<D: Disk> Replica<D> {
         if !self.leads() {
             return Err(Outcome::NotLeader { leader: self.leader() });
         }
+
         let members = &self.state.members;
         if !self.is_established()
             || members.is_joint()
@@ -58,6 +60,7 @@ impl<D: Disk> Replica<D> {
         {
             return Err(Outcome::Refused(Refusal::ChangeInProgress));
         }
+
         let named: BTreeSet<NodeId> = changes.iter().map(MemberChange::node).collect();
         let (voters, learners) = after(&members.voters, &members.learners, changes);
         if named.len() != changes.len() || named.is_empty() || named.contains(&NodeId(0)) {
@@ -81,15 +84,19 @@ impl<D: Disk> Replica<D> {
             changes: changes.iter().map(single).collect(),
             context: Vec::new(),
         };
+
         // Queued proposals were requested earlier, so they go first.
         self.flush_proposals();
+
         if planted!(SecondChange) {
             self.node.raft.pending_conf_index = 0;
         }
+
         self.node.propose_conf_change(Vec::new(), change).map_err(|_| Refusal::HandingOver)?;
         let term = self.node.raft.term;
         let index = self.node.raft.raft_log.last_index();
         self.membership.change = Some(Change { id, term, index, entered: false });
+
         Ok(())
     }
 
@@ -98,6 +105,7 @@ impl<D: Disk> Replica<D> {
     pub(super) fn members_applied(&mut self, index: u64, term: u64) {
         let joint = self.state.members.is_joint();
         let Some(change) = &mut self.membership.change else { return };
+
         change.entered |= change.index == index && change.term == term;
         if change.entered && !joint {
             let id = change.id;
@@ -120,6 +128,7 @@ impl<D: Disk> Replica<D> {
         if planted!(JointNeverLeft) {
             return;
         }
+
         if self.state.members.is_joint() && self.is_established() && !self.node.raft.has_pending_conf() {
             // This fails only during a leadership transfer, and then the next leader does it.
             let _ = self.node.propose_conf_change(Vec::new(), ConfChangeV2::default());
@@ -156,12 +165,14 @@ fn after(voters: &[NodeId], learners: &[NodeId], changes: &[MemberChange]) -> (V
     for change in changes {
         voters.remove(&change.node());
         learners.remove(&change.node());
+
         match change {
             MemberChange::AddVoter(id) => drop(voters.insert(*id)),
             MemberChange::AddLearner(id) => drop(learners.insert(*id)),
             MemberChange::Remove(_) => {}
         }
     }
+
     (voters.into_iter().collect(), learners.into_iter().collect())
 }
 
@@ -178,6 +189,7 @@ mod tests {
         let config = Config::new(NodeId(1), ClusterId([1; 16]), 1);
         let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
         replica.advance(Millis(1)).unwrap();
+
         let outcomes = |replica: &mut Replica<MemDisk>| -> Vec<Outcome> {
             let answer = |effect| match effect {
                 Effect::Answer { outcome, .. } => Some(outcome),
@@ -185,6 +197,7 @@ mod tests {
             };
             replica.advance(Millis(2)).unwrap().into_iter().filter_map(answer).collect()
         };
+
         // Pretend that Raft has a pending change that the replica missed, so that it replaces this one with
         // an empty entry.
         replica.node.raft.pending_conf_index = u64::MAX;
@@ -192,6 +205,7 @@ mod tests {
         replica.node.raft.pending_conf_index = 0;
         assert_eq!(outcomes(&mut replica), [Outcome::Refused(Refusal::Overtaken)]);
         assert_eq!(replica.status().learners, []);
+
         replica.take_change(ProposalId(2), &[MemberChange::AddLearner(NodeId(2))]);
         let voters = vec![NodeId(1)];
         let learners = vec![NodeId(2)];

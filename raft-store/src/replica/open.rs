@@ -58,26 +58,31 @@ impl<D: Disk> Replica<D> {
                 "discarding the last log batch, which was only partly written before a power loss"
             );
         }
+
         let state = found.state.take().unwrap_or_default();
         if !config.supported.holds(state.version) {
             return Err(OpenError::ClusterVersion { cluster: state.version, supported: config.supported });
         }
+
         let memory =
             Memory::new(found.base, std::mem::take(&mut found.entries), found.hard_state.clone(), state);
         let last = found.last.0;
         let log = Log::start(disk, identity, config.segment_bytes, config.seed, found)?;
+
         Self::begin(log, memory, config, last)
     }
 
     fn create(disk: D, config: Config, first: Option<State>) -> Result<Self, OpenError> {
         let identity = identity(&config)?;
         recover::expect_empty(&disk)?;
+
         let log = Log::create(disk, identity, config.segment_bytes, config.seed, first.as_ref())?;
         let mut found = Found::nothing();
         let state = first.unwrap_or_default();
         if state.applied_index > 0 {
             found.begin_at(&state);
         }
+
         let memory = Memory::new(found.base, found.entries, found.hard_state, state);
         Self::begin(log, memory, config, found.last.0)
     }
@@ -85,6 +90,7 @@ impl<D: Disk> Replica<D> {
     fn begin(log: Log<D>, memory: Memory, config: Config, last: u64) -> Result<Self, OpenError> {
         let memory = memory.in_messages_of(config.snapshot_message_bytes);
         let state = memory.view().state().clone();
+
         let refused = |error: raft::Error| OpenError::Consensus(error.to_string());
         let settings = settings(&config, state.applied_index);
         let node = RawNode::new(&settings, memory, &raft_log_drain::logger()).map_err(refused)?;
@@ -126,6 +132,7 @@ impl<D: Disk> Replica<D> {
             node,
             state,
         };
+
         replica.set_election_timeout();
         Ok(replica)
     }

@@ -60,9 +60,11 @@ impl<D: Disk> Replica<D> {
             }
             _ => None,
         };
+
         if let Some(outcome) = refusal {
             return self.effects.push(Effect::Answer { id, outcome });
         }
+
         self.commit_notice.comes(self.now, self.config.stream_ms);
         let data = codec::encode_command(&command);
         if data.len() <= limits::COMMAND_BYTES {
@@ -84,9 +86,11 @@ impl<D: Disk> Replica<D> {
             self.proposals.epoch_term = term;
             self.proposals.queue.insert(0, (None, codec::encode_command(&Command::Epoch { term })));
         }
+
         if self.proposals.queue.is_empty() {
             return;
         }
+
         let queue = std::mem::take(&mut self.proposals.queue);
         if self.leads() {
             self.propose_within_budget(queue)
@@ -112,10 +116,12 @@ impl<D: Disk> Replica<D> {
                 self.answer(id, Outcome::Refused(Refusal::Busy));
             }
         }
+
         let (ids, entries): (Vec<_>, Vec<_>) =
             taken.into_iter().map(|(id, data)| (id, Entry { data, ..Entry::default() })).unzip();
         let with_own = ids.contains(&None);
         self.propose_entries(ids, entries);
+
         if with_own {
             self.proposals.own_end = self.node.raft.raft_log.last_index();
         }
@@ -132,8 +138,10 @@ impl<D: Disk> Replica<D> {
         if entries.is_empty() {
             return;
         }
+
         let from = self.node.raft.id;
         let before = self.node.raft.raft_log.last_index();
+
         let kind = MessageType::MsgPropose as i32;
         let message = Message { msg_type: kind, from, entries, ..Message::default() };
         if self.node.raft.step(message).is_err() {
@@ -143,8 +151,10 @@ impl<D: Disk> Replica<D> {
             };
             return ids.into_iter().for_each(|id| self.answer(id, Outcome::Refused(refusal)));
         }
+
         // The appends carry the commit index.
         self.commit_notice.told(self.node.raft.raft_log.committed);
+
         let term = self.node.raft.term;
         let first = before + 1;
         let named = ids.into_iter().zip(first..).filter_map(|(id, index)| id.map(|id| (index, (term, id))));
@@ -158,6 +168,7 @@ impl<D: Disk> Replica<D> {
             let done = Outcome::Applied { revision: self.state.revision, changed: true };
             self.answer(Some(id), if planted!(LostAnsweredAsDone) { done } else { Outcome::Lost });
         }
+
         if let Some(id) = self.membership.lost(leading) {
             self.answer(Some(id), Outcome::Lost);
         }

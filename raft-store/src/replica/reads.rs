@@ -81,13 +81,17 @@ impl Reads {
         if self.waiting.is_empty() || self.rounds.len() >= ROUNDS || node.raft.leader_id == INVALID_ID {
             return None;
         }
+
         let context = self.next;
         self.next.counter += u64::from(!planted!(ReadContextReused));
+
         let by_lease = planted!(ReadByLease) && node.raft.state == StateRole::Leader;
         let index = by_lease.then_some(node.raft.raft_log.committed);
+
         if by_raft {
             node.read_index(context.encode());
         }
+
         let reads = std::mem::take(&mut self.waiting);
         self.rounds.push(Round { context, reads, begun: now, backoff: self.backoff, index });
         (!by_raft).then_some(context)
@@ -98,14 +102,17 @@ impl Reads {
         if states.is_empty() {
             return Vec::new();
         }
+
         let contexts = states.iter().map(|state| (ReadContext::decode(&state.request_ctx), state.index));
         let answers: Vec<(ReadContext, u64)> =
             contexts.filter_map(|(context, index)| Some((context?, index))).collect();
         let (own, others): (Vec<_>, Vec<_>) =
             answers.into_iter().partition(|(context, _)| context.asker == self.next.asker);
+
         for (context, index) in own {
             self.confirmed(context, index);
         }
+
         others
     }
 
@@ -134,18 +141,21 @@ impl Reads {
         if self.waiting.is_empty() && self.rounds.is_empty() {
             return;
         }
+
         let is_due =
             |round: &Round| now.since(round.begun) >= timing::READ_RETRY_MS * round.backoff.max(factor);
         let due = self.rounds.iter().filter(|round| round.index.is_none() && is_due(round));
         self.backoff =
             due.map(|round| 2 * round.backoff.max(factor)).fold(self.backoff, u64::max).min(MAX_BACKOFF);
         self.retry(is_due);
+
         let is_late = |read: &mut (ReadId, Millis)| now.since(read.1) >= timing::READ_DEADLINE_MS * factor;
         let late = |reads: &mut Vec<(ReadId, Millis)>| reads.extract_if(.., is_late).collect::<Vec<_>>();
         let mut failed = late(&mut self.waiting);
         for round in self.rounds.iter_mut() {
             failed.extend(late(&mut round.reads));
         }
+
         self.rounds.retain(|round| !round.reads.is_empty());
         let reason = ReadFailure::Timeout;
         effects.extend(failed.into_iter().map(|(id, _)| Effect::ReadFailed { id, reason }));

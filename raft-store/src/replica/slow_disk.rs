@@ -117,6 +117,7 @@ impl<D: Disk> Replica<D> {
                 if delay_ms >= timing::STALLED_SYNC_MS * self.timeout_factor {
                     self.yield_stalled(&mut sample);
                 }
+
                 self.slow_disk.sample = Some(sample);
                 return;
             }
@@ -152,11 +153,14 @@ impl<D: Disk> Replica<D> {
         if self.now.since(self.slow_disk.looked) < timing::SLOW_DISK_LOOK_MS {
             return;
         }
+
         self.slow_disk.looked = self.now;
         self.slow_disk.is_reserve_due = self.log.is_disk_full();
+
         if !self.log.is_disk_full() {
             self.slow_disk.in_vain = 0;
         }
+
         let unfit = self.log.is_disk_full() || self.slow_disk.slow_in_a_row >= timing::SLOW_SYNCS;
         let rest_ms = timing::HAND_OVER_REST_MS << self.slow_disk.in_vain.min(LONGEST_REST);
         let rested = self.slow_disk.handed_over.is_none_or(|at| self.now.since(at) >= rest_ms);
@@ -183,6 +187,7 @@ impl<D: Disk> Replica<D> {
                 && (progress.recent_active || self.housekeeping.was_just_active(NodeId(**id), self.now))
                 && self.state.members.voters.contains(&NodeId(**id))
         });
+
         let comes = |id: u64| Reverse((id < self.config.id.0, id));
         fit.max_by_key(|(id, progress)| (progress.matched, comes(**id))).map(|(id, _)| NodeId(*id))
     }
@@ -213,11 +218,13 @@ mod tests {
             _ => Command::Transact { session: SessionId(1), sequence, epoch: None, transaction },
         };
         replica.handle(Millis(now), Input::Propose { id: ProposalId(sequence), command });
+
         let effects = replica.advance(Millis(now)).expect("a full disk is no failure");
         let answer = effects.into_iter().find_map(|effect| match effect {
             Effect::Answer { outcome, .. } => Some(outcome),
             _ => None,
         });
+
         answer.expect("an only voter answers at once")
     }
 
@@ -225,36 +232,45 @@ mod tests {
     fn a_full_disk_refuses_writes_loses_nothing_and_goes_on_when_there_is_room() {
         let disk = MemDisk::new();
         disk.set_capacity(Some(128 << 10));
+
         let mut replica = Replica::create_first(disk.clone(), config()).unwrap();
         replica.advance(Millis(1)).unwrap();
+
         let mut now = 10;
         let mut written = 0;
         let refused = loop {
             now += 25;
             replica.handle(Millis(now), Input::Tick);
+
             match propose(&mut replica, now, written) {
                 Outcome::Applied { .. } => written += 1,
                 other => break other,
             }
+
             assert!(written < 1_000, "the disk never fills");
         };
+
         assert_eq!(refused, Outcome::Refused(Refusal::DiskFull));
         assert!(written > 50 && replica.is_disk_full());
+
         for _ in 0..400 {
             now += 25;
             replica.handle(Millis(now), Input::Tick);
             replica.advance(Millis(now)).expect("it stays up");
         }
+
         assert!(replica.is_disk_full());
         let mut copy = Replica::open(disk.image(), config()).unwrap();
         copy.advance(Millis(1)).unwrap();
         assert_eq!(copy.view().len() as u64, written - 1, "all that was acknowledged is there");
+
         disk.set_capacity(None);
         for _ in 0..50 {
             now += 25;
             replica.handle(Millis(now), Input::Tick);
             replica.advance(Millis(now)).unwrap();
         }
+
         assert!(matches!(propose(&mut replica, now, written), Outcome::Applied { .. }));
     }
 
@@ -262,15 +278,19 @@ mod tests {
     fn a_store_opens_on_a_full_disk_also_when_its_reserve_is_gone() {
         let disk = MemDisk::new();
         disk.set_capacity(Some(400 << 10));
+
         let config = || Config { segment_bytes: 64 << 10, ..config() };
         let mut replica = Replica::create_first(disk.clone(), config()).unwrap();
         replica.advance(Millis(1)).unwrap();
+
         let mut written = 0;
         while matches!(propose(&mut replica, 10 + written, written), Outcome::Applied { .. }) {
             written += 1;
         }
+
         for boot in 2..8 {
             drop(replica);
+
             // Other programs take all free space in the meantime.
             disk.set_capacity(Some(disk.used()));
             replica =
@@ -278,6 +298,7 @@ mod tests {
             replica.advance(Millis(1)).unwrap();
             assert_eq!(replica.view().len() as u64, written - 1, "all that was acknowledged is there");
             assert!(replica.is_disk_full());
+
             let copy = disk.image();
             copy.lose_unsynced();
             let after_a_power_cut = Replica::open(copy, config());
@@ -294,13 +315,17 @@ mod tests {
         let mut slow_disk = SlowDisk::default();
         slow_disk.synced(200);
         assert!(slow_disk.is_light());
+
         for _ in 0..timing::SLOW_SYNCS - 2 {
             slow_disk.synced(200);
         }
+
         assert!(!slow_disk.is_light());
         assert!(slow_disk.slow_in_a_row < timing::SLOW_SYNCS);
+
         slow_disk.synced(1);
         assert_eq!(slow_disk.slow_in_a_row, 0);
+
         slow_disk.synced(1_200);
         assert!(slow_disk.slow_in_a_row >= timing::SLOW_SYNCS);
     }

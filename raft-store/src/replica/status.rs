@@ -52,6 +52,7 @@ fn peers<D: Disk>(replica: &Replica<D>) -> Vec<PeerStatus> {
             in_snapshot: progress.state == ProgressState::Snapshot || is_fed(id, progress.matched),
         })
         .collect();
+
     peers.sort_by_key(|peer| peer.id);
     peers
 }

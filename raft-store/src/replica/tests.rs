@@ -39,10 +39,12 @@ fn says(replica: &mut Replica<MemDisk>, kind: MessageType, more: Message) -> Vec
     let mut bytes = vec![1];
     bytes.extend_from_slice(&CLUSTER.0);
     message.encode(&mut bytes).unwrap();
+
     let now = replica.now;
     let refused = replica.refused;
     replica.handle(now, Input::Message { from: PEER, bytes });
     assert_eq!(replica.refused, refused, "{message:?} is in order");
+
     replica.advance(now).unwrap()
 }
 
@@ -84,16 +86,19 @@ fn proposals_that_wait_for_their_commit_are_bounded_in_bytes() {
         }
         refused(&replica.advance(Millis(2)).unwrap(), Refusal::Busy)
     };
+
     // Fifteen values fit, including their overhead, even within one round.
     let fit = (limits::UNCOMMITTED_BYTES / (limits::VALUE_BYTES as u64 + 1)) as usize;
     assert_eq!(propose(1..=20, limits::VALUE_BYTES), (fit as u64 + 1..=20).collect::<Vec<_>>());
     assert_eq!(propose(21..=21, limits::VALUE_BYTES), [21], "nor in another one");
     assert_eq!(propose(22..=22, 1_000), [], "a small one still fits");
+
     let last = replica.status().last_index;
     let effects =
         says(&mut replica, MessageType::MsgAppendResponse, Message { index: last, ..Message::default() });
     let answered = effects.iter().filter(|effect| matches!(effect, Effect::Answer { .. })).count();
     assert_eq!(answered, fit + 1, "they are committed");
+
     replica.handle(Millis(3), Input::Propose { id: ProposalId(23), command: put("k", limits::VALUE_BYTES) });
     assert_eq!(refused(&replica.advance(Millis(3)).unwrap(), Refusal::Busy), [], "there is room again");
 }
@@ -102,14 +107,17 @@ fn proposals_that_wait_for_their_commit_are_bounded_in_bytes() {
 fn a_state_that_is_as_big_as_it_may_be_takes_changes_deletes_and_decisions_and_no_other_new_keys() {
     let mut config = Config::new(NodeId(1), CLUSTER, 3);
     config.state_bytes = 120_000;
+
     let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
     replica.advance(Millis(0)).unwrap();
+
     let epoch = replica.view().epoch();
     let mut now = 0;
     let mut sequence = 0;
     let mut answer = |epoch: Option<Epoch>, ops: Vec<Op>| {
         now = now + 1;
         sequence = sequence + 1;
+
         let session = SessionId(1);
         let transaction = Transaction { compares: vec![], ops };
         let command = match sequence {
@@ -117,29 +125,36 @@ fn a_state_that_is_as_big_as_it_may_be_takes_changes_deletes_and_decisions_and_n
             _ => Command::Transact { session, sequence, epoch, transaction },
         };
         replica.handle(Millis(now), Input::Propose { id: ProposalId(sequence), command });
+
         let effects = replica.advance(Millis(now)).unwrap();
         let answer = effects.into_iter().find_map(|effect| match effect {
             Effect::Answer { outcome, .. } => Some(outcome),
             _ => None,
         });
+
         answer.unwrap()
     };
+
     answer(None, vec![]);
     let full = Outcome::Refused(Refusal::Full);
     let put = |n: usize, length: usize| put_op(&format!("k{n}"), length);
     let delete = |n: usize| Op::Delete { key: format!("k{n}").as_str().into() };
     let added = (0..1_000).take_while(|n| answer(None, vec![put(*n, 1_000)]) != full).count();
     assert_eq!(added, 120_000 / 1_060 + 1, "as many as fit, and the one that comes to the bound");
+
     // Existing keys may exceed the limit by a twelfth, and a leader's decisions by another twelfth.
     let grown = (0..added).take_while(|n| answer(None, vec![put(*n, 2_000)]) != full).count();
     assert_eq!(grown, 10);
+
     let more = (0..1_000).take_while(|n| answer(Some(epoch), vec![put(1_000 + n, 1_000)]) != full).count();
     assert_eq!(more, 9);
     assert_ne!(answer(None, vec![delete(0), put(5_000, 1_000)]), full, "one for another, which is smaller");
     assert_eq!(answer(None, vec![put(5_001, 1)]), full);
+
     for n in 1..21 {
         assert_ne!(answer(None, vec![delete(n)]), full);
     }
+
     assert_ne!(answer(None, vec![put(5_001, 1)]), full, "there is room again");
 }
 
@@ -147,6 +162,7 @@ fn a_state_that_is_as_big_as_it_may_be_takes_changes_deletes_and_decisions_and_n
 fn what_is_too_large_or_not_the_drivers_to_say_does_not_enter_the_log() {
     let mut replica = leader(MemberChange::AddLearner(PEER));
     let before = replica.status().last_index;
+
     let many = vec![Compare { key: "k".into(), expect: Expect::Present }; limits::TRANSACTION_PARTS + 1];
     let thrice = ["a", "b", "c"].map(|key| put_op(key, limits::VALUE_BYTES - 1_000));
     let refusals = [
@@ -157,10 +173,12 @@ fn what_is_too_large_or_not_the_drivers_to_say_does_not_enter_the_log() {
         (transact(vec![], thrice.to_vec()), Refusal::TooLarge),
         (Command::Epoch { term: 99 }, Refusal::NotForDrivers),
     ];
+
     for (n, (command, refusal)) in (0..).zip(refusals) {
         replica.handle(Millis(2), Input::Propose { id: ProposalId(n), command });
         assert_eq!(refused(&replica.advance(Millis(2)).unwrap(), refusal), [n]);
     }
+
     assert_eq!(replica.status().last_index, before);
     let longest = put(&"k".repeat(limits::KEY_BYTES), limits::VALUE_BYTES);
     replica.handle(Millis(2), Input::Propose { id: ProposalId(9), command: longest });
@@ -172,17 +190,20 @@ fn what_is_too_large_or_not_the_drivers_to_say_does_not_enter_the_log() {
 fn a_leader_holds_only_so_many_rounds_of_reads_for_its_peers() {
     let mut replica = leader(MemberChange::AddVoter(PEER));
     let context = |counter: u64| ReadContext { asker: PEER, boot: 1, counter };
+
     for counter in 0..limits::PENDING_READS as u64 {
         let data = context(counter).encode();
         let entries = vec![Entry { data, ..Entry::default() }];
         says(&mut replica, MessageType::MsgReadIndex, Message { entries, ..Message::default() });
     }
+
     assert_eq!(replica.node.raft.pending_read_count(), limits::PENDING_READS);
     let entries = vec![Entry { data: context(1 << 40).encode(), ..Entry::default() }];
     let kind = MessageType::MsgReadIndex;
     let message = Message { msg_type: kind as i32, from: 2, to: 1, entries, ..Message::default() };
     let verdict = gate::validate(&replica.node, PEER, &message);
     assert!(matches!(verdict, Verdict::Refuse(_)), "one more of a member");
+
     replica.take_feed(NodeId(3), 0, Feed::AskIndex { boot: 1, counter: 1 });
     assert_eq!(replica.node.raft.pending_read_count(), limits::PENDING_READS, "one more of an observer");
 }
@@ -194,14 +215,18 @@ fn all_reads_that_wait_share_one_round() {
         for id in ids {
             replica.handle(Millis(2), Input::Read { id: ReadId(id) });
         }
+
         let asked = sent(&replica.advance(Millis(2)).unwrap(), MessageType::MsgHeartbeat);
         asked.into_iter().map(|message| message.context).collect::<Vec<_>>()
     };
+
     let first = ask(0..200);
     assert_eq!(first.len(), 1, "one question for all of them");
+
     let later = ask(200..300);
     assert_eq!(later.len(), 1);
     assert_ne!(first, later, "who comes later has a round of its own");
+
     let mut ready = |context: &Vec<u8>| {
         let message = Message { context: context.clone(), ..Message::default() };
         let effects = says(&mut replica, MessageType::MsgHeartbeatResponse, message);
@@ -217,11 +242,13 @@ fn a_snapshot_that_nobody_reports_on_is_given_up_after_its_time_and_sent_again()
     // The peer has none of the entries before the first append.
     let rejected = sent(&effects, MessageType::MsgAppend)[0].index;
     let nothing = Message { reject: true, index: rejected, ..Message::default() };
+
     let bulk = |effects: &[Effect]| {
         effects.iter().filter(|effect| matches!(effect, Effect::Send { bulk: true, .. })).count()
     };
     let effects = says(&mut replica, MessageType::MsgAppendResponse, nothing);
     assert_eq!(bulk(&effects), 1, "it is sent a snapshot");
+
     let in_snapshot = |replica: &Replica<MemDisk>| replica.status().peers[0].in_snapshot;
     let wait = |replica: &mut Replica<MemDisk>, now: u64| {
         replica.handle(Millis(now), Input::Tick);
@@ -230,6 +257,7 @@ fn a_snapshot_that_nobody_reports_on_is_given_up_after_its_time_and_sent_again()
         bulk(&effects)
     };
     assert_eq!(wait(&mut replica, 1 + timing::SNAPSHOT_REPORT_MS - 1), 0);
+
     assert!(in_snapshot(&replica), "it may still be on its way");
     assert_eq!(wait(&mut replica, 1 + timing::SNAPSHOT_REPORT_MS), 1, "another one is sent");
     assert_eq!(wait(&mut replica, 20 + timing::SNAPSHOT_REPORT_MS), 0, "and waited for as long");

@@ -34,9 +34,11 @@ fn store() -> (MemDisk, View) {
     let mut replica = Replica::create_first(disk.clone(), config(1, OLD)).unwrap();
     replica.advance(Millis(1)).unwrap();
     propose(&mut replica, 2, Command::OpenSession { session: SessionId(9) });
+
     for n in 1..=20u64 {
         propose(&mut replica, 2 + n, transact(n, put(&format!("k{n}"), "v")));
     }
+
     (disk, replica.view())
 }
 
@@ -46,21 +48,26 @@ fn a_rescued_store_has_the_objects_and_nothing_that_binds_it_to_the_old_one() {
     let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
     let (confirmed, (last, _)) = rescued.extent();
     assert!(confirmed <= last);
+
     let new = epoch_id(OLD, 1);
     assert_ne!(new, OLD);
+
     let mut replica =
         rescued.begin_anew(MemDisk::new(), config(1, new), &put("s/recovered", "by test")).unwrap();
     replica.advance(Millis(1)).unwrap();
+
     let view = replica.view();
     for n in 1..=20 {
         assert_eq!(view.get(format!("k{n}").as_bytes()), before.get(format!("k{n}").as_bytes()));
     }
+
     assert!(view.get(b"s/recovered").is_some());
     assert!(view.revision().0 > before.revision().0 + REVISION_JUMP);
     assert!(view.changes(before.revision()).is_err(), "a watch from before is told to list anew");
     assert!(view.changes(view.revision()).is_ok());
     assert_eq!(view.members().voters, [NodeId(1)]);
     assert_eq!(view.sessions().count(), 0);
+
     let effects = propose(&mut replica, 5, Command::OpenSession { session: SessionId(4) });
     assert!(
         effects
@@ -76,11 +83,13 @@ fn the_tail_that_was_not_confirmed_is_kept() {
     let mut replica = Replica::create_first(world.clone(), config(1, OLD)).unwrap();
     replica.advance(Millis(1)).unwrap();
     propose(&mut replica, 2, Command::OpenSession { session: SessionId(9) });
+
     let changes = vec![crate::MemberChange::AddVoter(NodeId(2))];
     replica.handle(Millis(3), Input::ChangeMembers { id: ProposalId(3), changes });
     replica.advance(Millis(3)).unwrap();
     propose(&mut replica, 4, transact(1, put("tail", "v")));
     assert!(replica.view().get(b"tail").is_none(), "nobody has confirmed it");
+
     drop(replica);
     let rescued = Rescued::read(&mut world, &config(1, OLD)).unwrap();
     let (confirmed, (last, _)) = rescued.extent();
@@ -93,6 +102,7 @@ fn files_of_the_old_epoch_are_refused_by_the_new_one_and_the_other_way_round() {
     let (disk, _) = store();
     let new = config(1, epoch_id(OLD, 1));
     assert!(matches!(Replica::open(disk.clone(), new.clone()), Err(OpenError::OtherCluster { .. })));
+
     let rescued = Rescued::read(&mut disk.clone(), &config(1, OLD)).unwrap();
     let fresh = MemDisk::new();
     rescued.begin_anew(fresh.clone(), new, &Transaction::default()).unwrap();
@@ -104,17 +114,21 @@ fn a_backup_is_the_state_and_any_damage_shows() {
     let (_, view) = store();
     let bytes = backup(&view, OLD);
     assert_eq!(Backup::new(&view, OLD).length(), bytes.len() as u64);
+
     let (rescued, cluster) = Rescued::from_backup(&bytes).unwrap();
     assert_eq!(cluster, OLD);
     assert!(rescued.view().prefix(b"", None).eq(view.prefix(b"", None)));
+
     for length in 0..bytes.len() {
         assert!(Rescued::from_backup(&bytes[..length]).is_err(), "cut to {length}");
     }
+
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 4;
         assert!(Rescued::from_backup(&damaged).is_err(), "byte {at}");
     }
+
     let mut longer = bytes;
     longer.push(0);
     assert!(Rescued::from_backup(&longer).is_err());
@@ -125,6 +139,7 @@ fn a_joined_machine_without_state_and_changes_that_do_not_fit_are_refused() {
     let mut disk = MemDisk::new();
     Replica::create_joining(disk.clone(), config(2, OLD)).unwrap();
     assert!(matches!(Rescued::read(&mut disk, &config(2, OLD)), Err(RescueError::Nothing)));
+
     let (mut disk, _) = store();
     let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
     let mut changes = put("x", "y");
@@ -140,6 +155,7 @@ fn a_backup_holds_no_overwritten_value() {
     state.transact(&put("k1", "current"));
     let bytes: Vec<u8> = Backup::new(&View::new(&state), OLD).flatten().collect();
     assert!(!bytes.windows(8).any(|window| window == b"outdated"));
+
     let restored = Rescued::from_backup(&bytes).unwrap().0.view();
     assert_eq!(restored.get(b"k1").unwrap().value(), b"current");
 }

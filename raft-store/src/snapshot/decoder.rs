@@ -63,6 +63,7 @@ impl Summed {
             let same = self.others.get(entry.key()).filter(|other| **other == entry);
             let entry = same.cloned().unwrap_or(entry);
             self.content.put(&entry);
+
             if let Some(twice) = self.ordered.insert(entry) {
                 self.content.take(&twice);
             }
@@ -84,6 +85,7 @@ impl Seal {
         let passed = before.min(self.last.len());
         self.checksum = crc32c::crc32c_append(self.checksum, &self.last[..passed]);
         self.last.drain(..passed);
+
         let (before, last) = bytes.split_at(before - passed);
         self.checksum = crc32c::crc32c_append(self.checksum, before);
         self.last.extend_from_slice(last);
@@ -174,6 +176,7 @@ impl Decoder {
         if let Some(error) = self.error.take() {
             return Err(error.into());
         }
+
         match self.place {
             Place::Over if self.trailing > 0 => Err(CodecError::Trailing(self.trailing).into()),
             Place::Over if self.state.members.is_sound() => {
@@ -188,6 +191,7 @@ impl Decoder {
     fn take_parts(&mut self, bytes: &[u8]) -> usize {
         // Reset the threshold, so that even a few trailing bytes are detected.
         self.wanted = 0;
+
         let mut at = 0;
         while self.error.is_none() {
             match self.part(&bytes[at..]) {
@@ -204,6 +208,7 @@ impl Decoder {
                 Err(error) => self.error = Some(error),
             }
         }
+
         bytes.len()
     }
 
@@ -255,6 +260,7 @@ impl Decoder {
             hash: head.hash,
             ..State::default()
         };
+
         self.place = Place::Length(List::Objects);
     }
 

@@ -24,6 +24,7 @@ impl State {
             Command::Expire { keys, epoch } => self.expire(&keys, epoch),
             Command::SetVersion { version, epoch } => self.set_version(version, epoch),
         };
+
         self.mark_applied(index, term, data);
         outcome
     }
@@ -51,6 +52,7 @@ impl State {
         if epoch != self.epoch {
             return Outcome::StaleEpoch { current: self.epoch };
         }
+
         self.history.compact(floor.min(self.revision));
         self.unchanged()
     }
@@ -59,12 +61,14 @@ impl State {
         if epoch != self.epoch {
             return Outcome::StaleEpoch { current: self.epoch };
         }
+
         let unchanged = |key: &Key, revision: &Revision| {
             let is_same = |entry: &Entry| entry.mod_revision() == *revision || planted!(ExpireUnchecked);
             self.ttls.contains_key(key) && self.get(&key.0).is_some_and(is_same)
         };
         let gone = keys.iter().filter(|(key, revision)| unchanged(key, revision));
         let ops = gone.map(|(key, _)| Op::Delete { key: key.clone() }).collect();
+
         self.transact(&Transaction { compares: Vec::new(), ops })
     }
 
@@ -72,6 +76,7 @@ impl State {
         if epoch != self.epoch {
             return Outcome::StaleEpoch { current: self.epoch };
         }
+
         self.version = self.version.max(version);
         self.unchanged()
     }
@@ -93,15 +98,18 @@ impl State {
             Seen::Forgotten => return Outcome::SequenceBelowWindow,
             Seen::Never => {}
         }
+
         let answer = match epoch {
             Some(epoch) if epoch != self.epoch && !planted!(EpochUnchecked) => {
                 Outcome::StaleEpoch { current: self.epoch }
             }
             _ => self.transact(transaction),
         };
+
         if let Some(open) = self.sessions.get_mut(&session) {
             open.record(sequence, answer.clone());
         }
+
         answer
     }
 
@@ -112,16 +120,20 @@ impl State {
             let actual = self.get(&key.0).map(Entry::mod_revision);
             return Outcome::CompareFailed { index: failed as u32, key, actual };
         }
+
         let revision = Revision(self.revision.0 + 1);
         let before = self.history.len();
+
         let mut revision = revision;
         for (at, op) in last_of_each_key(&transaction.ops).into_iter().enumerate() {
             revision.0 += u64::from(planted!(TransactionSplit) && at > 0);
             self.write(op, revision);
         }
+
         if self.history.len() == before {
             return self.unchanged();
         }
+
         self.revision = revision;
         self.history.trim();
         Outcome::Applied { revision, changed: true }
@@ -162,16 +174,19 @@ impl State {
         if skip_equal && before.as_ref().is_some_and(|entry| *entry.value() == *value.0) {
             return;
         }
+
         let mut create_revision = before.as_ref().map_or(revision, Entry::create_revision);
         if planted!(CreateRevisionKept) && before.is_none() {
             let old = self.history.all_from(0).filter(|change| change.key() == &*key.0).last();
             create_revision =
                 old.and_then(|change| change.before.as_ref()).map_or(revision, Entry::create_revision);
         }
+
         let after = Entry::new(&key.0, &value.0, create_revision, revision);
         if let Some(before) = &before {
             self.content.take(before);
         }
+
         self.content.put(&after);
         self.objects.insert(after.clone());
         self.history.push(Change { revision, before, after: Some(after) });

@@ -62,6 +62,7 @@ mod tests {
         assert_ne!(Content::of([&entry("a", "two", 3), &entry("b", "one", 2)]), both, "whose value it is");
         assert_ne!(Content::of([&entry("a", "one", 3), &two]), both, "revisions");
         assert_ne!(Content::of([&entry("a", "onf", 2), &two]), both, "one bit of a value");
+
         let mut changed = both;
         changed.put(&two);
         changed.take(&two);

@@ -31,6 +31,7 @@ impl Entry {
             u16::try_from(length).ok().filter(|short| *short < IS_LONG && (create.0 | modified.0) >> 48 == 0);
         let mut header = [0; LONG];
         header[..2].copy_from_slice(&short.unwrap_or(IS_LONG).to_le_bytes());
+
         let header = if short.is_some() {
             header[2..8].copy_from_slice(&create.0.to_le_bytes()[..6]);
             header[8..SHORT].copy_from_slice(&modified.0.to_le_bytes()[..6]);
@@ -41,6 +42,7 @@ impl Entry {
             header[14..].copy_from_slice(&modified.0.to_le_bytes());
             &header[..]
         };
+
         Entry(Shared::concat([header, key, value]))
     }
 
@@ -182,6 +184,7 @@ impl<'de, C> BorrowDecode<'de, C> for Change {
             1 => borrow_held(key, decoder).map(Some),
             _ => Err(DecodeError::Other("invalid option tag")),
         };
+
         let before = entry()?;
         let after = entry()?;
         match (&before, &after) {
@@ -200,6 +203,7 @@ mod tests {
         let entry = |key: &str, value: &str, create, modified| {
             Entry::new(key.as_bytes(), value.as_bytes(), Revision(create), Revision(modified))
         };
+
         let key_of = |length| "k".repeat(length);
         for (key, value, create, modified) in [
             ("k", "value", 3, 3),
@@ -216,6 +220,7 @@ mod tests {
             assert_eq!((made.key(), made.value()), (key.as_bytes(), value.as_bytes()));
             assert_eq!((made.create_revision(), made.mod_revision()), (Revision(create), Revision(modified)));
             assert_eq!(made, entry(key, value, create, modified));
+
             for other in [
                 entry("other", value, create, modified),
                 entry(key, "other", create, modified),
@@ -225,6 +230,7 @@ mod tests {
                 assert_ne!(made, other);
             }
         }
+
         // The boundary between key and value matters, even if their concatenation is equal.
         assert_ne!(entry("ab", "c", 1, 1), entry("a", "bc", 1, 1));
     }

@@ -58,6 +58,7 @@ impl History {
         if after < self.floor {
             return Err(Compacted { floor: self.floor });
         }
+
         let start = self.first_after(after);
         Ok(self.changes.focus().narrow(start..).into_iter())
     }
@@ -102,6 +103,7 @@ impl History {
                 _ => high = middle,
             }
         }
+
         low
     }
 }
@@ -166,12 +168,15 @@ mod tests {
             before: Some(entry.clone()),
             after: Some(entry.clone()),
         };
+
         let each = weight(&change(0));
         assert!(each > 2 << 20);
+
         let fit = limits::HISTORY_BYTES / each;
         let mut history = History::from_parts((0..fit).map(change).collect(), Revision(0));
         history.trim();
         assert_eq!(history.len() as u64, fit, "they fit");
+
         history.push(change(fit));
         history.trim();
         assert_eq!((history.floor(), history.oldest()), (Revision(1), Some(Revision(2))));

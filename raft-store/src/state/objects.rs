@@ -86,6 +86,7 @@ impl Objects {
             self.length = 1;
             return None;
         };
+
         match root.insert(entry) {
             Inserted::Replaced(before) => {
                 self.bytes -= weight(before.key(), before.value());
@@ -97,6 +98,7 @@ impl Objects {
                 *root = Node::Branch(Arc::new(Branch { lows: Chunk::unit(low), children }));
             }
         }
+
         self.length += 1;
         None
     }
@@ -105,17 +107,21 @@ impl Objects {
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Entry> {
         // Check first, so that no nodes are copied for an absent key.
         self.get(key)?;
+
         let removed = self.root.as_mut()?.remove(key)?;
         self.length -= 1;
         self.bytes -= weight(removed.key(), removed.value());
+
         while let Some(Node::Branch(branch)) = &self.root
             && branch.children.len() <= 1
         {
             self.root = branch.children.first().cloned();
         }
+
         if self.length == 0 {
             self.root = None;
         }
+
         Some(removed)
     }
 
@@ -152,6 +158,7 @@ impl Objects {
                 }
             };
         }
+
         range
     }
 }
@@ -182,6 +189,7 @@ impl<'a> Iterator for Range<'a> {
             if let Some(entry) = self.leaf.next() {
                 return Some(entry);
             }
+
             match self.right.last_mut()?.next() {
                 Some(Node::Leaf(leaf)) => self.leaf = leaf.iter(),
                 Some(Node::Branch(branch)) => self.right.push(branch.children.iter()),
@@ -224,14 +232,17 @@ impl Node {
                 let left = Arc::make_mut(leaf);
                 let mut right = left.split_off(middle);
                 let low = Shared::concat([right[0].key()]);
+
                 if at <= middle {
                     left.insert(at, entry);
                 } else {
                     right.insert(at - middle, entry);
                 }
+
                 return Inserted::Split(low, Node::Leaf(Arc::new(right)));
             }
         }
+
         Inserted::Added
     }
 
@@ -292,14 +303,17 @@ impl Branch {
             self.children.insert(at, child);
             return Inserted::Added;
         }
+
         if at == CHILDREN {
             let right = Branch { lows: Chunk::new(), children: Chunk::unit(child) };
             return Inserted::Split(low, Node::Branch(Arc::new(right)));
         }
+
         let middle = CHILDREN / 2;
         let mut right =
             Branch { lows: self.lows.split_off(middle), children: self.children.split_off(middle) };
         let between = self.lows.pop_back();
+
         if at <= middle {
             self.add(at, low, child);
         } else {

@@ -61,19 +61,23 @@ impl Shared {
         let in_slot = HEAD + length <= LONGEST;
         let begin = if in_slot { HEAD } else { LONG_HEAD };
         let place = POOL.take(begin + length);
+
         // SAFETY: `place` is exclusively ours, aligned to at least four, and large enough for the header and
         // `length` bytes. All of them are initialized here, and the parts cannot overlap a new allocation.
         unsafe {
             let head = place.cast::<Head>();
             head.write(Head(AtomicU32::new(OWNER | if in_slot { counted } else { LENGTH })));
+
             if !in_slot {
                 place.add(HEAD).cast::<u32>().write(counted);
             }
+
             let mut next = place.add(begin);
             for part in parts {
                 next.copy_from_nonoverlapping(NonNull::from(part).cast(), part.len());
                 next = next.add(part.len());
             }
+
             Shared(head)
         }
     }
@@ -236,13 +240,16 @@ fn mapped() -> NonNull<u8> {
         let Ok(made) = mmap_anonymous(std::ptr::null_mut(), all, protection, MapFlags::PRIVATE) else {
             handle_alloc_error(EXTENT)
         };
+
         let before = made.cast::<u8>().align_offset(PAGE_BYTES);
         let begin = made.cast::<u8>().add(before);
+
         let ends = [(made.cast::<u8>(), before), (begin.add(EXTENT_BYTES), PAGE_BYTES - before)];
         for (end, length) in ends.into_iter().filter(|(_, length)| *length > 0) {
             // If trimming fails (too many mappings), the excess is never touched, so it uses no memory.
             let _ = munmap(end.cast(), length);
         }
+
         NonNull::new(begin).unwrap_or_else(|| handle_alloc_error(EXTENT))
     }
 }
@@ -321,6 +328,7 @@ impl Class {
                 page
             }
         };
+
         // SAFETY: the page belongs to this class, whose lock is held, and has space: either `free` is a freed slot, or
         // a whole slot starts at `fresh`. Both lie within the page, and `page` is valid for all of it.
         unsafe {
@@ -334,11 +342,13 @@ impl Class {
                 fields.free = slot.cast::<u16>().read();
                 slot
             };
+
             fields.taken += 1;
             if fields.free == 0 && STEP * (usize::from(fields.fresh) + steps) > PAGE_BYTES {
                 fields.place = FULL;
                 self.roomy.pop();
             }
+
             slot
         }
     }
@@ -356,13 +366,16 @@ impl Class {
             slot.cast::<u16>().write(fields.free);
             fields.free = (within / STEP) as u16;
             fields.taken -= 1;
+
             if fields.place == FULL {
                 fields.place = self.roomy.len() as u32;
                 self.roomy.push(page);
             }
+
             if fields.taken == 0 {
                 let place = fields.place;
                 self.roomy.swap_remove(place as usize);
+
                 if let Some(moved) = self.roomy.get(place as usize) {
                     (*moved.as_ptr()).place = place;
                 }
@@ -379,15 +392,19 @@ impl Extents {
         let extent = &mut self.all[number as usize];
         let page = extent.empty.trailing_zeros() as u16;
         extent.empty &= extent.empty - 1;
+
         // SAFETY: the offset is that of an unused page within the extent.
         let begin = unsafe { extent.begin.add(PAGE_BYTES * usize::from(page)).cast::<Page>() };
+
         if extent.empty == 0 {
             extent.place = FULL;
             self.roomy.pop();
         }
+
         let fields = Page { free: 0, fresh: FIRST, taken: 0, number: page, extent: number, place: 0 };
         // SAFETY: as above. The start of a page is aligned for its header.
         unsafe { begin.write(fields) };
+
         begin
     }
 
@@ -403,6 +420,7 @@ impl Extents {
                 self.all.len() as u32 - 1
             }
         };
+
         self.roomy.push(number);
         number
     }
@@ -415,19 +433,24 @@ impl Extents {
         let (number, page) = unsafe { (page.as_ref().extent, page.as_ref().number) };
         let extent = &mut self.all[number as usize];
         extent.empty |= 1 << page;
+
         if extent.place == FULL {
             extent.place = self.roomy.len() as u32;
             self.roomy.push(number);
         }
+
         // Unmap an empty extent, unless no other extent has an empty page.
         if extent.empty == u128::MAX && self.roomy.len() > 1 {
             let begin = extent.begin;
             let place = extent.place;
             self.roomy.swap_remove(place as usize);
+
             if let Some(moved) = self.roomy.get(place as usize) {
                 self.all[*moved as usize].place = place;
             }
+
             self.unused.push(number);
+
             // SAFETY: the extent was mapped in `begin`, and all of its pages have been freed.
             unsafe { unmap(begin) };
         }
@@ -477,6 +500,7 @@ mod tests {
                 _ => {}
             }
         }
+
         assert!(kept.iter().all(|(shared, length, seed)| is_whole(shared, *length, *seed)));
     }
 
@@ -497,6 +521,7 @@ mod tests {
             let copy = shared.clone();
             assert_ne!(copy.as_ptr(), shared.as_ptr());
             assert_eq!(shared.owners(), (1 << 31) / OWNER + 1, "the copy is no owner of it");
+
             shared.head().0.store(before, Ordering::Relaxed);
             drop(shared);
             assert!(is_whole(&copy, length, 5) && copy.owners() == 1);
@@ -537,6 +562,7 @@ mod tests {
     fn pages_are_filled_and_what_is_empty_serves_other_lengths_and_goes() {
         // Static like the real pool, because it never unmaps its last extent.
         static OWN: Pool = Pool::new();
+
         let pool = &OWN;
         let size = 320;
         let other = 100;
@@ -544,23 +570,28 @@ mod tests {
         let full = 2 * PAGES;
         let mut slots = taken(pool, full * per_page, size);
         assert_eq!(held(pool), (full, 2), "so many pages are full");
+
         let one = slots.pop();
         give_all(pool, one, size);
         slots.push(pool.take(size));
         assert_eq!(held(pool), (full, 2), "the slot that was given back is taken again");
+
         // Free all but one slot of each page, so that none is empty. Then empty every other page.
         let (stay, go): (Vec<_>, Vec<_>) =
             slots.into_iter().enumerate().partition(|(at, _)| at % per_page == 0);
         give_all(pool, go.into_iter().map(|(_, slot)| slot), size);
         assert_eq!(held(pool), (full, 2));
+
         let (stay, go): (Vec<_>, Vec<_>) =
             stay.into_iter().partition(|(at, _)| (at / per_page).is_multiple_of(2));
         give_all(pool, go.into_iter().map(|(_, slot)| slot), size);
         assert_eq!(held(pool), (full / 2, 2));
+
         // Another size class reuses the empty pages, and the first one refills its remaining pages.
         let others = taken(pool, full / 2 * ((PAGE_BYTES - STEP * usize::from(FIRST)) / other), other);
         let again = taken(pool, full / 2 * (per_page - 1), size);
         assert_eq!(held(pool), (full, 2));
+
         give_all(pool, others, other);
         give_all(pool, again, size);
         give_all(pool, stay.into_iter().map(|(_, slot)| slot), size);

@@ -65,13 +65,16 @@ impl Tail {
         if self.marks.is_empty() {
             self.index = entry.index;
         }
+
         let length = entry.data.len() + entry.context.len();
         let has_room = |block: &Vec<u8>| block.capacity() - block.len() >= length;
         if !self.blocks.back().is_some_and(has_room) {
             self.blocks.push_back(Vec::with_capacity(BLOCK.max(length)));
         }
+
         let block = self.block + self.blocks.len() as u64 - 1;
         let Some(bytes) = self.blocks.back_mut() else { return };
+
         let mark = Mark {
             term: entry.term,
             kind: entry.entry_type,
@@ -80,6 +83,7 @@ impl Tail {
             data: entry.data.len(),
             context: entry.context.len(),
         };
+
         bytes.extend_from_slice(&entry.data);
         bytes.extend_from_slice(&entry.context);
         self.bytes += mark.weight();
@@ -90,14 +94,17 @@ impl Tail {
     pub(crate) fn pop_front(&mut self) -> Option<(u64, u64)> {
         let mark = self.marks.pop_front()?;
         self.bytes -= mark.weight();
+
         let first = self.marks.front().map_or(self.block + self.blocks.len() as u64, |mark| mark.block);
         while self.block < first && self.blocks.pop_front().is_some() {
             self.block += 1;
         }
+
         self.index += 1;
         if self.marks.capacity() > SPARE && self.marks.len() < self.marks.capacity() / 4 {
             self.marks.shrink_to(self.marks.len() * 2);
         }
+
         Some((self.index - 1, mark.term))
     }
 
@@ -107,14 +114,17 @@ impl Tail {
             && let Some(mark) = self.marks.pop_back()
         {
             self.bytes -= mark.weight();
+
             // If this entry starts a block, drop the block too, because the next entry may not fit in it.
             self.blocks.truncate((mark.block - self.block) as usize + usize::from(mark.at > 0));
+
             if mark.at > 0
                 && let Some(block) = self.blocks.back_mut()
             {
                 block.truncate(mark.at);
             }
         }
+
         if self.marks.is_empty() {
             self.block += self.blocks.len() as u64;
             self.blocks.clear();
@@ -144,6 +154,7 @@ impl Tail {
             size = size.saturating_add(mark.weight());
             first || size <= limit
         };
+
         self.marks.range(at..end).take_while(fits).count()
     }
 
@@ -231,25 +242,31 @@ mod tests {
             tail.truncate(0);
             assert!(tail.blocks.is_empty(), "after {length} bytes");
         }
+
         // The earlier entry in the block has already been removed.
         for length in [300_000, 0] {
             tail.push(&entry(7, 1, length));
         }
+
         tail.pop_front();
         tail.truncate(0);
         assert!(tail.blocks.is_empty());
+
         // An empty entry has the same offset as the next one.
         for (term, length) in [(1, 0), (2, 10)] {
             tail.push(&entry(7, term, length));
         }
+
         tail.truncate(1);
         tail.push(&entry(8, 3, 10));
         tail.pop_front();
         assert_eq!((tail.len(), tail.from(0).next().map(|entry| entry.data)), (1, Some(vec![3; 10])));
+
         tail.clear();
         for index in [3, 4] {
             tail.push(&entry(index, 1, 10));
         }
+
         tail.truncate(1);
         tail.push(&entry(4, 2, 10));
         assert_eq!((tail.blocks.len(), tail.term(1)), (1, Some(2)));
@@ -261,6 +278,7 @@ mod tests {
         while tail.len() > 10 {
             tail.pop_front();
         }
+
         assert!(tail.marks.capacity() <= SPARE, "{}", tail.marks.capacity());
         assert_eq!(tail.from(0).next().map(|entry| entry.index), Some(99_991));
     }

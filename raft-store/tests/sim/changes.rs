@@ -47,8 +47,10 @@ impl Changes {
         if bytes[0] != 1 || !bytes[ENVELOPE..].starts_with(&APPEND) {
             return;
         }
+
         let Ok(message) = Message::decode(&bytes[ENVELOPE..]) else { return };
         self.committed = self.committed.max(message.commit);
+
         let open = self.open.entry(message.term).or_default();
         let changes =
             message.entries.iter().filter(|entry| entry.entry_type != EntryType::EntryNormal as i32);
@@ -61,10 +63,12 @@ impl Changes {
     fn applied(&mut self, view: &View, machines: usize) {
         let (newest, before) = &self.voters;
         let members = view.members();
+
         let (index, _) = view.applied();
         if index <= *newest {
             return;
         }
+
         let left: Vec<NodeId> = before.iter().copied().filter(|id| !members.voters.contains(id)).collect();
         let is_asked = left.iter().all(|id| self.asked.contains(id));
         let shrinks = before.len() >= SAFE && members.voters.len() < SAFE;
@@ -73,6 +77,7 @@ impl Changes {
             "C6: of the voters {before:?} are left {:?}, with {machines} machines there, and nobody asked for that",
             members.voters
         );
+
         self.asked.retain(|id| before.contains(id) || !members.voters.contains(id));
         self.voters = (index, members.voters.clone());
     }
@@ -93,6 +98,7 @@ pub fn look(world: &mut World) {
     });
     let changes = &mut world.checks.membership;
     changes.could_leave = since;
+
     if let Some((leader, term, since)) = since {
         let lasts = world.now - since;
         changes.longest_joint_ms = changes.longest_joint_ms.max(lasts);
@@ -109,8 +115,10 @@ fn could_leave(world: &World) -> Option<(u64, u64)> {
     if !members.is_joint() {
         return None;
     }
+
     let leader = world.leader()?;
     let term = world.nodes[&leader].replica.as_ref().and_then(Replica::leads_since)?;
+
     let is_well = |id: &u64| {
         let slow = world.nodes.get(id).is_none_or(|node| {
             let until = node.slow_until.max(node.starved_until);
@@ -118,9 +126,11 @@ fn could_leave(world: &World) -> Option<(u64, u64)> {
         });
         !slow && world.is_awake(*id) && world.status(*id).is_some_and(|status| !status.disk_full)
     };
+
     let heard = |id: &u64| world.reaches(leader, *id) && world.reaches(*id, leader);
     let wins = |set: &[NodeId]| {
         set.iter().map(|id| id.0).filter(|id| is_well(id) && heard(id)).count() * 2 > set.len()
     };
+
     (is_well(&leader) && wins(&members.voters) && wins(&members.voters_outgoing)).then_some((leader, term))
 }

@@ -24,19 +24,23 @@ const GONE_MS: u64 = 10_000;
 pub fn run(seed: u64, chaos_ms: u64) -> World {
     let mut world = World::of_binaries(seed, SLOTS, older_binaries(seed));
     world.run_until(2_000, |w| w.leader().is_some());
+
     // The other nodes are observers.
     world.grow(&[2, 3], &[]);
     world.at(world.now, Event::Client);
+
     let mix = Mix::draw(&mut world);
     world.faults = mix.faults;
     world.piloted = mix.autopilot;
     world.at(world.now, Event::Pilot);
+
     let end = world.now + chaos_ms;
     while world.now < end {
         mix.strike(&mut world);
         let pause = world.rng.random_range(20..mix.pause_ms);
         world.run_for(pause);
     }
+
     heal_a_core(&mut world);
     heal_all(&mut world);
     world
@@ -60,6 +64,7 @@ fn heal_a_core(world: &mut World) {
         }
         assert_ne!(members, world.members(), "L1: the core {core:?} does not get on: {}", states(world));
     }
+
     panic!("L1: members change and change, and nothing gets on: {}", states(world));
 }
 
@@ -71,6 +76,7 @@ fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
             world.revive(id);
         }
     }
+
     let usable = |id: &&NodeId| world.nodes.get(&id.0).is_some_and(|node| !node.broken);
     let among = |sets: &[Vec<NodeId>]| {
         let mut ids: Vec<u64> = sets.iter().flatten().filter(usable).map(|id| id.0).collect();
@@ -78,42 +84,52 @@ fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
         ids.dedup();
         ids
     };
+
     // Find a minimal majority of all voter sets, by removing nodes for as long as it remains one.
     let is_quorum = |sets: &[Vec<NodeId>], core: &[u64]| {
         let wins = |set: &Vec<NodeId>| set.iter().filter(|id| core.contains(&id.0)).count() * 2 > set.len();
         sets.iter().all(|set| set.is_empty() || wins(set))
     };
     let mut sets = vec![members.voters.clone(), members.voters_outgoing.clone()];
+
     // Raft computes quorums from the membership that a replica has applied. A replica that has not seen the
     // end of a joint configuration still needs both sets. One that has all committed entries, but does not
     // know that the last change is committed, uses the previous voters.
     let views = world.nodes.values().filter_map(|node| node.replica.as_ref()).map(Replica::view);
     let newest = views.map(|view| view.applied().0).max().unwrap_or_default();
+
     for id in among(&sets) {
         let Some(replica) = &world.nodes[&id].replica else { continue };
         let held = replica.view().members().clone();
+
         let may_win = replica.status().last_index >= newest;
         let differs = (&held.voters, &held.voters_outgoing) != (&members.voters, &members.voters_outgoing);
         let asks_others = held.is_joint() || (may_win && differs);
         if !asks_others {
             continue;
         }
+
         let more = [sets.clone(), vec![held.voters, held.voters_outgoing]].concat();
         if is_quorum(&more, &among(&more)) {
             sets = more;
         }
     }
+
     let mut core = among(&sets);
     assert!(is_quorum(&sets, &core), "too much is broken");
+
     loop {
         let at = world.rng.random_range(0..core.len());
         let mut smaller = core.clone();
         smaller.remove(at);
+
         if !is_quorum(&sets, &smaller) {
             break;
         }
+
         core = smaller;
     }
+
     let got_on = crate::outsiders::core_gets_on(world, &core);
     (core, got_on)
 }
@@ -123,6 +139,7 @@ fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
 fn heal_all(world: &mut World) {
     world.heal();
     world.clients.stopping = true;
+
     let deadline = world.now + HEAL_MS;
     while world.now < deadline && !converged(world) {
         if !whole(world) && !world.piloted {
@@ -130,18 +147,22 @@ fn heal_all(world: &mut World) {
         }
         world.run_for(50);
     }
+
     assert!(converged(world), "L1: it did not converge: {}", states(world));
     let deadline = world.now + GONE_MS;
     while world.now < deadline && !(converged(world) && all_times_are_over(world)) {
         world.run_for(50);
     }
+
     assert!(converged(world), "L1: it did not stay converged: {}", states(world));
     let leader = world.leader().unwrap();
     let view = world.view(leader);
+
     let undecided = world.clients.verify(world, &view);
     for _ in 0..undecided {
         world.count(GIVEN_UP);
     }
+
     crate::watchers::verify(world, &view);
     contents_are_equal(world, leader);
 }
@@ -166,8 +187,10 @@ fn converged(world: &World) -> bool {
         let view = node.replica.as_ref().map(Replica::view);
         view.is_some_and(|view| view.applied() == first.applied() && view.hash() == first.hash())
     });
+
     let machines = world.nodes.values().filter(|node| !node.broken).count();
     let settled = !world.piloted || members.voters.len() == autopilot::wanted_voters(machines, None);
+
     world.clients.open() == 0 && equal && settled && !members.is_joint() && whole(world)
 }
 
@@ -177,6 +200,7 @@ fn contents_are_equal(world: &World, leader: u64) {
     for id in world.nodes.iter().filter(|(_, node)| !node.broken).map(|(id, _)| id) {
         let view = world.view(*id);
         assert!(first.prefix(b"", None).eq(view.prefix(b"", None)), "C7: {id} holds other objects");
+
         let history =
             |view: &View| view.changes(view.floor()).map(|changes| changes.cloned().collect::<Vec<_>>());
         assert_eq!(history(&first).ok(), history(&view).ok(), "C7: {id} holds another history");
@@ -219,15 +243,18 @@ impl Report {
         self.swaps += world.clients.swaps;
         self.deletes += world.clients.deletes;
         self.expired += world.times.expired;
+
         self.closed += world.clients.closed();
         self.reads += world.clients.reads_served;
         self.leaders += world.checks.leaders();
         self.snapshots += world.bulk_sent;
         self.watches += world.watchers.resumed;
         self.longest_joint_ms = self.longest_joint_ms.max(world.checks.membership.longest_joint_ms);
+
         for (what, times) in &world.fed {
             *self.fed.entry(what).or_default() += times;
         }
+
         for (what, times) in &world.done {
             *self.done.entry(what.clone()).or_default() += times;
         }
@@ -240,6 +267,7 @@ impl Report {
             self.runs,
             self.virtual_ms as f64 / 1_000.0 / seconds.max(0.001)
         );
+
         println!(
             "{} writes, {} swaps, {} reads, {} watches resumed, {} leaders, {} snapshots sent",
             self.writes, self.swaps, self.reads, self.watches, self.leaders, self.snapshots
@@ -247,16 +275,20 @@ impl Report {
         println!("{} deletes, {} keys expired, {} sessions closed", self.deletes, self.expired, self.closed);
         println!("joint states that could be left lasted up to {} ms", self.longest_joint_ms);
         println!("feeds: {:?}", self.fed);
+
         let (points, faults): (Vec<_>, Vec<_>) =
             self.done.iter().partition(|(what, _)| what.starts_with(DEATH));
         println!("what happened to them, by kind:");
+
         for (what, times) in faults.iter() {
             println!("  {times:>8} {what}");
         }
+
         println!("{} failpoints hit, all before a step of the disk:", points.len());
         for (what, times) in points.iter() {
             println!("  {times:>8} {what}");
         }
+
         let missed = FAILPOINTS.iter().filter(|point| !self.done.contains_key(&format!("{DEATH}{point}")));
         println!("never hit: {:?}", missed.collect::<Vec<_>>());
     }
@@ -314,8 +346,10 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, twice: u64, threads: usize) {
             if seed >= seeds.end {
                 return;
             }
+
             let world = one(seed, chaos_ms);
             report.lock().add(&world);
+
             if seed.is_multiple_of(twice) {
                 assert_eq!(
                     world.trace,
@@ -325,18 +359,22 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, twice: u64, threads: usize) {
             }
         }
     };
+
     #[expect(clippy::disallowed_methods, reason = "each runs worlds of its own; nothing crosses")]
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+
     let report = report.into_inner().unwrap();
     report.print(began.elapsed().as_secs_f64());
     let runs = report.runs as usize;
     assert!(report.writes > 10 * runs && report.reads as usize > 5 * runs, "the runs do too little");
     assert!(runs < 20 || report.leaders > 2 * runs, "the runs do too little");
+
     let given_up = report.done.get(GIVEN_UP).copied().unwrap_or_default();
     assert!(
         given_up <= 1 + report.runs / 50,
         "{given_up} keys without an order: too many for correct histories"
     );
+
     let rare = report.deletes.min(report.expired).min(report.closed as u64);
     assert!(runs < 20 || rare > 2 * report.runs, "the runs do too little");
 }
@@ -358,6 +396,7 @@ impl Drop for StopAll<'_> {
 /// Runs one seed, and prints how to reproduce it if it fails.
 fn one(seed: u64, chaos_ms: u64) -> World {
     struct Say(u64, u64);
+
     impl Drop for Say {
         fn drop(&mut self) {
             if std::thread::panicking() {
@@ -365,9 +404,11 @@ fn one(seed: u64, chaos_ms: u64) -> World {
             }
         }
     }
+
     let say = Say(seed, chaos_ms);
     let world = run(seed, chaos_ms);
     drop(say);
+
     world
 }
 

@@ -57,6 +57,7 @@ impl Checks {
         if due {
             *looked = now;
         }
+
         due
     }
 
@@ -75,12 +76,14 @@ impl Checks {
     pub fn status(&mut self, node: NodeId, status: &Status, now: u64) {
         let before = self.terms.insert(node, status.term).unwrap_or(0);
         assert!(status.term >= before, "C4: {node} went from term {before} back to {}", status.term);
+
         let place = (status.commit, status.applied);
         let (commit, applied) = self.places.insert(node, place).unwrap_or_default();
         assert!(
             place.0 >= commit && place.1 >= applied,
             "C4: {node} went from commit {commit} and applied {applied} back to {place:?}"
         );
+
         if status.role == Role::Leader && !status.joint && !status.voters.contains(&node) {
             let since = *self.voteless.entry(node).or_insert(now);
             assert!(now - since < LEADS_WITHOUT_VOTE_MS, "C6: {node} leads and has no vote");
@@ -97,11 +100,14 @@ impl Checks {
             self.newest = index;
             self.members = view.members().clone();
         }
+
         if self.held.get(&node) != Some(view.members()) {
             self.held.insert(node, view.members().clone());
         }
+
         let hash = *self.hashes.entry(index).or_insert_with(|| view.hash());
         assert_eq!(hash, view.hash(), "C2: {node} differs from others at index {index}");
+
         self.watch(node, view);
     }
 
@@ -116,16 +122,19 @@ impl Checks {
         if view.revision() <= last {
             return;
         }
+
         self.watched.insert(node, view.revision());
         let Ok(changes) = view.changes(last) else {
             // The history was compacted, so a watcher on this node would list again.
             return assert!(view.floor() > last, "A4: {node} calls revision {last} compacted");
         };
+
         let mut changes = changes.peekable();
         let mut expected = last.0 + 1;
         while let Some(revision) = changes.peek().map(|change| change.revision) {
             assert_eq!(revision.0, expected, "A4: {node}'s watch has a gap");
             expected += 1;
+
             let mut whole = std::iter::from_fn(|| changes.next_if(|change| change.revision == revision));
             if let Some(known) = self.changes.get(&revision) {
                 let same = known.iter().all(|(key, after)| {
@@ -134,12 +143,14 @@ impl Checks {
                 assert!(same && whole.next().is_none(), "A4: {node}'s watch differs at revision {revision}");
                 continue;
             }
+
             let new: Vec<_> = whole.inspect(|change| revisions_fit(change)).collect();
             let new: Vec<_> =
                 new.iter().map(|change| (Key::from(change.key()), change.after.clone())).collect();
             self.epochs_in(&new);
             self.changes.insert(revision, new);
         }
+
         assert_eq!(expected, view.revision().0 + 1, "A4: {node}'s watch ends early");
     }
 

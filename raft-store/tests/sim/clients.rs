@@ -145,7 +145,9 @@ impl Clients {
         let Some(at) = self.open.iter().position(|r| r.session == session && r.sequence == sequence) else {
             return;
         };
+
         self.unknown += u64::from(*outcome == Outcome::Lost);
+
         match (self.open[at].intent, outcome) {
             (_, Outcome::NotLeader { .. } | Outcome::Lost | Outcome::Refused(_)) => {
                 self.open[at].waiting = None
@@ -165,6 +167,7 @@ impl Clients {
             !request.late,
             "A3: {request:?} was answered {outcome:?} in a session that was closed before"
         );
+
         let value = request.value();
         let (hot, act) = match (intent, outcome) {
             (Intent::Open, Outcome::Applied { .. }) => return self.opened(request.session),
@@ -180,9 +183,11 @@ impl Clients {
             (Intent::Brief { brief, seconds }, Outcome::Applied { revision, changed }) => {
                 assert!(*changed || seconds == 0, "a time that begins is a change");
                 let newest = self.brief.entry(brief).or_default();
+
                 // Writing the same value again without a TTL is not a change.
                 let least = if *changed { *revision } else { Revision(0) };
                 *newest = (*newest).max((*revision, least, seconds));
+
                 return self.newer(request, *revision, *changed);
             }
             (Intent::Write { hot, deletes }, Outcome::Applied { revision, changed })
@@ -207,6 +212,7 @@ impl Clients {
                 panic!("{outcome:?} for {intent:?} of {:?}/{}", request.session, request.sequence)
             }
         };
+
         let operation = Operation { act, called: request.called, returned: now };
         self.hot.entry(hot).or_default().push(operation);
     }
@@ -223,6 +229,7 @@ impl Clients {
         let fresh = self.fresh_session();
         let ended = self.sessions.iter_mut().find(|session| session.id == request.session);
         *ended.unwrap() = fresh;
+
         let sequence = request.sequence + 1;
         let called = now;
         let floor = self.newest;
@@ -236,6 +243,7 @@ impl Clients {
             waiting: None,
             ..*request
         };
+
         self.open.push(late);
     }
 
@@ -252,6 +260,7 @@ impl Clients {
             .any(|session| session.id == request.session && session.phase != Phase::Closing);
         let about_it = matches!(request.intent, Intent::Open | Intent::Close);
         assert!(!open && !about_it, "A3: nobody closed the session of {request:?}");
+
         self.undecided.push(request);
     }
 
@@ -262,6 +271,7 @@ impl Clients {
             "A1: revision {revision} for a write begun after {} was acknowledged or read",
             request.floor
         );
+
         self.newest = self.newest.max(revision);
     }
 
@@ -274,12 +284,15 @@ impl Clients {
             view.revision(),
             pending.floor
         );
+
         // Once one client has seen a revision, later requests must see it too.
         self.newest = self.newest.max(view.revision());
         self.reads_served += 1;
+
         if now > pending.called + PATIENCE_MS {
             return;
         }
+
         let operation =
             Operation { act: Act::Read(shown(view, pending.hot)), called: pending.called, returned: now };
         self.hot.entry(pending.hot).or_default().push(operation);
@@ -292,6 +305,7 @@ impl Clients {
                 self.by_proposal.remove(&id);
             }
         }
+
         self.reads.retain(|_, read| read.node != node);
     }
 }
@@ -352,6 +366,7 @@ impl Request {
                 } else {
                     put(shared, text.clone())
                 };
+
                 vec![put(self.key(), text), to_shared]
             }
             Intent::Write { hot, .. } => vec![self.to_hot(hot)],
@@ -366,6 +381,7 @@ impl Request {
                 vec![put(Key::from("decision"), decided.0.to_string())]
             }
         };
+
         Command::Transact { session, sequence, epoch, transaction: Transaction { compares, ops } }
     }
 }
@@ -400,13 +416,16 @@ fn begin(world: &mut World) {
     if world.clients.stopping {
         return;
     }
+
     let clients = &mut world.clients;
     while clients.sessions.len() < SESSIONS {
         let fresh = clients.fresh_session();
         clients.sessions.push(fresh);
     }
+
     let at = world.rng.random_range(0..SESSIONS);
     let Session { id: session, phase, sequence } = world.clients.sessions[at];
+
     let outstanding = world.clients.open.iter().filter(|r| r.session == session).count();
     let intent = match phase {
         Phase::New if outstanding == 0 => Intent::Open,
@@ -414,9 +433,11 @@ fn begin(world: &mut World) {
         Phase::Open if outstanding < 8 => intent(world),
         _ => return,
     };
+
     let sequence = if intent == Intent::Open { 0 } else { sequence + 1 };
     let phase = if intent == Intent::Close { Phase::Closing } else { phase };
     world.clients.sessions[at] = Session { id: session, phase, sequence };
+
     let called = world.now;
     let floor = world.clients.newest;
     let attempt = 0;
@@ -458,9 +479,11 @@ fn swap(world: &mut World, hot: u64, deletes: bool) -> Intent {
     if awake.is_empty() {
         return Intent::Write { hot, deletes };
     }
+
     let node = awake[world.rng.random_range(0..awake.len())];
     let view = world.view(node);
     let revision = view.get(&hot_key(hot).0).map(|entry| entry.mod_revision());
+
     Intent::Swap { hot, expected: shown(&view, hot), revision, deletes }
 }
 
@@ -473,21 +496,26 @@ fn repeat(world: &mut World) {
         if request.waiting.is_some() && world.now < request.at + 700 {
             continue;
         }
+
         let guess = leader.filter(|_| world.rng.random_bool(0.8));
         let node = guess.unwrap_or(ids[world.rng.random_range(0..ids.len())]);
         if !world.runs(node) {
             continue;
         }
+
         let id = world.clients.fresh_proposal();
         let now = world.now;
         let request = &mut world.clients.open[at];
         let stale = request.waiting.replace(id);
         (request.node, request.at, request.attempt) = (node, now, request.attempt + 1);
+
         let command = request.command();
         let name = (request.session, request.sequence);
+
         if let Some(stale) = stale {
             world.clients.by_proposal.remove(&stale);
         }
+
         world.clients.by_proposal.insert(id, name);
         world.input(node, Input::Propose { id, command });
     }
@@ -499,6 +527,7 @@ fn read(world: &mut World) {
     if !world.runs(node) || world.rng.random_bool(0.5) {
         return;
     }
+
     world.clients.next_id += 1;
     let id = ReadId(world.clients.next_id);
     let hot = world.rng.random_range(0..HOT);
@@ -512,6 +541,7 @@ fn compact(world: &mut World) {
     if world.clients.stopping || !world.rng.random_bool(0.01) {
         return;
     }
+
     let Some(leader) = world.leader().filter(|leader| world.is_awake(*leader)) else { return };
     let view = world.view(leader);
     let keep = world.rng.random_range(1..60);

@@ -29,17 +29,21 @@ fn a_cut_off_leader_whose_clock_stands_still_leads_on_and_answers_nothing() {
     world.isolate(old);
     let begun = world.now;
     assert!(world.run_until(2_000, |w| w.leader().is_some_and(|leader| leader != old)));
+
     let Outcome::Applied { revision, .. } = propose(&mut world, put(1, "a", "1", None)) else { panic!() };
     world.input(old, Input::Read { id: ReadId(1) });
+
     let id = world.clients.fresh_proposal();
     world.input(old, Input::Propose { id, command: put(2, "a", "2", None) });
     world.run_for(1_000);
     assert!(world.now < begun + STALL_MS && world.reads.is_empty(), "{:?}", world.reads);
     assert_eq!(world.status(old).unwrap().role, Role::Leader, "in its own eyes");
+
     world.cut.clear();
     assert!(world.run_until(STALL_MS + 1_000, |w| !w.reads.is_empty()));
     assert!(world.reads[0].2.is_ok_and(|seen| seen >= revision), "{:?}", world.reads);
     assert_eq!(answer(&mut world, id), Outcome::Lost);
+
     settle(&mut world);
 }
 
@@ -51,6 +55,7 @@ fn a_follower_whose_clock_stands_still_takes_and_acknowledges_all_the_same() {
     world.isolate(away);
     stop_clock(&mut world, still);
     assert!(is_applied(&propose(&mut world, put(1, "a", "1", None))), "the two are a majority");
+
     world.run_for(STALL_MS + 1_000);
     assert_eq!(world.status(leader).unwrap().term, term, "and it did not take the time for silence");
 }
@@ -74,13 +79,16 @@ fn a_paused_follower_acknowledges_what_came_meanwhile_when_it_wakes() {
     let away = (leader + 1) % 3 + 1;
     world.isolate(away);
     world.nodes.get_mut(&paused).unwrap().paused_until = world.now + 300;
+
     let id = world.clients.fresh_proposal();
     world.input(leader, Input::Propose { id, command: put(1, "a", "1", None) });
     world.run_for(100);
+
     // Cut the link: the follower has already received what it needs.
     world.cut.insert((leader, paused));
     world.run_for(190);
     assert!(!world.answers.iter().any(|(_, answered, _)| *answered == id));
+
     world.run_for(30);
     assert!(world.answers.iter().any(|(_, answered, outcome)| *answered == id && is_applied(outcome)));
 }
@@ -93,11 +101,13 @@ fn clocks_at_both_ends_of_their_range_keep_their_leader() {
         for (id, node) in world.nodes.iter_mut() {
             node.clock.set_rate(now, if *id == leader { leads } else { follows });
         }
+
         for sequence in 1..=60 {
             let outcome = propose(&mut world, put(sequence, "a", &sequence.to_string(), None));
             assert!(is_applied(&outcome), "{outcome:?}");
             world.run_for(1_000);
         }
+
         assert_eq!((world.leader(), world.status(leader).unwrap().term), (Some(leader), term));
     }
 }
@@ -110,9 +120,11 @@ fn a_cluster_goes_on_though_one_machine_gets_little_of_the_processor() {
         world.nodes.get_mut(&starved).unwrap().starved_until = world.now + STALL_MS;
         world.run_for(1_000);
         assert!(world.run_until(3_000, |w| w.leader().is_some()));
+
         let mut write = |n: u64| propose(&mut world, put(n, "a", &n.to_string(), None));
         let written: Vec<Outcome> = (1..=20).map(&mut write).collect();
         assert!(written.iter().all(is_applied), "machine {starved} of leader {leader}: {written:?}");
+
         world.run_for(STALL_MS);
         settle(&mut world);
     }

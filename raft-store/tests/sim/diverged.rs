@@ -16,13 +16,16 @@ fn holding(value: &str) -> World {
     let mut world = World::new(42, 0);
     // Use production sizes, so that the entries that the observer will miss are kept.
     world.roomy = true;
+
     for id in 1..=OBSERVER {
         world.add(id);
     }
+
     let mut world = grown(world, &[2, 3], &[]);
     write(&mut world, 1..=1, value);
     settle(&mut world);
     world.run_for(1_000);
+
     world
 }
 
@@ -35,6 +38,7 @@ fn write(world: &mut World, numbers: std::ops::RangeInclusive<u64>, value: &str)
         let id = world.clients.fresh_proposal();
         world.input(leader, Input::Propose { id, command });
     }
+
     world.run_for(500);
 }
 
@@ -45,10 +49,12 @@ fn astray() -> World {
     assert_eq!(world.view(OBSERVER).applied(), other.view(OBSERVER).applied());
     assert_eq!(world.view(OBSERVER).applied(), world.view(1).applied());
     assert_ne!(world.view(OBSERVER).hash(), other.view(OBSERVER).hash());
+
     // The simulator's own divergence check would fail the run.
     world.apart = true;
     world.kill(OBSERVER);
     world.nodes.get_mut(&OBSERVER).unwrap().disk = other.nodes[&OBSERVER].disk.image();
+
     world
 }
 
@@ -67,8 +73,10 @@ fn keeps_away(world: &mut World) {
     let status = world.status(OBSERVER).unwrap();
     let (index, _) = world.view(OBSERVER).applied();
     assert!(status.diverged.is_some_and(|(_, at)| at == index), "{status:?}");
+
     // Every voter that it tries has a different state.
     assert!(world.run_until(10_000, |w| w.status(OBSERVER).unwrap().fed_by.is_none()));
+
     let voters = 3;
     let before = asked(world);
     world.run_for(timing::FEED_SHUN_MS - 15_000);
@@ -77,12 +85,15 @@ fn keeps_away(world: &mut World) {
         "it asks again whom it has to shun: {} times",
         asked(world) - before
     );
+
     let status = world.status(OBSERVER).unwrap();
     assert_eq!((status.fed_by, status.leader), (None, None));
+
     world.input(OBSERVER, Input::Read { id: ReadId(1) });
     world.run_for(timing::READ_DEADLINE_MS + 100);
     let said: Vec<_> = world.reads.iter().filter(|(node, ..)| *node == OBSERVER).map(|read| read.2).collect();
     assert_eq!(said, [Err(ReadFailure::Timeout)]);
+
     write(world, MANY + 1..=MANY + 3, "more");
     assert_eq!(world.view(OBSERVER).applied().0, index, "nothing more comes to it");
     assert!(world.view(1).revision() > world.view(OBSERVER).revision());
@@ -95,6 +106,7 @@ fn an_observer_with_another_state_is_refused_where_its_place_is_remembered() {
     let named = |w: &World| w.status(OBSERVER).is_some_and(|status| status.diverged.is_some());
     assert!(world.run_until(2_000, named), "{:?}", world.status(OBSERVER));
     assert_eq!(odd(&world), [NodeId(OBSERVER)]);
+
     keeps_away(&mut world);
 }
 
@@ -109,6 +121,7 @@ pub fn noticed() -> World {
     write(&mut world, 2..=MANY, "later");
     let (before, _) = world.view(1).applied();
     assert!(before > MANY);
+
     let batches = world.fed["batch"];
     let pieces = world.fed.get("piece").copied();
     world.restart(OBSERVER);
@@ -117,5 +130,6 @@ pub fn noticed() -> World {
     assert!(world.fed["batch"] > batches && world.fed.get("piece").copied() == pieces, "by entries");
     assert_eq!(world.view(OBSERVER).applied().0, before, "it took them before it knew");
     assert_eq!(odd(&world), [NodeId(OBSERVER)]);
+
     world
 }

@@ -11,6 +11,7 @@ fn a_leader_whose_disk_is_full_hands_over_and_the_cluster_goes_on() {
     let old = world.leader().unwrap();
     let used = world.nodes[&old].disk.used();
     world.nodes[&old].disk.set_capacity(Some(used));
+
     let mut sequence = 0;
     let moved = |w: &World| w.leader().is_some_and(|leader| leader != old);
     while !moved(&world) {
@@ -19,13 +20,17 @@ fn a_leader_whose_disk_is_full_hands_over_and_the_cluster_goes_on() {
             world.run_for(100);
             continue;
         };
+
         propose_at(&mut world, leader, put(sequence, "k", &"x".repeat(400), None));
         assert!(sequence < 500, "it never hands over");
     }
+
     let written = sequence + 1;
     assert!(world.run_until(5_000, |w| w.leader().is_some()));
+
     let mut tries = (0..20u64).map(|n| propose(&mut world, put(written + n, "after", &n.to_string(), None)));
     assert!(tries.any(|outcome| is_applied(&outcome)), "writes go on at the new leader");
+
     world.nodes[&old].disk.set_capacity(None);
     settle(&mut world);
 }
@@ -34,18 +39,22 @@ fn a_leader_whose_disk_is_full_hands_over_and_the_cluster_goes_on() {
 fn fill(world: &mut World, full: u64) {
     let used = world.nodes[&full].disk.used();
     world.nodes[&full].disk.set_capacity(Some(used));
+
     for sequence in 1..500 {
         if world.status(full).is_some_and(|status| status.disk_full) {
             return;
         }
+
         if let Some(leader) = world.leader() {
             let id = world.clients.fresh_proposal();
             let value = "x".repeat(if world.roomy { 400_000 } else { 400 });
             let command = put(sequence, "k", &value, None);
             world.input(leader, Input::Propose { id, command });
         }
+
         world.run_for(20);
     }
+
     panic!("the disk never fills");
 }
 
@@ -61,35 +70,45 @@ fn two_full_disks_of_three_end_writes_and_neither_reads_nor_elections() {
     let mut world = world(3, &[2, 3], &[]);
     // Use production sizes, which determine the size of the reserve.
     world.roomy = true;
+
     for id in 1..=3 {
         world.crash(id);
         world.restart(id);
         assert!(world.run_until(5_000, |w| w.leader().is_some()));
         settle(&mut world);
     }
+
     let leader = world.leader().unwrap();
     let other = (1..=3).find(|id| *id != leader).unwrap();
+
     // The order matters: client entries that the third node accepted now would keep it from establishing
     // itself as leader.
     fill(&mut world, other);
     fill(&mut world, leader);
+
     for _ in 0..3 {
         world.run_for(10_000);
+
         // The node that filled up first is missing what the other two have written since.
         assert!((1..=3).all(|id| id == other || is_read_at(&mut world, id)), "reads go on");
+
         let old = world.leader().expect("somebody leads");
         world.isolate(old);
         world.run_for(5_000);
         world.cut.clear();
     }
+
     let last = |w: &World| (1..=3).filter_map(|id| w.status(id)).map(|status| status.last_index).max();
     world.run_for(100_000);
+
     let before = last(&world).unwrap();
     world.run_for(900_000);
     assert!(last(&world).unwrap() <= before + 6, "leadership that goes round takes the last room");
+
     for id in [leader, other].iter() {
         world.nodes[id].disk.set_capacity(None);
     }
+
     settle(&mut world);
 }
 
@@ -97,26 +116,32 @@ fn two_full_disks_of_three_end_writes_and_neither_reads_nor_elections() {
 fn a_write_that_two_full_disks_of_three_refused_holds_up_no_change_of_members() {
     let mut world = world(4, &[2, 3], &[4]);
     world.roomy = true;
+
     for id in 1..=3 {
         world.crash(id);
         world.restart(id);
         assert!(world.run_until(5_000, |w| w.leader().is_some()));
         settle(&mut world);
     }
+
     let leader = world.leader().unwrap();
     let full: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     for id in full.iter() {
         fill(&mut world, *id);
     }
+
     world.run_for(1_000);
     assert_eq!(world.leader(), Some(leader));
+
     let write = world.clients.fresh_proposal();
     world.input(leader, Input::Propose { id: write, command: put(1_000, "k", "small", None) });
     world.run_for(5_000);
     assert!(!world.answers.iter().any(|(_, id, _)| *id == write), "nobody takes it");
+
     let id = world.clients.fresh_proposal();
     let changes = vec![MemberChange::Remove(NodeId(full[0])), MemberChange::AddVoter(NodeId(4))];
     world.input(leader, Input::ChangeMembers { id, changes });
+
     // A write after the change does not block it either.
     let next = world.clients.fresh_proposal();
     world.input(leader, Input::Propose { id: next, command: put(1_001, "k", "behind it", None) });
@@ -131,6 +156,7 @@ fn an_only_voter_whose_disk_is_full_goes_on_feeding_its_observers() {
     fill(&mut world, 1);
     world.run_for(20_000);
     assert!(is_read_at(&mut world, 2));
+
     world.nodes[&1].disk.set_capacity(None);
     settle(&mut world);
 }
@@ -142,11 +168,14 @@ fn a_follower_whose_disk_is_full_takes_nothing_until_there_is_room() {
     let full = (1..=3).find(|id| *id != leader).unwrap();
     let used = world.nodes[&full].disk.used();
     world.nodes[&full].disk.set_capacity(Some(used));
+
     for n in 1..=200 {
         assert!(is_applied(&propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(300)), None))));
     }
+
     let behind = world.view(full).revision();
     assert!(behind < world.view(leader).revision(), "it lags, and runs");
+
     world.nodes[&full].disk.set_capacity(None);
     settle(&mut world);
 }

@@ -80,6 +80,7 @@ impl Mix {
             weight(Harm::Mute, 2),
             (2, Harm::Nothing),
         ];
+
         let faults = Faults {
             loss: rng.random_range(0.0..0.3),
             duplicate: rng.random_range(0.0..0.5),
@@ -91,6 +92,7 @@ impl Mix {
             broken: if rng.random_bool(0.5) { rng.random_range(0.0..0.5) } else { 0.0 },
             forge: if rng.random_bool(0.3) { 0.003 } else { 0.0 },
         };
+
         let pause_ms = rng.random_range(100..1_500);
         for id in 1..=SLOTS {
             // One clock in four runs at an extreme of the allowed drift.
@@ -99,9 +101,11 @@ impl Mix {
                 1 => *RATES.end(),
                 _ => world.rng.random_range(RATES),
             };
+
             let now = world.now;
             world.nodes.get_mut(&id).unwrap().clock.set_rate(now, rate);
         }
+
         let autopilot = world.rng.random_bool(0.5);
         world.ticks_together = if world.rng.random_bool(0.5) { 3 } else { 1 };
         Mix { weights, faults, pause_ms, autopilot }
@@ -119,6 +123,7 @@ impl Mix {
             }
             draw -= weight;
         }
+
         let ids: Vec<u64> = world.nodes.keys().copied().filter(|id| !world.nodes[id].broken).collect();
         let id = ids[world.rng.random_range(0..ids.len())];
         if self.hurt(world, harm, id, &ids) {
@@ -131,6 +136,7 @@ impl Mix {
     fn hurt(&self, world: &mut World, harm: Harm, id: u64, ids: &[u64]) -> bool {
         let now = world.now;
         let runs = world.runs(id);
+
         let cuts = world.cut.len();
         match harm {
             Harm::Crash => crash_and_restart(world, id),
@@ -151,10 +157,12 @@ impl Mix {
             Harm::ReadError => {
                 let after = world.rng.random_range(0..12);
                 world.nodes[&id].disk.fail_read(Some(after));
+
                 if world.rng.random_bool(0.5) {
                     world.kill(id);
                     restart_soon(world, id);
                 }
+
                 return false;
             }
             Harm::Pause => {
@@ -180,9 +188,11 @@ impl Mix {
                 let is_hurt = cuts > 0 || !world.muted.is_empty();
                 world.cut.clear();
                 world.muted.clear();
+
                 for node in world.nodes.values() {
                     node.disk.set_capacity(None);
                 }
+
                 return is_hurt;
             }
             Harm::Fill => {
@@ -212,6 +222,7 @@ impl Mix {
             Harm::Wipe => return wipe(world, id),
             Harm::Nothing => return false,
         }
+
         runs
     }
 }
@@ -242,6 +253,7 @@ fn stand_still(world: &mut World, id: u64) {
     let is_machine = world.rng.random_bool(0.5);
     let node = world.nodes.get_mut(&id).unwrap();
     node.clock.stand_still(now, ms);
+
     if is_machine {
         node.paused_until = node.paused_until.max(now + ms);
     }
@@ -268,6 +280,7 @@ fn may_break(world: &World, id: u64) -> bool {
     if !settled {
         return false;
     }
+
     let broken =
         world.nodes.iter().filter(|(other, node)| node.broken && members.contains(NodeId(**other))).count();
     broken == 0 && (!members.is_voter(NodeId(id)) || (members.voters.len() >= 3 && !members.is_joint()))
@@ -279,26 +292,34 @@ fn damage(world: &mut World, id: u64) -> bool {
     if !may_break(world, id) {
         return false;
     }
+
     world.crash(id);
     let disk = world.nodes[&id].disk.clone();
     let Ok(mut names) = disk.list() else { return false };
+
     names.sort();
+
     // The reserve holds no data, and temporary or obsolete files are never read.
     names.retain(|name| ![".new", ".old"].iter().any(|end| name.ends_with(end)) && name != "reserve");
+
     let last = names.iter().filter(|name| name.starts_with("log-")).max().cloned();
     let snapshot = names.iter().filter(|name| name.starts_with("snap-")).max().cloned();
     names.retain(|name| !name.starts_with("snap-") || Some(name) == snapshot.as_ref());
+
     let covered = covered(&disk, &names, snapshot.as_deref());
     names.retain(|name| !covered.contains(name));
+
     let back = world.now + world.rng.random_range(1..800);
     if names.is_empty() {
         world.at(back, Event::Restart(id));
         return false;
     }
+
     let name = names[world.rng.random_range(0..names.len())].clone();
     let bytes = disk.read(&name).unwrap_or_default();
     let length = if Some(&name) == last.as_ref() { before_the_last_batches(&bytes) } else { bytes.len() };
     let offset = world.rng.random_range(0..length.max(1));
+
     let sector = offset / SECTOR;
     let sectors = length / SECTOR;
     let changed = length > 0
@@ -310,10 +331,12 @@ fn damage(world: &mut World, id: u64) -> bool {
             }
             _ => disk.flip(&name, offset, 1 << world.rng.random_range(0..8)),
         };
+
     if !changed {
         world.at(back, Event::Restart(id));
         return false;
     }
+
     match Replica::open(disk.image(), world.config(id, 9_999)) {
         Err(
             OpenError::Corrupt { .. }
@@ -324,6 +347,7 @@ fn damage(world: &mut World, id: u64) -> bool {
         Err(other) => panic!("C8: damage in {name} at {offset} is called {other}"),
         Ok(_) => panic!("C8: damage in {name} at {offset} of {length} goes unnoticed"),
     }
+
     lose(world, id);
     true
 }
@@ -344,6 +368,7 @@ fn covered(disk: &sim_disk::MemDisk, names: &[String], snapshot: Option<&str>) -
     };
     let pairs =
         segments.windows(2).take_while(|pair| begins_after(pair[1]).is_some_and(|base| base <= index));
+
     pairs.map(|pair| pair[0].clone()).collect()
 }
 
@@ -359,9 +384,11 @@ fn wipe(world: &mut World, id: u64) -> bool {
     if !may_break(world, id) {
         return false;
     }
+
     world.crash(id);
     let opened = Replica::open(sim_disk::MemDisk::new(), world.config(id, 9_998));
     assert!(matches!(opened, Err(OpenError::Empty)), "C10: a node without its disk starts again");
+
     lose(world, id);
     true
 }
@@ -380,10 +407,12 @@ fn lose(world: &mut World, id: u64) {
 pub fn change_members(world: &mut World) -> bool {
     let Some(leader) = world.leader() else { return false };
     let Some(status) = world.status(leader) else { return false };
+
     let members = world.view(leader).members().clone();
     let is_broken = |id: &NodeId| world.nodes.get(&id.0).is_none_or(|node| node.broken);
     let listed: Vec<NodeId> = members.voters.iter().chain(&members.learners).copied().collect();
     let broken: Vec<NodeId> = listed.iter().copied().filter(is_broken).collect();
+
     let fresh: Vec<NodeId> = world
         .nodes
         .iter()
@@ -391,9 +420,11 @@ pub fn change_members(world: &mut World) -> bool {
         .map(|(id, _)| NodeId(*id))
         .filter(|id| !listed.contains(id))
         .collect();
+
     let holds =
         |id: &NodeId| status.peers.iter().any(|peer| peer.id == *id && peer.matched + 20 > status.last_index);
     let learner = members.learners.iter().copied().find(|id| holds(id) && !is_broken(id));
+
     let rng = &mut world.rng;
     let fresh = (!fresh.is_empty()).then(|| fresh[rng.random_range(0..fresh.len())]);
     let voter = members.voters[rng.random_range(0..members.voters.len())];
@@ -417,9 +448,11 @@ pub fn change_members(world: &mut World) -> bool {
         (None, None, _) if many => vec![MemberChange::Remove(voter)],
         (None, None, _) => vec![MemberChange::Remove(NodeId(leader))],
     };
+
     let id = world.clients.fresh_proposal();
     world.checks.membership.ask(&changes);
     world.input(leader, Input::ChangeMembers { id, changes });
+
     true
 }
 
@@ -430,6 +463,7 @@ pub fn pilots(world: &mut World) {
     if leaders.len() > 1 {
         world.count("two autopilots at once");
     }
+
     for leader in leaders {
         pilot(world, leader);
     }
@@ -451,6 +485,7 @@ fn pilot(world: &mut World, leader: u64) {
             dead: world.seems_dead(leader, &status.voters, *id),
         })
         .collect();
+
     let binaries: Vec<Supported> = candidates.iter().map(|member| world.supported(member.id.0)).collect();
     let view = world.view(leader);
     if let Some(version) = version::raise(view.version(), binaries) {
@@ -459,6 +494,7 @@ fn pilot(world: &mut World, leader: u64) {
         let command = Command::SetVersion { version, epoch: view.epoch() };
         world.input(leader, Input::Propose { id, command });
     }
+
     let now = world.clock(leader);
     let pilot = world.pilots.entry((leader, status.term)).or_default();
     match pilot.next(now, &candidates, None, &status) {

@@ -12,21 +12,28 @@ const LACKS: usize = limits::MESSAGE_BYTES + (12 << 20);
 fn a_follower_that_lacks_more_than_a_message_may_hold_is_sent_entries() {
     let mut world = World::new(42, 0);
     world.roomy = true;
+
     for id in 1..=3 {
         world.add(id);
     }
+
     let mut world = grown(world, &[2, 3], &[]);
     settle(&mut world);
+
     let leader = world.leader().unwrap();
     let late = (1..=3).find(|id| *id != leader).unwrap();
+
     // Messages between two nodes use one stream, so they stay in order.
     world.faults.max_delay_ms = 1;
+
     let sent = world.bulk_sent;
     world.nodes.get_mut(&late).unwrap().paused_until = world.now + 3_000;
+
     let value = "x".repeat(limits::VALUE_BYTES - 100);
     for n in 1..=(LACKS / value.len()) as u64 {
         propose(&mut world, put(n, "k", &format!("{n} {value}"), None));
     }
+
     assert!(world.nodes[&late].paused_until > world.now, "it lacks all of that");
     world.run_for(3_000);
     settle(&mut world);
@@ -38,35 +45,43 @@ fn a_follower_that_lacks_more_than_a_message_may_hold_is_sent_entries() {
 fn a_voter_that_lacks_a_state_too_big_for_a_message_is_fed_it_while_its_leader_leads_on() {
     let mut world = grown(World::new(45, 3), &[2, 3], &[]);
     settle(&mut world);
+
     let sent = world.bulk_sent;
     let (leader, term) = leads(&world);
     let late = (1..=3).find(|id| *id != leader).unwrap();
+
     let mut sequence = 0;
     let mut write = |world: &mut World| {
         sequence += 1;
         propose(world, put(sequence, &format!("k{}", sequence % 20), &"x".repeat(200), None));
     };
     world.isolate(late);
+
     for _ in 0..300 {
         write(&mut world);
     }
+
     // Entries are kept for the follower for this long.
     world.run_for(timing::LAGGARD_MS);
     write(&mut world);
     world.cut.clear();
+
     let back = world.now;
     let has_come = |world: &World| {
         let peers = world.status(leader).unwrap().peers;
         peers.iter().any(|peer| peer.id.0 == late && peer.matched + 5 > world.view(leader).applied().0)
     };
+
     while !has_come(&world) {
         assert!(world.now < back + 5_000, "{:?}", world.status(late));
         write(&mut world);
         world.run_for(20);
     }
+
     // After that the leader replicates to it directly, so it needs no feed.
     world.run_for(timing::FEED_LACKS_MS + 100);
     write(&mut world);
+
     settle(&mut world);
     assert_eq!(world.status(late).unwrap().fed_by, None);
     assert_eq!(world.view(late).hash(), world.view(leader).hash());

@@ -31,11 +31,13 @@ pub fn core_gets_on(world: &mut World, core: &[u64]) -> bool {
     world.core = core.iter().copied().collect();
     world.cut.retain(|(from, to)| !core.contains(from) || !core.contains(to));
     world.muted.retain(|id| !core.contains(id));
+
     let ids: Vec<u64> = world.nodes.keys().copied().collect();
     let mut restless = Vec::new();
     for id in ids.iter().copied().filter(|id| !core.contains(id)) {
         let fate = FATES[world.rng.random_range(0..FATES.len())];
         world.count(&format!("outsider: {fate:?}"));
+
         let others = ids.iter().copied().filter(|other| *other != id);
         match fate {
             Fate::CutOff => world.isolate(id),
@@ -44,9 +46,11 @@ pub fn core_gets_on(world: &mut World, core: &[u64]) -> bool {
             Fate::Restless => restless.push(id),
         }
     }
+
     for id in core.iter() {
         world.revive(*id);
     }
+
     let before = world.clients.acked();
     let end = world.now + CORE_MS;
     let mut led = false;
@@ -57,7 +61,9 @@ pub fn core_gets_on(world: &mut World, core: &[u64]) -> bool {
                 crash_and_restart(world, *id);
             }
         }
+
         world.run_for(STEP_MS);
     }
+
     led && world.clients.acked() > before + 3
 }

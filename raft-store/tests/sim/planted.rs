@@ -57,8 +57,10 @@ fn find(bug: Bug) -> Option<(String, String)> {
         let failed = catch_unwind(AssertUnwindSafe(story)).err()?;
         let text = failed.downcast_ref::<String>().cloned();
         let text = text.or_else(|| failed.downcast_ref::<&str>().map(|text| (*text).to_owned()));
+
         Some((name, text.unwrap_or_default().lines().next().unwrap_or_default().chars().take(140).collect()))
     });
+
     plant(None);
     found
 }
@@ -70,6 +72,7 @@ thread_local! {
 /// Suppresses panic messages on this thread from now on, because panics are the expected result.
 fn expect_failures() {
     static ONCE: Once = Once::new();
+
     ONCE.call_once(|| {
         let told = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
@@ -78,22 +81,26 @@ fn expect_failures() {
             }
         }));
     });
+
     EXPECTED.set(true);
 }
 
 fn all_of(bugs: &[Bug]) {
     expect_failures();
+
     // To test a single bug, set for example `SKEIN_PLANTED=StaleFeedWithGap`.
     let named = std::env::var("SKEIN_PLANTED").ok();
     let wanted = bugs.iter().filter(|bug| named.as_ref().is_none_or(|name| *name == format!("{bug:?}")));
     let found: Vec<(Bug, Option<(String, String)>)> = wanted.map(|bug| (*bug, find(*bug))).collect();
     EXPECTED.set(false);
+
     for (bug, found) in &found {
         match found {
             Some((name, text)) => println!("{bug:?}: {name}: {text}"),
             None => println!("{bug:?}: NOT FOUND"),
         }
     }
+
     let missed: Vec<Bug> = found.iter().filter(|(_, found)| found.is_none()).map(|(bug, _)| *bug).collect();
     assert!(missed.is_empty(), "not found in {SEEDS} seeds: {missed:?}");
 }
@@ -113,11 +120,13 @@ fn replicas_that_went_apart_are_told_by_their_marks() {
         found.iter().map(|found| found.node).collect::<Vec<_>>()
     };
     assert_eq!(odd(&world), [], "they are the same");
+
     let leader = NodeId(world.leader().unwrap());
     // Only the leader increments its revision, every five seconds. The simulator's own divergence check would
     // fail the run.
     plant(Some(Bug::RevisionByRole));
     world.apart = true;
+
     world.run_for(6_000);
     plant(None);
     crate::scenarios::write_on(&mut world, 2);
@@ -130,6 +139,7 @@ fn without_a_bug_the_same_stories_and_seeds_are_silent() {
     for (_, story) in NAMED {
         story();
     }
+
     for seed in 0..CONTROL {
         drop(run(seed, CHAOS_MS));
     }

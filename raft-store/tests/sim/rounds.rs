@@ -46,24 +46,30 @@ fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answer
     let leading = world.leader().unwrap();
     let (mut leader, mut follower, following) = pair(&mut world);
     let now = Millis(world.now + 1);
+
     // Consecutive writes: each append carries the commit index of the previous write.
     for n in 1..=3u64 {
         leader.handle(now, Input::Propose { id: ProposalId(n), command: put(n, "k", &n.to_string(), None) });
         let appends = to(&leader.outbox(now), following);
         assert_eq!(appends.len(), 1, "entries leave before the leader's own disk has them");
+
         let said = leader.persist(now).unwrap();
         assert_eq!(answers(&said), [], "nobody else has it");
+
         leader.advance(now).unwrap();
 
         hears(&mut follower, now, leading, appends);
         assert_eq!(to(&follower.outbox(now), leading).len(), 0, "nothing is promised before the sync");
+
         let before = follower.view().revision();
         let acknowledgements = to(&follower.persist(now).unwrap(), leading);
         assert_eq!(acknowledgements.len(), 1);
         assert_eq!(follower.view().revision(), before, "nothing is applied yet");
+
         // Input that arrives mid-round is queued, and no step is repeated.
         follower.handle(now, Input::Tick);
         assert!(follower.outbox(now).is_empty() && follower.persist(now).unwrap().is_empty());
+
         follower.advance(now).unwrap();
         assert_eq!(
             follower.view().revision().0,
@@ -75,12 +81,14 @@ fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answer
         leader.outbox(now);
         let said = leader.persist(now).unwrap();
         assert_eq!(answers(&said), [n]);
+
         let view = leader.view();
         assert_eq!(
             view.get(b"k").map(|entry| entry.value()),
             Some(n.to_string().as_bytes()),
             "its write is read"
         );
+
         leader.advance(now).unwrap();
     }
 }
@@ -92,12 +100,15 @@ fn what_a_follower_has_acknowledged_outlives_a_power_cut_before_it_applied() {
     let (mut leader, mut follower, following) = pair(&mut world);
     let now = Millis(world.now + 1);
     leader.handle(now, Input::Propose { id: ProposalId(1), command: put(1, "k", "v", None) });
+
     let appends = to(&leader.outbox(now), following);
     hears(&mut follower, now, leading, appends);
     follower.outbox(now);
     assert_eq!(to(&follower.persist(now).unwrap(), leading).len(), 1);
+
     let promised = leader.status().last_index;
     drop(follower);
+
     let disk = world.nodes[&following].disk.clone();
     disk.lose_unsynced();
     let follower = Replica::open(disk, world.config(following, 9)).unwrap();
@@ -111,6 +122,7 @@ fn a_replica_that_failed_promises_nothing() {
     let (mut leader, mut follower, following) = pair(&mut world);
     let now = Millis(world.now + 1);
     leader.handle(now, Input::Propose { id: ProposalId(1), command: put(1, "k", "v", None) });
+
     let appends = to(&leader.outbox(now), following);
     hears(&mut follower, now, leading, appends);
     follower.outbox(now);

@@ -75,6 +75,7 @@ fn a_single_voter_leads_at_once_and_after_restart() {
     let mut world = world(1, &[], &[]);
     assert!(world.now < 50, "no election timeout is waited for");
     assert!(is_applied(&propose(&mut world, put(1, "a", "1", None))));
+
     world.crash(1);
     world.restart(1);
     assert!(world.run_until(50, |w| w.leader().is_some()));
@@ -88,17 +89,21 @@ fn a_single_voter_sends_nothing_in_a_term_that_is_not_durable() {
     for n in 1..=300 {
         drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None)));
     }
+
     world.crash(1);
     let config = world.config(1, 9);
     let mut replica = Replica::open(world.nodes[&1].disk.clone(), config).unwrap();
     let now = Millis(world.now);
+
     for _ in 0..40 {
         replica.handle(now, Input::Tick);
     }
+
     assert!(replica.status().last_term > replica.status().term, "it has appended an entry as the leader");
     let sends = |effects: &[Effect]| effects.iter().filter(|e| matches!(e, Effect::Send { .. })).count();
     assert_eq!(sends(&replica.outbox(now)), 0, "it has won, but its term is not on disk");
     assert!(sends(&replica.advance(now).unwrap()) > 0);
+
     replica.handle(now, Input::Propose { id: ProposalId(1), command: put(301, "a", "1", None) });
     replica.advance(now).unwrap();
 }
@@ -109,16 +114,20 @@ fn a_new_learner_gets_the_state_by_snapshot_and_can_be_promoted() {
     // Block all feeds, so that Raft has to send the snapshot.
     world.muted.extend(1..=4);
     world.isolate(4);
+
     for n in 1..=600 {
         propose(&mut world, put(n, &format!("k{}", n % 20), &format!("{n} {}", "x".repeat(200)), None));
     }
+
     let sent = world.bulk_sent;
     world.cut.clear();
     world.grow(&[4], &[]);
     assert!(world.bulk_sent > sent, "by snapshot");
+
     settle(&mut world);
     assert_eq!(world.status(4).unwrap().voters, [1, 2, 3, 4].map(NodeId));
     assert_eq!(world.view(4).hash(), world.view(1).hash());
+
     let history = world.view(4).changes(Revision(0)).unwrap().count();
     assert_eq!(history, 600, "the history came along");
 }
@@ -128,17 +137,21 @@ fn a_follower_that_fell_behind_catches_up_by_snapshot_without_a_gap_in_its_watch
     let mut world = world(3, &[2, 3], &[]);
     let behind = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
     world.isolate(behind);
+
     let before = world.view(behind).revision();
     for n in 1..=400 {
         drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None)));
     }
+
     // Entries are kept for the follower for this long.
     world.run_for(timing::LAGGARD_MS);
     propose(&mut world, put(401, "k", "401", None));
+
     let sent = world.bulk_sent;
     world.cut.clear();
     settle(&mut world);
     assert!(world.bulk_sent > sent, "by snapshot");
+
     let revisions: Vec<u64> =
         world.view(behind).changes(before).unwrap().map(|change| change.revision.0).collect();
     assert_eq!(revisions, (before.0 + 1..=401).collect::<Vec<_>>());
@@ -150,15 +163,19 @@ fn a_deposed_leader_answers_lost_and_its_epoch_is_refused() {
     let old = world.leader().unwrap();
     let epoch = world.view(old).epoch();
     world.isolate(old);
+
     let id = world.clients.fresh_proposal();
     world.input(old, Input::Propose { id, command: put(1, "a", "old", Some(epoch)) });
     assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != old)));
     assert_eq!(answer(&mut world, id), Outcome::Lost);
+
     world.cut.clear();
     let current = world.view(world.leader().unwrap()).epoch();
     assert!(current > epoch);
+
     let outcome = propose(&mut world, put(2, "a", "late", Some(epoch)));
     assert_eq!(outcome, Outcome::StaleEpoch { current });
+
     settle(&mut world);
     assert!(world.view(1).get(b"a").is_none(), "neither took effect");
 }
@@ -168,11 +185,14 @@ fn a_retry_after_a_lost_answer_is_applied_once() {
     let mut world = world(3, &[2, 3], &[]);
     let first = propose(&mut world, put(1, "a", "1", None));
     assert!(is_applied(&first));
+
     let old = world.leader().unwrap();
     world.crash(old);
     assert!(world.run_until(5_000, |w| w.leader().is_some()));
+
     propose(&mut world, put(2, "a", "2", None));
     assert_eq!(propose(&mut world, put(1, "a", "1", None)), first, "the answer of then");
+
     let leader = world.leader().unwrap();
     assert_eq!(world.view(leader).get(b"a").map(|entry| entry.value()), Some(b"2".as_slice()));
 }
@@ -190,11 +210,14 @@ fn followers_refuse_proposals_and_name_the_leader() {
 fn linearizable_reads_work_at_every_replica_and_fail_without_a_majority() {
     let mut world = world(5, &[2, 3], &[4, 5]);
     let Outcome::Applied { revision, .. } = propose(&mut world, put(1, "a", "1", None)) else { panic!() };
+
     for node in 1..=5 {
         world.input(node, Input::Read { id: ReadId(1_000 + node) });
     }
+
     assert!(world.run_until(500, |w| w.reads.len() == 5));
     assert!(world.reads.iter().all(|(_, _, result)| result.is_ok_and(|seen| seen >= revision)));
+
     let lone = world.leader().unwrap();
     world.isolate(lone);
     world.input(lone, Input::Read { id: ReadId(2_000) });
@@ -209,11 +232,13 @@ fn a_read_at_a_cut_off_leader_never_misses_the_other_sides_write() {
     world.isolate(old);
     world.input(old, Input::Read { id: ReadId(1) });
     assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != old)));
+
     let Outcome::Applied { revision, .. } = propose(&mut world, put(1, "a", "1", None)) else { panic!() };
     world.input(old, Input::Read { id: ReadId(2) });
     world.run_for(200);
     world.cut.clear();
     assert!(world.run_until(5_000, |w| w.reads.len() == 2));
+
     let second = world.reads.iter().find(|(_, id, _)| *id == ReadId(2)).unwrap();
     assert!(second.2.is_ok_and(|seen| seen >= revision));
 }
@@ -226,6 +251,7 @@ fn one_voter_replaces_another_in_one_joint_change() {
     let id = world.clients.fresh_proposal();
     let changes = vec![MemberChange::Remove(NodeId(out)), MemberChange::AddVoter(NodeId(4))];
     world.input(leader, Input::ChangeMembers { id, changes });
+
     let voters: Vec<NodeId> = (1..=4).filter(|id| *id != out).map(NodeId).collect();
     assert_eq!(answer(&mut world, id), Outcome::MembersChanged { voters, learners: vec![] });
     assert!(!world.status(leader).unwrap().joint);
@@ -242,6 +268,7 @@ fn a_new_leader_ends_the_joint_state_that_its_predecessor_began() {
         world.input(leader, Input::ChangeMembers { id, changes });
         world.run_for(delay);
         world.crash(leader);
+
         let ended = |w: &World| w.leader().and_then(|leader| w.status(leader)).is_some_and(|s| !s.joint);
         assert!(world.run_until(10_000, ended), "crash after {delay} ms");
     }
@@ -256,10 +283,12 @@ fn changes_that_make_no_sense_are_refused() {
         world.input(leader, Input::ChangeMembers { id, changes });
         answer(&mut world, id)
     };
+
     let other = NodeId(if leader == 1 { 2 } else { 1 });
     let refusal = Outcome::Refused;
     assert_eq!(refused(vec![]), refusal(Refusal::BadChange));
     assert_eq!(refused(vec![MemberChange::Remove(NodeId(0))]), refusal(Refusal::BadChange));
+
     let twice = vec![MemberChange::Remove(other), MemberChange::AddVoter(other)];
     assert_eq!(refused(twice), refusal(Refusal::BadChange));
     assert_eq!(refused(vec![MemberChange::Remove(NodeId(leader))]), refusal(Refusal::LeaderWouldLeave));
@@ -284,6 +313,7 @@ pub fn a_returning_node_does_not_depose_the_leader() {
     world.run_for(5_000);
     let term = world.status(leader).unwrap().term;
     assert_eq!(world.status(lone).unwrap().term, term, "it only asked beforehand");
+
     world.cut.clear();
     world.run_for(2_000);
     assert_eq!((world.leader(), world.status(leader).unwrap().term), (Some(leader), term));
@@ -295,12 +325,15 @@ fn everything_acknowledged_survives_a_power_cut_of_all() {
     for n in 1..=50 {
         assert!(is_applied(&propose(&mut world, put(n, &format!("k{n}"), "v", None))));
     }
+
     for id in 1..=3 {
         world.crash(id);
     }
+
     for id in 1..=3 {
         world.restart(id);
     }
+
     assert!(world.run_until(5_000, |w| w.leader().is_some()));
     assert_eq!(world.view(world.leader().unwrap()).len(), 50);
 }
@@ -310,6 +343,7 @@ fn nothing_is_written_at_rest() {
     let mut world = world(3, &[2, 3], &[]);
     propose(&mut world, put(1, "a", "1", None));
     world.run_for(1_000);
+
     let syncs = |w: &World| w.nodes.values().map(|node| node.disk.syncs()).sum::<u64>();
     let before = syncs(&world);
     world.run_for(60_000);
@@ -322,10 +356,12 @@ fn many_proposals_share_one_sync() {
     let before = world.nodes[&1].disk.syncs();
     let now = Millis(world.now);
     let replica = world.nodes.get_mut(&1).unwrap().replica.as_mut().unwrap();
+
     for n in 1..=64 {
         replica
             .handle(now, Input::Propose { id: ProposalId(n), command: put(n, &format!("k{n}"), "v", None) });
     }
+
     let effects = replica.advance(now).unwrap();
     assert_eq!(
         effects.iter().filter(|e| matches!(e, Effect::Answer { outcome, .. } if is_applied(outcome))).count(),
@@ -351,14 +387,17 @@ pub fn a_rotten_bit_in_the_log_is_no_torn_tail() {
     for n in 1..=6 {
         drop(propose(&mut world, put(n, "a", &n.to_string(), None)));
     }
+
     settle(&mut world);
     world.crash(2);
+
     let disk = world.nodes[&2].disk.clone();
     let log = disk.list().unwrap().into_iter().filter(|name| name.starts_with("log-")).max().unwrap();
     let bytes = disk.read(&log).unwrap();
     let batches: Vec<usize> =
         (0..bytes.len()).step_by(8).filter(|at| bytes[*at..].starts_with(b"BAT1")).collect();
     assert!(disk.flip(&log, batches[batches.len() / 2] + 40, 4));
+
     match Replica::open(disk.image(), world.config(2, 9_999)) {
         Err(OpenError::Corrupt { .. }) => {}
         Err(other) => panic!("a rotten bit is called {other}"),
@@ -372,19 +411,24 @@ pub fn a_rolled_back_disk_stops_its_replica() {
     let leader = world.leader().unwrap();
     let victim = (1..=3).find(|id| *id != leader).unwrap();
     let image = world.nodes[&victim].disk.image();
+
     for n in 1..=5 {
         drop(propose(&mut world, put(n, "a", &n.to_string(), None)));
     }
+
     world.run_for(300);
     let config = world.config(victim, 77);
     world.nodes.get_mut(&victim).unwrap().replica = None;
+
     let mut replica = Replica::open(image, config).unwrap();
     let status = world.status(leader).unwrap();
+
     let leading = world.nodes.get_mut(&leader).unwrap().replica.as_mut().unwrap();
     let mut stopped = None;
     for step in 1..60 {
         let now = Millis(world.now + step * 25);
         leading.handle(now, Input::Tick);
+
         for effect in leading.advance(now).unwrap() {
             if let Effect::Send { to, bytes, .. } = effect
                 && to.0 == victim
@@ -392,8 +436,10 @@ pub fn a_rolled_back_disk_stops_its_replica() {
                 replica.handle(now, Input::Message { from: NodeId(leader), bytes });
             }
         }
+
         stopped = stopped.or(replica.advance(now).err());
     }
+
     let stopped = stopped.expect("it notices");
     let noticed = matches!(stopped, Fatal::RolledBack { promised, .. } if promised <= status.last_index);
     assert!(noticed, "{stopped}");
@@ -405,9 +451,11 @@ fn a_leader_forgets_history_after_five_minutes_and_then_rests() {
     propose(&mut world, put(1, "a", "1", None));
     world.run_for(200_000);
     assert_eq!(world.view(1).floor(), Revision(0));
+
     world.run_for(200_000);
     assert_eq!(world.view(1).floor(), Revision(1));
     assert!(world.view(1).changes(Revision(0)).is_err());
+
     let applied = world.view(1).applied();
     world.run_for(600_000);
     assert_eq!(world.view(1).applied(), applied, "zero writes at rest");
@@ -420,6 +468,7 @@ fn a_leader_with_a_slow_disk_hands_over() {
     world.nodes.get_mut(&old).unwrap().slow_until = u64::MAX;
     world.run_for(3_000);
     assert_eq!(world.leader(), Some(old), "a slow disk that nothing is written to hurts nobody");
+
     // Many rounds between these writes write nothing. They must not count as fast syncs.
     for sequence in 1..=u64::from(timing::SLOW_SYNCS) {
         world.input(
@@ -429,9 +478,11 @@ fn a_leader_with_a_slow_disk_hands_over() {
                 command: put(sequence, "k", &sequence.to_string(), None),
             },
         );
+
         // Wait longer than a sync takes, because writes that arrive during one are batched.
         world.run_for(400);
     }
+
     assert!(world.run_until(3_000, |w| w.leader().is_some_and(|leader| leader != old)));
 }
 
@@ -441,14 +492,17 @@ fn keys_expire_everywhere_at_the_same_entry_whoever_leads_by_then() {
     let ops = vec![Op::PutFor { key: "t".into(), value: "v".into(), seconds: 5 }];
     let transaction = Transaction { compares: vec![], ops };
     propose(&mut world, Command::Transact { session: SESSION, sequence: 1, epoch: None, transaction });
+
     let old = world.leader().unwrap();
     world.run_for(3_000);
     world.crash(old);
     assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != old)));
+
     world.run_for(3_000);
     let leader = world.leader().unwrap();
     assert!(world.view(leader).get(b"t").is_some(), "a new leader counts anew");
     assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| w.view(leader).get(b"t").is_none())));
+
     world.restart(old);
     settle(&mut world);
     assert!(world.view(old).get(b"t").is_none());
@@ -458,21 +512,27 @@ fn keys_expire_everywhere_at_the_same_entry_whoever_leads_by_then() {
 fn who_lags_and_answers_is_sent_what_it_lacks_and_no_snapshot() {
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
+
     let leader = world.leader().unwrap();
     let late = (1..=3).find(|id| *id != leader).unwrap();
     let sent = world.bulk_sent;
+
     for burst in 0..5 {
         // Pause the follower for many writes, but briefly enough that it still counts as responsive.
         world.nodes.get_mut(&late).unwrap().paused_until = world.now + 700;
+
         for n in 1..=70 {
             let n = burst * 70 + n;
             let value = format!("{n} {}", "x".repeat(300));
             assert!(is_applied(&propose(&mut world, put(n, &format!("k{}", n % 20), &value, None))));
         }
+
         let missing = world.view(leader).revision().0 - world.view(late).revision().0;
         assert!(missing > 60, "only {missing} entries are missing");
+
         settle(&mut world);
     }
+
     assert_eq!(world.bulk_sent, sent);
 }
 
@@ -488,10 +548,12 @@ fn write_much(world: &mut World, from: u64) {
 fn a_leader_that_starts_again_is_sent_entries_by_the_next_one_and_no_snapshot() {
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
+
     let old = world.leader().unwrap();
     let sent = world.bulk_sent;
     world.crash(old);
     assert!(world.run_until(3_000, |w| w.leader().is_some_and(|leader| leader != old)));
+
     // Let the new leader check its peers' activity once.
     world.run_for(100);
     write_much(&mut world, 1);
@@ -506,14 +568,17 @@ fn an_observer_that_lags_is_fed_entries_and_no_state() {
     let mut world = grown(World::new(2, 4), &[2, 3], &[]);
     let pieces = |world: &World| world.fed.get("piece").copied().unwrap_or(0);
     assert!(world.run_until(5_000, |w| w.status(4).is_some_and(|status| status.fed_by.is_some())));
+
     settle(&mut world);
     let feeder = |world: &World| world.status(4).and_then(|status| status.fed_by).map(|fed| fed.feeder);
     let before = pieces(&world);
     let by = feeder(&world);
+
     // Shorter than the feeder timeout.
     world.nodes.get_mut(&4).unwrap().paused_until = world.now + 500;
     write_much(&mut world, 1);
     assert!(world.view(1).revision().0 - world.view(4).revision().0 > 60);
+
     settle(&mut world);
     assert_eq!((pieces(&world), feeder(&world)), (before, by));
 }

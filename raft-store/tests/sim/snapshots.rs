@@ -13,6 +13,7 @@ fn fall_behind(world: &mut World, behind: u64, sequence: &mut u64) {
         let value = format!("{sequence} {}", "x".repeat(200));
         propose(world, put(*sequence, &format!("k{}", *sequence % 20), &value, None));
     }
+
     // Entries are kept for the follower for this long.
     world.run_for(timing::LAGGARD_MS);
     *sequence += 1;
@@ -25,8 +26,10 @@ fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
         ["snapshot broken on its way", "snapshot that came and counts as broken", "snapshot that came twice"];
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
+
     // Block all feeds, so that Raft has to send the snapshot.
     world.muted.extend(1..=3);
+
     let behind = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
     let mut sequence = 0;
     for round in 0..8 {
@@ -34,27 +37,34 @@ fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
         let sent = world.bulk_sent;
         world.faults = Faults { broken: 1.0, max_delay_ms: 50, ..CALM };
         world.cut.clear();
+
         let leader = world.leader().unwrap();
         let revision = world.view(leader).revision();
+
         // This must not take until the timeout for an unreported snapshot.
         assert!(
             world.run_until(10_000, |w| w.view(behind).revision() >= revision),
             "in round {round}: {:?}",
             world.done
         );
+
         assert!(
             world.bulk_sent > sent,
             "by snapshot, in round {round}: {:?} {:?}",
             world.done,
             world.status(leader)
         );
+
         world.faults = CALM;
         settle(&mut world);
+
         // A late duplicate changes nothing.
         world.run_for(500);
         assert_eq!(world.view(behind).hash(), world.view(leader).hash());
+
         let peers = world.status(leader).unwrap().peers;
         assert!(peers.iter().all(|peer| !peer.in_snapshot), "{peers:?}");
     }
+
     assert!(fates.iter().all(|fate| world.done.contains_key(*fate)), "{:?}", world.done);
 }

@@ -14,6 +14,7 @@ fn operation(world: &mut World, number: u64, written: &mut u64) {
     if number % 10 >= WRITES {
         return world.input(leader, Input::Read { id: ReadId(number) });
     }
+
     *written += 1;
     let op = Op::Put { key: format!("key/{}", number % 1_000).into(), value: vec![7u8; 256].into() };
     let transaction = Transaction { compares: vec![], ops: vec![op] };
@@ -26,19 +27,24 @@ fn plain(virtual_ms: u64) -> String {
     let mut world = World::new(1, 0);
     world.roomy = true;
     world.ticks_together = 3;
+
     for id in 1..=5 {
         world.add(id);
     }
+
     world.run_until(2_000, |w| w.leader().is_some());
     world.grow(&[2, 3, 4, 5], &[]);
     world.blind = true;
+
     let leader = world.leader().unwrap();
     let command = Command::OpenSession { session: SESSION };
     world.input(leader, Input::Propose { id: ProposalId(1 << 40), command });
     world.run_for(1_000);
     world.answers.clear();
+
     let began = Cost::now();
     let from = world.now;
+
     let mut number = 0;
     let mut written = 0;
     while world.now < from + virtual_ms {
@@ -46,10 +52,12 @@ fn plain(virtual_ms: u64) -> String {
         number += 1;
         world.run_for(OPERATION_MS);
     }
+
     let times = began.times(world.now - from);
     world.run_for(1_000);
     assert_eq!(world.answers.len() as u64, written, "each write is answered");
     assert_eq!(world.reads.len() as u64, number - written, "and each read");
+
     times
 }
 
@@ -85,6 +93,7 @@ fn how_fast_it_is() {
     for _ in 0..3 {
         println!("five voters, 10 operations a second, no faults, no checkers: {}", plain(600_000));
     }
+
     for round in 0..3 {
         let began = Cost::now();
         let virtual_ms = (0..20).map(|seed| crate::chaos::run(round * 20 + seed, 60_000).now).sum();

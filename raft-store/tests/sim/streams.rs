@@ -43,11 +43,14 @@ fn writes_that_follow_each_other_carry_the_commits_of_those_before() {
     let mut world = streaming();
     let leader = world.leader().unwrap();
     stream(&mut world, leader, 1..=2);
+
     let before = world.appends;
     stream(&mut world, leader, 3..=62);
     let sent = world.appends - before;
+
     // Separate commit notifications would take 120 more messages.
     assert!((120..180).contains(&sent), "sixty to each, and what ticks tell: {sent}");
+
     world.run_for(50);
     assert_eq!(behind(&world), Vec::<u64>::new());
 }
@@ -57,9 +60,11 @@ fn a_read_at_a_follower_does_not_wait_for_the_rest_of_a_stream() {
     let mut world = streaming();
     let leader = world.leader().unwrap();
     stream(&mut world, leader, 1..=5);
+
     for follower in (1..=3).filter(|id| *id != leader) {
         let number = world.view(leader).revision().0;
         stream(&mut world, leader, number + 1..=number + 5);
+
         let id = ReadId(1_000 + follower);
         let began = world.now;
         world.input(follower, Input::Read { id });

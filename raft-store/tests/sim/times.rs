@@ -63,20 +63,25 @@ pub fn applied(world: &mut World, view: &View) {
     // No earlier view had these revisions, so they cannot come from an epoch before the last one seen.
     let epochs = world.times.epoch..=view.epoch();
     world.times.epoch = world.times.epoch.max(view.epoch());
+
     let seen = world.times.seen;
     if view.revision() <= seen {
         return;
     }
+
     world.times.seen = view.revision();
     let clocks: BTreeMap<u64, Millis> = world.nodes.keys().map(|id| (*id, world.clock(*id))).collect();
     world.times.shown.insert(view.revision(), clocks);
+
     // Changes that were compacted in the meantime cannot be checked.
     let Ok(changes) = view.changes(seen.max(view.floor())) else { return };
+
     for change in changes.filter(|change| change.after.is_none() && change.key().starts_with(PREFIX)) {
         let before = change.before.as_ref().unwrap();
         let key = Key::from(change.key());
         let seconds = seconds(before);
         assert!(seconds > 0, "A7: {key:?} was written to stay at {}, and went", before.mod_revision());
+
         let written = before.mod_revision();
         let terms = epochs.start().0..=epochs.end().0;
         let counted: Vec<u64> = terms.filter_map(|term| world.times.counted(world, term, written)).collect();
@@ -85,6 +90,7 @@ pub fn applied(world: &mut World, view: &View) {
             "A7: {key:?}, written at {written} for {seconds} s, went at {}, and its leader counted {counted:?} ms",
             change.revision
         );
+
         world.times.expired += 1;
     }
 }
@@ -122,19 +128,23 @@ fn last_index(world: &World) -> u64 {
 pub fn a_key_stays_if_it_was_written_again_and_that_had_not_applied_when_its_removal_was_proposed() {
     let (mut world, held) = three_and_a_key();
     assert!(world.run_until(3_000, |world| last_index(world) > held), "its removal is proposed");
+
     let proposed = world.now;
     // Repeat the run, up to shortly before that moment.
     let (mut world, held) = three_and_a_key();
     world.run_for(proposed - 15 - world.now);
+
     let leader = world.leader().unwrap();
     let id = world.clients.fresh_proposal();
     world.input(leader, Input::Propose { id, command: transact(2, write(0, 3)) });
     assert!(world.run_until(50, |world| last_index(world) == held + 2), "the write and the removal");
     assert_eq!(world.status(leader).unwrap().commit, held, "neither is committed");
     assert!(scenarios::is_applied(&scenarios::answer(&mut world, id)));
+
     scenarios::settle(&mut world);
     let is_there = |world: &World, node| world.view(node).get(&key(0).0).is_some();
     assert!(is_there(&world, leader), "it was written again, and is removed all the same");
+
     world.run_for(2_500);
     assert!(is_there(&world, leader), "it counts anew");
     assert!(

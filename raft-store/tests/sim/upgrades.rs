@@ -16,9 +16,11 @@ fn three_of(newest: Version) -> World {
     let old = (1..=3).map(|id| (id, newest)).collect::<BTreeMap<u64, Version>>();
     let mut world = World::of_binaries(11, 3, old);
     assert!(world.run_until(2_000, |w| w.leader().is_some()));
+
     world.grow(&[2, 3], &[]);
     world.piloted = true;
     world.at(world.now + 1, Event::Pilot);
+
     world
 }
 
@@ -29,6 +31,7 @@ fn upgrade(world: &mut World, id: u64) {
     world.restart(id);
     let back = |w: &World| w.leader().is_some() && w.view(id).applied() == w.view(1).applied();
     assert!(world.run_until(10_000, back), "{id} is back");
+
     world.run_for(2_000);
 }
 
@@ -41,16 +44,20 @@ fn a_cluster_is_raised_when_its_last_member_is_upgraded_and_not_before() {
     let mut world = three_old();
     world.run_for(3_000);
     assert_eq!(versions(&world), [3, 3, 3]);
+
     for id in [2, 3] {
         upgrade(&mut world, id);
         assert_eq!(versions(&world), [3, 3, 3], "one is still old");
     }
+
     upgrade(&mut world, 1);
     assert_eq!(versions(&world), [Supported::OURS.newest.0; 3]);
+
     // The raised version survives a snapshot and a restart.
     for id in 1..=3 {
         upgrade(&mut world, id);
     }
+
     assert_eq!(versions(&world), [Supported::OURS.newest.0; 3]);
 }
 
@@ -58,12 +65,14 @@ fn a_cluster_is_raised_when_its_last_member_is_upgraded_and_not_before() {
 fn a_new_version_is_not_proposed_by_a_leader_whose_own_binary_is_older() {
     let mut world = three_old();
     world.piloted = false;
+
     let leader = world.leader().unwrap();
     let id = world.clients.fresh_proposal();
     let epoch = world.view(leader).epoch();
     let command = Command::SetVersion { version: Version(4), epoch };
     world.input(leader, Input::Propose { id, command });
     world.run_for(1_000);
+
     let refused = Outcome::Refused(Refusal::Version);
     assert!(world.answers.iter().any(|(_, of, outcome)| *of == id && *outcome == refused));
     assert_eq!(versions(&world), [3, 3, 3]);
@@ -75,36 +84,43 @@ fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
     let newer = version::KERNEL_PROBES;
     let mut world = three_of(old);
     world.piloted = false;
+
     // Force a version raise while one node still has the old binary.
     for id in 1..=2 {
         upgrade(&mut world, id);
     }
+
     world.run_until(5_000, |w| w.leader().is_some());
     let leader = world.leader().unwrap();
     if leader == 3 {
         world.input(leader, Input::TransferLeadership { to: NodeId(1) });
         assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != 3)));
     }
+
     let leader = world.leader().unwrap();
     let id = world.clients.fresh_proposal();
     let epoch = world.view(leader).epoch();
     let command = Command::SetVersion { version: newer, epoch };
     world.input(leader, Input::Propose { id, command });
+
     let said = catch_unwind(AssertUnwindSafe(|| world.run_for(3_000))).unwrap_err();
     let said = said.downcast_ref::<String>().cloned().unwrap_or_default();
     let wanted = format!(
         "requires cluster version {newer}, but this binary supports up to {old}; upgrade skein on this node"
     );
     assert!(said.contains("node 3") && said.contains(&wanted), "{said}");
+
     let config = world.config(3, 9);
     // A store that was written at the newer version is not opened at all.
     let view = world.view(leader);
     assert_eq!(view.version(), newer);
+
     let disk = sim_disk::MemDisk::new();
     let backup = rescue::backup(&view, crate::world::CLUSTER);
     let (rescued, _) = rescue::Rescued::from_backup(&backup).unwrap();
     let ours = Config { supported: Supported::OURS, ..config.clone() };
     drop(rescued.begin_anew(disk.clone(), ours, &Transaction::default()).unwrap());
+
     let error = Replica::open(disk, config).err().map(|error| error.to_string()).unwrap_or_default();
     let wanted = format!("belongs to a cluster at version {newer}, but this binary supports {old} to {old}");
     assert!(error.contains(&wanted), "{error}");

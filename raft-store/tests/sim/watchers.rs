@@ -30,10 +30,12 @@ pub fn turn(world: &mut World) {
     if ids.is_empty() {
         return;
     }
+
     let node = ids[world.rng.random_range(0..ids.len())];
     let view = world.view(node);
     let index = world.rng.random_range(0..WATCHERS);
     world.watchers.all.resize_with(WATCHERS, Watcher::default);
+
     let relisted = world.watchers.all[index].resume(&view);
     world.watchers.relisted += u64::from(relisted);
     world.watchers.resumed += u64::from(!relisted);
@@ -49,14 +51,17 @@ impl Watcher {
             assert!(matches!(future, Ok(0) | Err(_)), "A4: old changes for a watch of the future");
             return false;
         }
+
         let Ok(changes) = view.changes(at) else {
             self.picture = Picture { at: view.revision().0, entries: listed(view) };
             return true;
         };
+
         for change in changes {
             let revision = change.revision.0;
             let last = self.picture.at;
             assert!(revision <= last + 1, "A4: revision {} is missing", last + 1);
+
             let before = self.picture.take(revision, Key::from(change.key()), change.after.clone()).unwrap();
             assert_eq!(
                 before,
@@ -65,6 +70,7 @@ impl Watcher {
                 change.key()
             );
         }
+
         assert_eq!(self.picture.at, view.revision().0, "A4: the watch ends before the view");
         false
     }

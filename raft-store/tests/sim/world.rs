@@ -218,9 +218,11 @@ impl World {
             agenda: Agenda::new(),
             seed,
         };
+
         for id in 1..=size {
             world.add(id);
         }
+
         world
     }
 
@@ -232,6 +234,7 @@ impl World {
             _ => Replica::create_joining(disk.clone(), config),
         };
         let replica = Some(replica.unwrap());
+
         let node = Node {
             disk,
             replica,
@@ -250,6 +253,7 @@ impl World {
             due: u64::MAX,
             overdue: 0,
         };
+
         self.nodes.insert(id, node);
         let first = self.now + 1 + id % 7;
         self.at(first, Event::Tick(id));
@@ -260,18 +264,23 @@ impl World {
         let mut config = Config::new(NodeId(id), CLUSTER, self.seed ^ (id << 32) ^ (boots << 48));
         if !self.roomy {
             config.snapshot_every_bytes = 48 << 10;
+
             // Some snapshots take several steps.
             config.snapshot_step_bytes = 16 << 10;
+
             // Snapshots in feeds take several chunks.
             config.feed_piece_bytes = 8 << 10;
             config.trailing_bytes = 8 << 10;
             config.segment_bytes = 16 << 10;
         }
+
         // In alternating groups of three seeds, no state is small enough for a single message.
         config.snapshot_message_bytes = [u64::MAX, 0][(self.seed / 3 % 2) as usize];
+
         // Simulated messages take milliseconds, so with production's value few writes would count as consecutive.
         config.stream_ms = [timing::STREAM_MS, 12, 40][(self.seed % 3) as usize];
         config.supported = self.supported(id);
+
         config
     }
 
@@ -339,13 +348,16 @@ impl World {
     fn tick(&mut self, id: u64) {
         let clock = &self.nodes[&id].clock;
         let together = self.ticks_together;
+
         // A driver's timers use the node's clock too.
         if let Some(until) = clock.stands_until(self.now) {
             return self.at(until, Event::Tick(id));
         }
+
         let next = self.now + clock.takes(together * timing::TICK_MS) + self.lateness(id);
         self.at(next, Event::Tick(id));
         self.tell_peers(id);
+
         for _ in 0..together {
             self.input(id, Input::Tick);
         }
@@ -356,6 +368,7 @@ impl World {
         if self.nodes[&id].starved_until <= self.now {
             return 0;
         }
+
         self.count("processor that came late");
         self.rng.random_range(10..400)
     }
@@ -384,11 +397,14 @@ impl World {
         if node.has_slept() {
             self.awaken(id);
         }
+
         let node = self.nodes.get_mut(&id).unwrap();
         node.overdue = 0;
+
         if let Some(replica) = &mut node.replica {
             replica.handle(node.clock.shows(self.now), input);
         }
+
         self.wake(id);
     }
 
@@ -438,6 +454,7 @@ impl World {
                 written.0
             }
         };
+
         let numbers = [self.trace, self.now, id, mark];
         self.trace = numbers.iter().fold(0xcbf2_9ce4_8422_2325, |sum, number| {
             (sum ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)

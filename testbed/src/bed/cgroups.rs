@@ -40,11 +40,13 @@ pub fn create(run: &str, host: &str) -> Result<(), CgroupError> {
     if hierarchies.is_empty() {
         return Err(CgroupError::None);
     }
+
     for hierarchy in hierarchies {
         // Retry once: another testbed may remove the empty parent concurrently.
         let made = make(&hierarchy, run, host).or_else(|_| make(&hierarchy, run, host));
         made.map_err(|source| CgroupError::Directory { path: hierarchy.mount.clone(), source })?;
     }
+
     Ok(())
 }
 
@@ -61,6 +63,7 @@ pub fn remove_run(run: &str) -> Result<(), CgroupError> {
         // This fails harmlessly while another testbed has a directory in it.
         let _ = fs::remove_dir(parent);
     }
+
     Ok(())
 }
 
@@ -75,6 +78,7 @@ pub fn remove_abandoned(owner_lives: impl Fn(&str) -> bool) {
                 tracing::warn!(%error, "cannot remove the cgroups of an earlier testbed");
             }
         }
+
         let _ = fs::remove_dir(parent);
     }
 }
@@ -90,16 +94,20 @@ fn make(hierarchy: &Hierarchy, run: &str, host: &str) -> io::Result<()> {
         if hierarchy.v2 {
             delegate(&directory);
         }
+
         let above = directory.clone();
         directory.push(name);
+
         match fs::create_dir(&directory) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
+
         if !hierarchy.v2 {
             inherit_cpuset(&above, &directory)?;
         }
     }
+
     Ok(())
 }
 
@@ -112,6 +120,7 @@ fn inherit_cpuset(above: &Path, directory: &Path) -> io::Result<()> {
             _ => {}
         }
     }
+
     Ok(())
 }
 
@@ -127,6 +136,7 @@ fn remove(directory: &Path) -> Result<(), CgroupError> {
     if !directory.exists() {
         return Ok(());
     }
+
     let mut last = io::Error::from(Errno::EBUSY);
     let removed = clock::poll(REMOVE_LIMIT, Duration::from_millis(10), || match remove_tree(directory) {
         Ok(()) => Some(()),
@@ -135,6 +145,7 @@ fn remove(directory: &Path) -> Result<(), CgroupError> {
             None
         }
     });
+
     removed.ok_or_else(|| CgroupError::Directory { path: directory.to_owned(), source: last })
 }
 
@@ -142,14 +153,17 @@ fn remove_tree(directory: &Path) -> io::Result<()> {
     // A frozen process handles SIGKILL only after it is thawed.
     let _ = fs::write(directory.join("freezer.state"), "THAWED");
     let _ = fs::write(directory.join("cgroup.freeze"), "0");
+
     for below in directories(directory) {
         remove_tree(&below)?;
     }
+
     for pid in fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default().lines() {
         if let Some(pid) = pid.parse().ok().filter(|pid| *pid > 1) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
     }
+
     match fs::remove_dir(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -187,5 +201,6 @@ fn from_mount_table(table: &str) -> Vec<Hierarchy> {
         let mount = PathBuf::from(place.split_whitespace().nth(4)?);
         matches!(kind, "cgroup" | "cgroup2").then(|| Hierarchy { mount, v2: kind == "cgroup2" })
     });
+
     mounts.filter(|h| h.mount.starts_with("/sys/fs/cgroup")).collect()
 }

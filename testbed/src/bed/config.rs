@@ -47,19 +47,23 @@ impl BedConfig {
         let file = |path: &Path, source| BedError::File { path: path.to_owned(), source };
         fs::create_dir_all(&self.directory).map_err(|e| file(&self.directory, e))?;
         self.directory = self.directory.canonicalize().map_err(|e| file(&self.directory, e))?;
+
         let directory = &self.directory;
         if directory.to_string_lossy().contains([',', ':', '\\']) {
             return Err(BedError::BadPath(directory.clone()));
         }
+
         let kind = statfs(directory).map_err(|e| file(directory, e.into()))?.filesystem_type();
         let refused = if kind == TMPFS_MAGIC {
             Some("tmpfs")
         } else {
             (kind == OVERLAYFS_SUPER_MAGIC).then_some("overlay")
         };
+
         if let Some(kind) = refused {
             return Err(BedError::NotOnDisk { path: directory.clone(), kind });
         }
+
         record::clear_earlier(directory)?;
         Ok(self)
     }

@@ -69,10 +69,12 @@ impl Record {
     fn change(&self, act: impl FnOnce(&mut Content)) -> Result<(), BedError> {
         let mut content = self.content.lock();
         act(&mut content);
+
         let aside = self.path.with_extension("new");
         let written = serde_json::to_vec(&*content).map_err(io::Error::from);
         let done =
             written.and_then(|bytes| fs::write(&aside, bytes)).and_then(|()| fs::rename(&aside, &self.path));
+
         done.map_err(|source| BedError::File { path: self.path.clone(), source })
     }
 }
@@ -89,9 +91,11 @@ pub fn clear_earlier(directory: &Path) -> Result<(), BedError> {
         if lives(&content.owner) {
             return Err(BedError::InUse(directory.to_owned(), content.owner.pid));
         }
+
         content.inits.values().for_each(end);
         cgroups::remove_run(&content.run)?;
     }
+
     for entry in fs::read_dir(directory).map_err(file)? {
         let entry = entry.map_err(file)?;
         let directory = entry.file_type().map_err(file)?.is_dir();
@@ -99,6 +103,7 @@ pub fn clear_earlier(directory: &Path) -> Result<(), BedError> {
             if directory { fs::remove_dir_all(entry.path()) } else { fs::remove_file(entry.path()) };
         removed.map_err(|source| BedError::File { path: entry.path(), source })?;
     }
+
     Ok(())
 }
 
@@ -109,8 +114,10 @@ pub fn clean_up(directory: &Path) -> Result<bool, BedError> {
     if lives(&content.owner) {
         return Err(BedError::InUse(directory.to_owned(), content.owner.pid));
     }
+
     content.inits.values().for_each(end);
     cgroups::remove_run(&content.run)?;
+
     let entries =
         fs::read_dir(directory).map_err(|source| BedError::File { path: directory.to_owned(), source })?;
     for path in entries.flatten().map(|entry| entry.path()) {
@@ -121,6 +128,7 @@ pub fn clean_up(directory: &Path) -> Result<bool, BedError> {
             let _ = ["data", "srv"].map(|name| fs::remove_dir_all(path.join(name)));
         }
     }
+
     Ok(true)
 }
 

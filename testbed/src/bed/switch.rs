@@ -38,9 +38,11 @@ impl Switch {
             "link add br0 type bridge stp_state 0 forward_delay 0 mcast_snooping 0\nlink set br0 up\n";
         ip(&switch.namespace, bridge)?;
         switch.plug(OUTSIDE_PORT, &switch.outside)?;
+
         let address = format!("link set lo up\naddr add {outside_address}/24 dev eth0\nlink set eth0 up\n");
         ip(&switch.outside, &address)?;
         tool(switch.namespace.as_fd(), "nft", &["-f", "-"], RULES)?;
+
         Ok(switch)
     }
 
@@ -85,6 +87,7 @@ impl Switch {
                 cuts.iter().map(|(from, to)| format!("\"{from}\" . \"{to}\"")).collect();
             script += &format!("add element bridge bed cut {{ {} }}\n", elements.join(", "));
         }
+
         tool(self.namespace.as_fd(), "nft", &["-f", "-"], &script)?;
         *self.cuts.lock() = cuts;
         Ok(())

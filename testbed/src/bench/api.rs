@@ -69,6 +69,7 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
     let cluster = Ours::of(Cluster::form_untraced(settings, |_| Ok(()))?)?;
     let ours = Server { name: "skein", store: &cluster, endpoint: leader_endpoint(&cluster)? };
     ours.request(workload::populate)?;
+
     if is_access {
         let account = Server { endpoint: ours.request(access::populate)?, ..ours };
         return compare(
@@ -79,6 +80,7 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
             directory,
         );
     }
+
     if is_custom {
         let before = cluster.memory("VmRSS:");
         let megabytes = ours.request(definitions::populate)? as f64 / 1e6;
@@ -88,15 +90,19 @@ pub(super) fn run(directory: &Path, arguments: &[String]) -> Result<(), BenchErr
             "{} definitions of {megabytes:.0} MB in all add {added:.0?} MB to the agents",
             definitions::COUNT
         );
+
         let settings = BedConfig::new("bench-plain", 3, directory.join("plain"));
         let other = Ours::of(Cluster::form_untraced(settings, |_| Ok(()))?)?;
         let plain = Server { name: "without", store: &other, endpoint: leader_endpoint(&other)? };
         plain.request(workload::populate)?;
+
         return compare(&ours, &plain, selection, ACCESS_ROUNDS, directory);
     }
+
     let reference = peer::Peer::start(&directory.join("apiserver"))?;
     let peer = Server { name: peer::NAME, store: &reference.etcd, endpoint: reference.endpoint.clone() };
     peer.request(workload::populate)?;
+
     compare(&ours, &peer, selection, ROUNDS, directory)
 }
 
@@ -108,10 +114,12 @@ fn compare(
     directory: &Path,
 ) -> Result<(), BenchError> {
     table::header(peer.name);
+
     for (name, operation) in operations {
         for &clients in &client_counts {
             ours.round(operation, clients, WARM_UP)?;
             peer.round(operation, clients, WARM_UP)?;
+
             let disk = operation.writes().then_some(directory);
             table::Row { name, clients, rounds, disk }.compare(
                 &|| ours.round(operation, clients, length),
@@ -120,6 +128,7 @@ fn compare(
             )?;
         }
     }
+
     Ok(())
 }
 
@@ -135,6 +144,7 @@ fn parse(arguments: &[String]) -> Result<Selection, BenchError> {
             Err(_) => return Err(BenchError::Unknown(format!("api {argument}"))),
         }
     }
+
     let operations = OPERATIONS.into_iter().filter(|(name, _)| names.is_empty() || names.contains(name));
     Ok((operations.collect(), if clients.is_empty() { CLIENTS.to_vec() } else { clients }))
 }
@@ -155,6 +165,7 @@ mod tests {
         let parsed = |line: &str| parse(&line.split_whitespace().map(String::from).collect::<Vec<_>>());
         assert_eq!(parsed("").unwrap(), (OPERATIONS.to_vec(), vec![1, 16]));
         assert_eq!(parsed("watch 4 get").unwrap(), (vec![OPERATIONS[0], OPERATIONS[3]], vec![4]));
+
         for invalid in ["0", "start"] {
             assert!(matches!(parsed(invalid), Err(BenchError::Unknown(_))), "{invalid}");
         }

@@ -25,6 +25,7 @@ pub fn beside_buildah(cluster: &Cluster, archive: &Path) -> Result<(), BenchErro
     std::fs::write(srv.join("app/Dockerfile"), format!("FROM {}{STEPS}", cluster.image))?;
     std::fs::copy(archive, srv.join("image.tar"))?;
     timed(cluster, &format!("{BUILDAH} pull -q oci-archive:/srv/image.tar"))?;
+
     let buildah = format!("{BUILDAH} bud --layers --pull-never --isolation chroot");
     for (name, build) in [("skein", "skein build"), ("buildah", &buildah)] {
         for (case, before, flags) in [
@@ -37,5 +38,6 @@ pub fn beside_buildah(cluster: &Cluster, archive: &Path) -> Result<(), BenchErro
             println!("build {case}, {name}: {}", spread(times.collect::<Result<_, _>>()?));
         }
     }
+
     Ok(())
 }

@@ -31,10 +31,12 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     let words: Vec<&String> = config.only.iter().skip_while(|word| *word != "changes").skip(1).collect();
     let number = |word: &str| word.parse::<usize>().ok().filter(|number| *number > 0);
     let divisor = words.iter().find_map(|word| number(word)).unwrap_or(1);
+
     let names: Vec<&String> = words.into_iter().filter(|word| number(word).is_none()).collect();
     if let Some(unknown) = names.iter().find(|name| ROWS.iter().all(|(known, _)| known != *name)) {
         return Err(BenchError::Unknown((*unknown).clone()));
     }
+
     for (name, row) in ROWS.iter().filter(|(row, _)| names.is_empty() || names.iter().any(|name| name == row))
     {
         let settings = crate::BedConfig::new("changes", 3, config.directory.join(name));
@@ -43,6 +45,7 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
         cluster.load(&config.archive)?;
         row(&cluster, divisor)?;
     }
+
     Ok(())
 }
 
@@ -59,6 +62,7 @@ fn endpoints(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
             let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints(1), "ports": ports});
             Ok(api.post(SLICES, &slice)?)
         })?;
+
         for (what, keeps) in [("added", true), ("replaced", false)] {
             measure(cluster, &format!("an endpoint {what} among {size} Services"), |api, index| {
                 let added = endpoints(2);
@@ -67,14 +71,17 @@ fn endpoints(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
                     "{SLICES}/s{}",
                     index + CHANGES * (2 * usize::from(created > 0) + usize::from(keeps))
                 );
+
                 Ok(api
                     .merge(&slice, &json!({"endpoints": kept.chain(added).collect::<Vec<_>>()}))
                     .map(drop)?)
             })?;
         }
+
         created = size;
         cluster.host(0).command(["skein", "net", "check"]).limit(Duration::from_secs(120)).ok()?;
     }
+
     Ok(())
 }
 
@@ -87,6 +94,7 @@ fn ingresses(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
         let ingress = json!({"metadata": {"name": format!("i{index}")}, "spec": {"rules": rules}});
         Ok(api.post(&format!("{NETWORKING}/ingresses"), &ingress)?)
     };
+
     let mut created = 0;
     for size in [50, (500 / divisor).max(50 + CHANGES)] {
         in_parallel(cluster, created..size, create)?;
@@ -95,6 +103,7 @@ fn ingresses(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
         })?;
         created = size + CHANGES;
     }
+
     Ok(())
 }
 
@@ -109,36 +118,45 @@ fn policies(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
             let policy = json!({"metadata": {"name": format!("p{index}")}, "spec": spec});
             Ok(api.post(&format!("{NETWORKING}/networkpolicies"), &policy)?)
         })?;
+
         created = size;
         cluster.api(0).post(start::DEPLOYMENTS, &start::deployment(&cluster.image, "guarded", 3))?;
         cluster.wait("three pods", || Ok(cluster.running("guarded")? == 3))?;
+
         measure(cluster, &format!("one more pod under {size} policies"), |api, index| {
             let mut pod = start::deployment(&cluster.image, "guarded", 1)["spec"]["template"].take();
             pod["metadata"]["name"] = json!(format!("guarded-{index}"));
+
             let pods = "/api/v1/namespaces/default/pods";
             let name = format!("guarded-{index}");
             let events = api.watch(&format!("{pods}?watch=true&fieldSelector=metadata.name%3D{name}"))?;
             api.post(pods, &pod)?;
+
             for event in events {
                 if event["object"]["status"]["phase"] == "Running" {
                     break;
                 }
             }
+
             Ok(())
         })?;
+
         cluster.api(0).delete("/api/v1/namespaces/default/pods?labelSelector=app%3Dguarded")?;
         cluster.remove("guarded")?;
     }
+
     Ok(())
 }
 
 fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
     const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
     let count = 20_000 / divisor;
     let rest = Duration::from_secs(300 / divisor as u64);
     let pid = pids(cluster)?[0];
     let resident = || kilobytes(&format!("/proc/{pid}/status"), "VmRSS:") / 1000.0;
     until_quiet(&[pid]);
+
     let idle = resident();
     in_parallel(cluster, 0..count, |api, index| {
         Ok(api.post(
@@ -146,9 +164,11 @@ fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
             &json!({"metadata": {"name": format!("m{index}")}, "data": {"text": "x".repeat(1000)}}),
         )?)
     })?;
+
     let full = resident();
     in_parallel(cluster, 0..count, |api, index| Ok(api.delete(&format!("{MAPS}/m{index}"))?))?;
     std::thread::sleep(rest);
+
     let after = resident();
     println!(
         "leader's memory: {idle:.0} MB idle, {full:.0} MB with {count} ConfigMaps of 1 kB, {after:.0} MB {} s after \
@@ -156,6 +176,7 @@ fn memory(cluster: &Cluster, divisor: usize) -> Result<(), BenchError> {
         rest.as_secs(),
         after / idle
     );
+
     Ok(())
 }
 
@@ -172,6 +193,7 @@ fn in_parallel(
             let request = &request;
             scope.spawn(move || own.step_by(CLIENTS).try_for_each(|index| request(&api, index).map(drop)))
         };
+
         let clients: Vec<_> = (0..CLIENTS).map(client).collect();
         clients
             .into_iter()
@@ -195,9 +217,11 @@ fn measure(
         let began = clock::now();
         change(&api, index)?;
         until_quiet(&pids);
+
         let after = used();
         let took = began.elapsed();
         std::thread::sleep(WINDOW);
+
         let share = took.as_secs_f64() / WINDOW.as_secs_f64();
         let cost: Vec<f64> =
             (0..).zip(used()).map(|(at, idle)| after[at] - before[at] - (idle - after[at]) * share).collect();
@@ -206,11 +230,13 @@ fn measure(
             all.push(one);
         }
     }
+
     let [mean, leader, follower] =
         costs.map(|mut all| *all.select_nth_unstable_by(CHANGES / 2, f64::total_cmp).1);
     println!(
         "{what}: {mean:.1} ms of CPU per agent (leader {leader:.1}, followers {follower:.1}, n {CHANGES})"
     );
+
     Ok(())
 }
 
@@ -245,5 +271,6 @@ fn cpu_ms(pid: i32) -> f64 {
         total +=
             children.filter(|child| read(format!("/proc/{child}/comm")) == "nft\n").map(cpu_ms).sum::<f64>();
     }
+
     total
 }

@@ -37,6 +37,7 @@ pub fn beside_docker(config: &BenchConfig) -> Result<(), BenchError> {
     if !source.join("installed").exists() {
         return Err(io::Error::other("Compose is not installed: run scripts/setup.sh bench-compose").into());
     }
+
     let binds = vec![Bind { source, target: PREFIX.into(), writable: false }];
     let settings =
         BedConfig { binds, ..BedConfig::new("bench-compose", 4, config.directory.join("compose")) };
@@ -44,6 +45,7 @@ pub fn beside_docker(config: &BenchConfig) -> Result<(), BenchError> {
     let parent =
         format!("--cgroup-parent=/{}/docker", cluster.host(3).cgroup_parent().trim_start_matches('/'));
     let _daemon = cluster.host(3).spawn(["dockerd", "--data-root=/srv/docker", &parent])?;
+
     let mut engines =
         [("skein", 0, "unix:///run/skein/docker.sock"), ("Docker", 3, "unix:///run/docker.sock")].map(
             |(name, index, socket)| Engine {
@@ -54,11 +56,13 @@ pub fn beside_docker(config: &BenchConfig) -> Result<(), BenchError> {
                 down: vec![],
             },
         );
+
     for engine in &engines {
         std::fs::copy(&config.archive, engine.host.srv_path().join("image.tar"))?;
         std::fs::write(engine.host.srv_path().join("compose.yaml"), include_str!("compose.yaml"))?;
         cluster.wait(engine.name, || engine.timed("docker", &["version"]).map(|_| true))?;
     }
+
     // Docker 20 does not read OCI archives, and skein saves in both formats.
     engines[0].timed("docker", &["load", "-i", "/srv/image.tar"])?;
     engines[0].timed("docker", &["save", "-o", "/srv/saved.tar", &config.image])?;
@@ -74,21 +78,25 @@ pub fn beside_docker(config: &BenchConfig) -> Result<(), BenchError> {
             let up = engine.timed("docker-compose", &["up", "-d"])?;
             let fetch = ["curl", "-fsm1", &format!("{}:8080", engine.host.address())];
             cluster.wait("the published port", || Ok(engine.host.run(fetch)?.success()))?;
+
             let down = engine.timed("docker-compose", &["down"])?;
             // skein deletes files in the background, which must not slow the other engine.
             let pods = cluster.host(0).data_path().join("pods");
             cluster.wait("the containers' files to be deleted", || {
                 Ok(std::fs::read_dir(&pods)?.next().is_none())
             })?;
+
             if round > 0 {
                 engine.up.push(up);
                 engine.down.push(down);
             }
         }
     }
+
     for Engine { name, up, down, .. } in engines {
         println!("compose up -d of ten services, {name}: {}", spread(up));
         println!("compose down of ten services, {name}: {}", spread(down));
     }
+
     Ok(())
 }

@@ -36,11 +36,13 @@ pub fn beside_podman(cluster: &Cluster, archive: &Path) -> Result<(), BenchError
         Ok(podman) => tools.push(podman),
         Err(error) => println!("podman cannot run in a test host: {error}"),
     }
+
     let image = &cluster.image;
     for Tool { name, run, .. } in &tools {
         let times = (0..ROUNDS).map(|_| timed(cluster, &format!("{run} --rm {image} true")));
         println!("run --rm of true, {name}: {}", spread(times.collect::<Result<_, _>>()?));
     }
+
     for Tool { name, run, remove } in &tools {
         let all = format!("seq -f crowd%g {CROWD} | xargs -P {CROWD} -I NAME");
         let mut times = Vec::new();
@@ -52,8 +54,10 @@ pub fn beside_podman(cluster: &Cluster, archive: &Path) -> Result<(), BenchError
                 Ok(std::fs::read_dir(&pods)?.next().is_none())
             })?;
         }
+
         println!("{CROWD} times run -d at once, {name}: {}", spread(times));
     }
+
     Ok(())
 }
 

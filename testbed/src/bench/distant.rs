@@ -17,10 +17,12 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
     let cluster = Cluster::start(config)?;
     cluster.host(0).ok(["skein", "cluster", "timeout-factor", FACTOR])?;
     cluster.api(0).post(start::DEPLOYMENTS, &start::deployment(&cluster.image, APP, 6))?;
+
     let spec = json!({"selector": {"app": APP}, "ports": [{"port": 80}]});
     let service = json!({"metadata": {"name": APP}, "spec": spec});
     cluster.api(0).post("/api/v1/namespaces/default/services", &service)?;
     start::until_running(&cluster, 0, APP, 6)?;
+
     for host in cluster.bed.hosts() {
         cluster.wait("all endpoints", || {
             let slices =
@@ -30,13 +32,17 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
                 && host.run(["skein", "net", "check"])?.success())
         })?;
     }
+
     let distance = Distance::between_hosts(&cluster.bed).map_err(std::io::Error::other)?;
     watch(&cluster)?;
+
     let doctor = cluster.host(0).command(["skein", "doctor"]).limit(LENGTH).run()?.stdout;
     for line in doctor.lines().filter(|line| line.contains("round trip")) {
         println!("{}", line.trim());
     }
+
     cluster.remove(APP)?;
+
     for is_leader in [false, true] {
         let mut pods = Vec::new();
         let mut writes = Vec::new();
@@ -46,9 +52,11 @@ pub fn run(config: &BenchConfig) -> Result<(), BenchError> {
             pods.push(back);
             writes.push(written);
         }
+
         let role = if is_leader { "leader" } else { "follower" };
         println!("{role} killed: pods Running elsewhere {}, writes back {}", spread(pods), spread(writes));
     }
+
     Ok(())
 }
 
@@ -58,12 +66,14 @@ fn watch(cluster: &Cluster) -> Result<(), BenchError> {
     let hosts = cluster.bed.hosts();
     let monitors = hosts.iter().map(|host| host.spawn(["sh", "-c", "exec nft monitor >/srv/rules.log"]));
     let _monitors = monitors.collect::<Result<Vec<_>, _>>()?;
+
     let logged = |text: &str| -> Result<usize, BenchError> {
         hosts.iter().map(|host| Ok(cluster.bed.logs(host.name())?.matches(text).count())).sum()
     };
     let rule_changes = || -> String {
         hosts.iter().flat_map(|host| std::fs::read_to_string(host.srv_path().join("rules.log"))).collect()
     };
+
     let counts = || -> Result<[usize; 4], BenchError> {
         Ok([
             logged("the set of suspected nodes changed")?,
@@ -72,6 +82,7 @@ fn watch(cluster: &Cluster) -> Result<(), BenchError> {
             rule_changes().matches("# new generation").count(),
         ])
     };
+
     let before = counts()?;
     let begun = clock::now();
     let mut times = Vec::new();
@@ -84,6 +95,7 @@ fn watch(cluster: &Cluster) -> Result<(), BenchError> {
         times.push(sent.elapsed().as_secs_f64() * 1000.0);
         std::thread::sleep(Duration::from_secs(1));
     }
+
     let after = counts()?;
     let [suspicions, deaths, elections, rules] = std::array::from_fn(|index| after[index] - before[index]);
     println!(
@@ -91,8 +103,10 @@ fn watch(cluster: &Cluster) -> Result<(), BenchError> {
          {deaths} deaths, {elections} elections, {rules} changes of packet rules",
         LENGTH.as_secs()
     );
+
     print!("{}", rule_changes());
     println!("writes: {}, {failed} failed", spread(times));
+
     // Shows that the monitors work.
     cluster.api(0).delete(&format!("/api/v1/namespaces/default/services/{APP}"))?;
     cluster.wait("the deleted Service to change the rules", || Ok(counts()?[3] >= after[3] + hosts.len()))

@@ -19,6 +19,7 @@ pub fn follower(cluster: &Cluster) -> Result<(), BenchError> {
         let victim = (0..3).find(|index| *index != leader && *index != 0).unwrap_or(2);
         times.push(kill(cluster, victim, 0, None)?.0);
     }
+
     println!("follower host killed to its pods Running elsewhere: {}", spread(times));
     Ok(())
 }
@@ -34,6 +35,7 @@ pub fn leader(cluster: &Cluster) -> Result<(), BenchError> {
         times.push(back);
         writes.push(written);
     }
+
     println!("leader host killed to its pods Running elsewhere: {}", spread(times));
     println!("leader host killed to writes back: {}", spread(writes));
     Ok(())
@@ -50,16 +52,20 @@ pub fn kill(
     let api = cluster.api(witness);
     api.post(start::DEPLOYMENTS, &start::deployment(&cluster.image, APP, 6))?;
     start::until_running(cluster, witness, APP, 6)?;
+
     let name = cluster.host(victim).name().to_string();
     let begun = clock::now();
     cluster.host(victim).kill(Kind::Silent)?;
+
     let written = clock::threads(|scope| {
         let writer = scope.spawn(|| first_write(cluster, witness, begun));
         let back = six_elsewhere(cluster, witness, &name, begun);
         (back, writer.join())
     });
+
     let back = written.0?;
     let write = written.1.map_err(|_| std::io::Error::other("the writer failed"))??;
+
     cluster.host(victim).boot()?;
     distance.map(|distance| distance.reapply(&cluster.bed)).transpose().map_err(std::io::Error::other)?;
     cluster.host(victim).start_agent()?;
@@ -68,14 +74,17 @@ pub fn kill(
         let members = status["members"].as_array().cloned().unwrap_or_default();
         Ok(members.iter().all(|member| member["state"] == "alive") && status["leader"].is_string())
     })?;
+
     cluster.wait("its agent to respond", || Ok(cluster.status(victim).is_ok()))?;
     api.delete(&format!("{}/{APP}", start::DEPLOYMENTS))?;
+
     cluster.wait("the pods to be deleted", || {
         let list = cluster
             .api(witness)
             .get(&format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{APP}"))?;
         Ok(list["items"].as_array().is_some_and(Vec::is_empty))
     })?;
+
     Ok((back, write))
 }
 
@@ -85,6 +94,7 @@ fn first_write(cluster: &Cluster, witness: usize, begun: std::time::Instant) -> 
     let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     let limit = Duration::from_secs(20);
     let done = clock::poll(limit, Duration::from_millis(5), || cluster.api(witness).post(path, &body).ok());
+
     done.map(|_| begun.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Late {
         what: "a write".into(),
         limit,
@@ -107,8 +117,10 @@ fn six_elsewhere(
                 && pod["metadata"]["deletionTimestamp"].is_null()
                 && pod["spec"]["nodeName"] != dead
         };
+
         (list["items"].as_array()?.iter().filter(up).count() == 6).then_some(())
     });
+
     done.map(|()| begun.elapsed().as_secs_f64() * 1000.0).ok_or_else(|| BenchError::Late {
         what: "six pods on the other hosts".into(),
         limit,

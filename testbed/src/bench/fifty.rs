@@ -23,6 +23,7 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
         }
         _ => return Err(BenchError::Unknown(arguments.join(" "))),
     };
+
     let directory = config.directory.join("fifty");
     let bed = Bed::create(BedConfig::new("bench-fifty", count, &directory))?;
     let cluster = Cluster { bed, image: String::new(), directory };
@@ -31,6 +32,7 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
     std::thread::sleep(SETTLE);
     idle(&cluster)?;
     fail(&cluster, "observer")?;
+
     fail(&cluster, "leader")
 }
 
@@ -41,10 +43,12 @@ fn pin_neighbours(hosts: &[Host]) -> Result<(), BenchError> {
         let mac = link.split_whitespace().nth(2).unwrap_or_default();
         Ok(format!("neigh replace {} lladdr {mac} dev eth0 nud permanent\n", host.address()))
     };
+
     let entries = hosts.iter().map(entry).collect::<Result<String, BenchError>>()?;
     for host in hosts {
         host.command(["ip", "-batch", "-"]).stdin(entries.clone()).ok()?;
     }
+
     Ok(())
 }
 
@@ -55,9 +59,11 @@ fn form(cluster: &Cluster) -> Result<(), BenchError> {
         cluster
             .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
     }
+
     let begun = clock::now();
     cluster.wait("init", || Ok(hosts[0].run(["skein", "init"])?.success()))?;
     hosts[1..].iter().try_for_each(|host| cluster.join(host, &[]))?;
+
     for index in 0..hosts.len() {
         cluster.wait("every node to see all others alive", || {
             let status = cluster.status(index)?;
@@ -67,6 +73,7 @@ fn form(cluster: &Cluster) -> Result<(), BenchError> {
         })?;
         cluster.wait("every node to be Ready", || Ok(ready(cluster, 0, hosts[index].name())? == "True"))?;
     }
+
     println!("{} nodes joined one by one and Ready: {:.1} s", hosts.len(), begun.elapsed().as_secs_f64());
     Ok(())
 }
@@ -85,6 +92,7 @@ fn sample(cluster: &Cluster, index: usize) -> Result<[f64; 6], BenchError> {
         let number = line.and_then(|line| line.split_whitespace().nth(field)?.parse::<f64>().ok());
         number.ok_or_else(|| std::io::Error::other(format!("no value for {prefix}")))
     };
+
     let pid = machine_pid(cluster, index).ok_or_else(|| std::io::Error::other("an agent has stopped"))?;
     let curl = ["curl", "-sS", "--unix-socket", "/run/skein/agent.sock", "http://localhost/metrics"];
     let metrics = cluster.host(index).ok(curl)?.replace("{}", "");
@@ -113,6 +121,7 @@ fn idle(cluster: &Cluster) -> Result<(), BenchError> {
     let status = cluster.status(0)?;
     let before = samples()?;
     std::thread::sleep(IDLE);
+
     let after = samples()?;
     for role in ["leader", "voter", "observer"] {
         let nodes = with_role(cluster, 0, role)?;
@@ -123,14 +132,18 @@ fn idle(cluster: &Cluster) -> Result<(), BenchError> {
                 // The first four are rates.
                 if figure < 4 { (new[figure] - old[figure]) / (to - from).as_secs_f64() } else { new[figure] }
             });
+
             format!("{:.2} {unit}", values.sum::<f64>() / nodes.len() as f64)
         });
+
         println!("idle {role} (mean of {}): {}", nodes.len(), figures.collect::<Vec<_>>().join(", "));
     }
+
     let now = cluster.status(0)?;
     let [revision, term] =
         ["revision", "term"].map(|field| format!("{field} {} to {}", status[field], now[field]));
     println!("in {} idle seconds: {revision}, {term}", IDLE.as_secs());
+
     Ok(())
 }
 
@@ -141,9 +154,11 @@ fn fail(cluster: &Cluster, role: &str) -> Result<(), BenchError> {
     let witness = *with_role(cluster, 0, "voter")?.first().ok_or_else(missing)?;
     let begun = clock::now();
     cluster.host(victim).kill(Kind::Silent)?;
+
     let body = json!({"metadata": {"generateName": "write-"}});
     let write = || Ok(cluster.api(witness).post("/api/v1/namespaces/default/configmaps", &body).is_ok());
     cluster.wait("a write", write)?;
+
     let written = begun.elapsed().as_millis();
     cluster.wait("the node's death", || {
         Ok(ready(cluster, witness, cluster.host(victim).name())? == "Unknown")
@@ -152,5 +167,6 @@ fn fail(cluster: &Cluster, role: &str) -> Result<(), BenchError> {
         "{role} killed: a write succeeds after {written} ms, declared dead after {} ms",
         begun.elapsed().as_millis()
     );
+
     Ok(())
 }

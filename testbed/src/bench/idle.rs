@@ -15,9 +15,11 @@ pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
     let length = Duration::from_secs(20);
     let pids: Vec<i32> = (0..3).filter_map(|index| machine_pid(cluster, index)).collect();
     std::thread::sleep(Duration::from_secs(5));
+
     let before = pids.iter().map(|pid| cpu(*pid)).collect::<Vec<_>>();
     let revision = cluster.status(0)?["revision"].clone();
     std::thread::sleep(length);
+
     let after = cluster.status(0)?["revision"].clone();
     for (pid, before) in pids.iter().zip(before) {
         let share = (cpu(*pid) - before) / length.as_secs_f64() * 100.0;
@@ -27,10 +29,12 @@ pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
             "idle agent: {all:.1} MB resident, {share:.2} % of a core, {own:.1} MB without the binary's pages"
         );
     }
+
     println!("store revisions in {} s of idling: {} to {}", length.as_secs(), revision, after);
     for pods in [3, 30] {
         shims(cluster, pods)?;
     }
+
     Ok(())
 }
 
@@ -38,13 +42,16 @@ pub fn quiet(cluster: &Cluster) -> Result<(), BenchError> {
 fn shims(cluster: &Cluster, pods: u32) -> Result<(), BenchError> {
     cluster.api(0).post(start::DEPLOYMENTS, &start::deployment(&cluster.image, "shims", pods))?;
     start::until_running(cluster, 0, "shims", pods as usize)?;
+
     // A shim releases memory after it has been idle briefly.
     std::thread::sleep(Duration::from_secs(1));
+
     let shims: Vec<f64> = processes()
         .into_iter()
         .filter(|pid| is_shim(*pid) && is_ours(cluster, *pid))
         .map(|pid| kilobytes(&format!("/proc/{pid}/smaps_rollup"), "Pss:"))
         .collect();
+
     let most = shims.iter().copied().fold(0.0, f64::max);
     println!("shims: {} idle, at most {:.2} MB proportional (PSS)", shims.len(), most / 1000.0);
     cluster.remove("shims")
@@ -62,6 +69,7 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
     let mut suspected = 0;
     let mut dead = 0;
     let before = cluster.status(0)?["term"].as_u64();
+
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     crate::clock::threads(|scope| {
         for _ in 0..cores {
@@ -71,18 +79,22 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
                 }
             });
         }
+
         let end = crate::clock::now() + BUSY;
         while crate::clock::now() < end {
             std::thread::sleep(Duration::from_millis(200));
             let Ok(status) = cluster.status(0) else { continue };
+
             for member in status["members"].as_array().into_iter().flatten() {
                 looks += 1;
                 suspected += usize::from(member["state"] == "suspected");
                 dead += usize::from(member["state"] == "dead");
             }
         }
+
         stop.store(true, Ordering::Relaxed);
     });
+
     println!(
         "{} hosts, all cores busy for {} s: nodes seen dead {dead} times, suspected {suspected} times (in {looks} polls); term {} to {}",
         cluster.bed.hosts().len(),
@@ -90,6 +102,7 @@ pub fn busy(cluster: &Cluster) -> Result<(), BenchError> {
         before.unwrap_or(0),
         cluster.status(0)?["term"]
     );
+
     Ok(())
 }
 
@@ -102,6 +115,7 @@ pub fn crowd(directory: &Path) -> Result<(), BenchError> {
             .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
         cluster.join(host, &[])?;
     }
+
     let voters = || Ok(cluster.status(0)?["voters"].as_array().map_or(0, Vec::len) == 5);
     cluster.wait("five voters", voters)?;
     busy(&cluster)

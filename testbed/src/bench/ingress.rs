@@ -23,6 +23,7 @@ pub fn beside_nginx(cluster: &Cluster) -> Result<(), BenchError> {
         "pod.conf",
         format!("{COMMON} access_log off; server {{ listen 80; return 200 {}; }} }}", "x".repeat(1000)),
     )?;
+
     let lent = ["/usr", "/lib", "/lib64", "/srv", "/etc/passwd", "/etc/group"]
         .map(|path| format!("-v {path}:{path}:ro"))
         .join(" ");
@@ -31,23 +32,28 @@ pub fn beside_nginx(cluster: &Cluster) -> Result<(), BenchError> {
         cluster.image
     ))?;
     expose(cluster, "site", "ClusterIP", 80)?;
+
     let spec = json!({"defaultBackend": {"service": {"name": "site", "port": {"number": 80}}}});
     cluster.api(0).post(
         "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
         &json!({"metadata": {"name": "site"}, "spec": spec}),
     )?;
+
     let pod = shell("skein get pod site -o jsonpath={.status.podIP}")?;
     shell(
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=web -out /srv/web.crt -keyout /srv/web.key",
     )?;
+
     let upstream = format!("upstream pod {{ server {pod}; keepalive 64; keepalive_requests 1000000; }}");
     write(
         "nginx.conf",
         format!("worker_processes auto; {} {upstream} {PROXY} }}", COMMON.replace("/tmp", "/srv")),
     )?;
+
     let _nginx = host.spawn(["nginx", "-e", "stderr", "-c", "/srv/nginx.conf"])?;
     cluster
         .wait("both proxies to respond", || Ok(shell("curl -f 127.0.0.1; curl -f 127.0.0.1:8080").is_ok()))?;
+
     for (case, flags, scheme, port) in [
         ("keep-alive", "", "http", 80),
         ("new connections", "-H 'Connection: close'", "http", 80),
@@ -58,12 +64,14 @@ pub fn beside_nginx(cluster: &Cluster) -> Result<(), BenchError> {
                 "wrk -t1 -c64 -d2s {flags} {scheme}://127.0.0.1:{port} | awk '/Non-2xx/ {{exit 1}} /^Requests/ {{print $2}}'"
             )
         };
+
         in_turns(
             host,
             &format!("requests per second, {case}"),
             [("ours", line(port)), ("nginx", line(8000 + port))],
         )?;
     }
+
     shell("kill $(cat /srv/bench.pid); skein rm -f site; skein delete service/site ingress/site")?;
     Ok(())
 }

@@ -40,6 +40,7 @@ fn throughput(cluster: &Cluster) -> Result<(), BenchError> {
             cluster.image
         ))?;
     }
+
     let vip = expose(cluster, "sink", "ClusterIP", 5201)?["spec"]["clusterIP"].take();
     let own = cluster.api(0).get(&format!("{OBJECTS}/pods/sink"))?["status"]["podIP"].take();
     let send = |to: &Value| {
@@ -48,6 +49,7 @@ fn throughput(cluster: &Cluster) -> Result<(), BenchError> {
     cluster.wait("the service to respond", || Ok(number(cluster.host(0), &send(&vip))? > 0.0))?;
     in_turns(cluster.host(0), "TCP, Mbit/s", [("through the VIP", send(&vip)), ("to the pod", send(&own))])?;
     shell("skein rm -f source sink; skein delete service sink")?;
+
     Ok(())
 }
 
@@ -60,6 +62,7 @@ fn names(cluster: &Cluster) -> Result<(), BenchError> {
     );
     std::fs::write(host.srv_path().join("unbound.conf"), settings)?;
     std::fs::write(host.srv_path().join("questions"), format!("{NAME} A\n"))?;
+
     let _served = host.spawn(["unbound", "-d", "-c", "/srv/unbound.conf"])?;
     let servers = [("ours", "10.43.0.10"), ("unbound", "127.0.0.1")];
     for (name, at) in servers {
@@ -67,6 +70,7 @@ fn names(cluster: &Cluster) -> Result<(), BenchError> {
             Ok(host.ok(["dig", "+short", &format!("@{at}"), NAME])?.trim() == "10.43.0.1")
         })?;
     }
+
     let ask = |at| format!("dnsperf -s {at} -d /srv/questions -c 8 -l 2 | awk '/per second/ {{print $4}}'");
     in_turns(host, "DNS, queries per second", servers.map(|(name, at)| (name, ask(at))))
 }
@@ -75,31 +79,38 @@ fn moves(cluster: &Cluster) -> Result<(), BenchError> {
     let hosts = cluster.bed.hosts();
     let first = cluster.host(0);
     first.ok(["skein", "address-pool", "add", &format!("{BALANCER}-{BALANCER}")])?;
+
     let mut web = super::start::deployment(&cluster.image, "web", 3);
     web["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["httpd", "-f"]);
     cluster.api(0).post(super::start::DEPLOYMENTS, &web)?;
     expose(cluster, "web", "LoadBalancer", 80)?;
+
     let answers =
         || Ok(cluster.bed.outside().connect((BALANCER, 80).into(), Duration::from_millis(20)).is_ok());
     let holds = |host: &&Host| {
         host.ok(["ip", "address", "show", "to", &BALANCER.to_string()]).is_ok_and(|said| !said.is_empty())
     };
     let mut times = Vec::new();
+
     for _ in 0..ROUNDS {
         cluster.wait("one node to hold the address and respond", || {
             Ok(hosts.iter().filter(holds).count() == 1 && cluster.running("web")? == 3 && answers()?)
         })?;
+
         let holder = hosts.iter().find(holds).unwrap_or(first).name();
         let others: Vec<_> =
             hosts.iter().map(Host::name).filter(|name| *name != holder).chain(["outside"]).collect();
         cluster.bed.partition(&[&[holder], &others])?;
+
         let began = clock::now();
         cluster.wait("a response from the next address holder", answers)?;
         times.push(began.elapsed().as_secs_f64() * 1000.0);
         cluster.bed.heal()?;
+
         // Wait until the nodes see each other again.
         std::thread::sleep(Duration::from_secs(5));
     }
+
     println!("load balancer failover, from partition to first response: {}", spread(times));
     first.ok(["sh", "-ec", "skein delete service web; skein delete addresspools --all"])?;
     cluster.remove("web")
@@ -110,6 +121,7 @@ async fn rules() -> io::Result<()> {
     let own = namespace::new_network()?;
     namespace::ip(&own, "link set lo up\nlink add eth0 up type veth\naddress add 192.0.2.1/24 dev eth0\n")
         .map_err(io::Error::other)?;
+
     let netns = Some(format!("/proc/{}/fd/{}", std::process::id(), own.as_raw_fd()).into());
     let mut fabric = Fabric::open(FabricConfig { netns }).await.map_err(io::Error::other)?;
     let mut pass = async |count, first| {
@@ -120,6 +132,7 @@ async fn rules() -> io::Result<()> {
             Some(failure) => Err(io::Error::other(format!("{failure:?}"))),
         }
     };
+
     let mut all = Vec::new();
     let mut one = Vec::new();
     for _ in 0..3 {
@@ -129,6 +142,7 @@ async fn rules() -> io::Result<()> {
             one.push(pass(10_000, first).await?);
         }
     }
+
     println!("10,000 services programmed: {}\none of them changed: {}", spread(all), spread(one));
     Ok(())
 }
@@ -141,6 +155,7 @@ fn services(count: u16, first: u8) -> Option<Desired> {
         let endpoints = [if n == 0 { first } else { 1 }, 100, 200].map(end).into();
         let port =
             ServicePort { protocol: Protocol::Tcp, port: 80, node_port: None, local: Vec::new(), endpoints };
+
         Service {
             id: format!("default/s{n:05}").as_str().into(),
             vip: Ipv4Addr::new(10, 43, 10 + high, low),
@@ -148,6 +163,7 @@ fn services(count: u16, first: u8) -> Option<Desired> {
             traffic: Default::default(),
         }
     };
+
     let overlay = Ipv4Addr::new(10, 42, 0, 0);
     let cidr = Ipv4Net::new(overlay, 16).ok()?;
     let block = Ipv4Net::new(overlay, 24).ok()?;
@@ -190,6 +206,7 @@ pub fn in_turns(host: &Host, what: &str, sides: [(&str, String); 2]) -> Result<(
     for which in (0..ROUNDS).flat_map(|round| [round % 2, 1 - round % 2]) {
         rates[which].push(number(host, &sides[which].1)?);
     }
+
     let [one, other] = rates.map(|mut rates| *rates.select_nth_unstable_by(ROUNDS / 2, f64::total_cmp).1);
     println!("{what}: {} {one:.0}, {} {other:.0}, ratio {:.2}", sides[0].0, sides[1].0, one / other);
     Ok(())

@@ -39,6 +39,7 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
     let host = cluster.host(0);
     let shell = |line: &str| host.command(["sh", "-c", line]).limit(LIMIT).ok();
     shell("echo secret | skein user add bench --password-stdin --admin && skein registry trust")?;
+
     let other = format!("{}:{PORT}", host.address());
     shell(&format!(
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/key -out /srv/crt -days 9 -subj /CN=other -addext subjectAltName=IP:{} 2>/dev/null
@@ -46,14 +47,17 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
         echo 'version: 0.1\nstorage: {{filesystem: {{rootdirectory: /srv/registry}}}}\nhttp: {{addr: \"{other}\", tls: {{certificate: /srv/crt, key: /srv/key}}}}' > /srv/registry.yml",
         host.address()
     ))?;
+
     let _served = host.spawn(["docker-registry", "serve", "/srv/registry.yml"])?;
     cluster.wait("docker-registry to respond", || {
         Ok(host.run(["curl", "-sk", &format!("https://{other}/v2/")])?.success())
     })?;
+
     let places = [("ours", "registry.skein:5000".to_string()), ("docker-registry", other)];
     let mut times: [[Vec<f64>; 2]; 2] = Default::default();
     for round in 0..ROUNDS {
         shell(MAKE)?;
+
         // Alternate the order, because the first to run has a colder disk cache.
         for which in [round % 2, 1 - round % 2] {
             let image = format!("docker://{}/bench:{round}", places[which].1);
@@ -62,11 +66,13 @@ pub fn beside_docker_registry(cluster: &Cluster) -> Result<(), BenchError> {
             shell("rm -rf /srv/pulled")?;
         }
     }
+
     for (what, times) in ["push", "pull"].into_iter().zip(times) {
         for ((name, _), times) in places.iter().zip(times) {
             println!("{what} of 200 MB, {name}: {}", spread(times));
         }
     }
+
     to_other_machines(&cluster.directory.with_file_name("copies"))
 }
 
@@ -79,9 +85,11 @@ fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
             Vec::new()
         }
     };
+
     let mut words: Vec<String> = ["skopeo", "--insecure-policy", "copy", "-q"].map(String::from).into();
     words.extend(credentials(from, "src").into_iter().chain(credentials(to, "dest")));
     words.extend([from.into(), to.into()]);
+
     let began = crate::clock::now();
     host.command(&words).limit(LIMIT).ok()?;
     Ok(began.elapsed().as_secs_f64() * 1000.0)
@@ -91,6 +99,7 @@ fn copy(host: &Host, from: &str, to: &str) -> Result<f64, BenchError> {
 fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
     let cluster = Cluster::form_with("copies", directory, 6, |_| Ok(()))?;
     let first = cluster.host(0);
+
     let hosts = cluster.bed.hosts();
     for host in &hosts[3..] {
         host.start_agent()?;
@@ -98,34 +107,42 @@ fn to_other_machines(directory: &Path) -> Result<(), BenchError> {
             .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
         cluster.join(host, &["--no-voter"])?;
     }
+
     for host in hosts {
         host.ok(["skein", "registry", "trust"])?;
     }
+
     let shell = |line: &str| first.command(["sh", "-c", line]).limit(LIMIT).ok();
     shell(
         "echo secret | skein user add bench --password-stdin && skein repository share bench/app --public",
     )?;
+
     let mut times = [(1, Vec::new()), (4, Vec::new())];
     for _ in 0..COPY_ROUNDS {
         for (count, times) in &mut times {
             shell(MAKE)?;
             copy(first, "dir:/srv/image", "docker://registry.skein:5000/bench/app:1")?;
+
             let layers = shell("find /srv/image -size +1M -printf '%f '")?;
             let layers: Vec<&str> = layers.split_whitespace().collect();
             let lacks = |host: &&Host| {
                 !layers.iter().any(|layer| host.data_path().join("blobs/sha256").join(layer).exists())
             };
             let takers: Vec<&Host> = hosts.iter().filter(lacks).take(*count).collect();
+
             // Skip the round if a third copy was made because a holder seemed dead.
             if takers.len() == *count {
                 times.push(fetch(&takers, &layers)?);
             }
+
             shell("skein rmi registry.skein:5000/bench/app:1")?;
         }
     }
+
     for (count, times) in times {
         println!("verified copy of 200 MB, to {count} other nodes at once: {}", spread(times));
     }
+
     Ok(())
 }
 
@@ -136,15 +153,18 @@ fn fetch(hosts: &[&Host], layers: &[&str]) -> Result<f64, BenchError> {
          'https://registry.skein:5000/v2/bench/app/blobs/sha256:{{{}}}' >/dev/null",
         layers.join(",")
     );
+
     let began = crate::clock::now();
     crate::clock::threads(|scope| {
         let asking: Vec<_> = hosts
             .iter()
             .map(|host| scope.spawn(|| host.command(["sh", "-c", &line]).limit(LIMIT).ok()))
             .collect();
+
         asking
             .into_iter()
             .try_for_each(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)).map(drop))
     })?;
+
     Ok(began.elapsed().as_secs_f64() * 1000.0)
 }

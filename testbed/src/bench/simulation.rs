@@ -20,8 +20,10 @@ pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
             _ => return Err(BenchError::Unknown(format!("simulation {argument}"))),
         }
     }
+
     let is_wanted = |part| parts.is_empty() || parts.contains(&part);
     let failed = |why| BenchError::Io(std::io::Error::other(why));
+
     if is_wanted("leader") {
         let before = kilobytes("/proc/self/status", "VmRSS:");
         leader::run(nodes, nodes * PODS_PER_NODE, || {
@@ -30,9 +32,11 @@ pub(super) fn run(arguments: &[String]) -> Result<(), BenchError> {
         })
         .map_err(failed)?;
     }
+
     if is_wanted("gossip") {
         gossip::run(nodes).map_err(failed)?;
     }
+
     Ok(())
 }
 

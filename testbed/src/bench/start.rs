@@ -41,10 +41,12 @@ pub fn until_running(cluster: &Cluster, index: usize, app: &str, count: usize) -
         } else {
             running.remove(&uid);
         }
+
         if running.len() == count {
             return Ok(begun.elapsed().as_secs_f64() * 1000.0);
         }
     }
+
     Err(BenchError::Late {
         what: format!("{count} running pods"),
         limit: Duration::from_secs(60),
@@ -63,10 +65,12 @@ pub fn one(cluster: &Cluster) -> Result<(), BenchError> {
         times.push(begun.elapsed().as_secs_f64() * 1000.0);
         cluster.remove(&name)?;
     }
+
     println!("deployment of one replica, apply to Running: {}", spread(times.clone()));
     if let Some((round, slowest)) = times.iter().enumerate().max_by(|a, b| a.1.total_cmp(b.1)) {
         trace::print(cluster, &format!("one{round}-"), *slowest);
     }
+
     Ok(())
 }
 
@@ -77,15 +81,18 @@ pub fn scale(cluster: &Cluster) -> Result<(), BenchError> {
         let name = format!("many{round}");
         cluster.api(0).post(DEPLOYMENTS, &deployment(&cluster.image, &name, 1))?;
         until_running(cluster, 0, &name, 1)?;
+
         let begun = clock::now();
         cluster.api(0).merge(&format!("{DEPLOYMENTS}/{name}"), &json!({"spec": {"replicas": 30}}))?;
         until_running(cluster, 0, &name, 30)?;
         times.push(begun.elapsed().as_secs_f64() * 1000.0);
         cluster.remove(&name)?;
     }
+
     println!("scale 1 to 30 over three hosts: {}", spread(times.clone()));
     if let Some((round, slowest)) = times.iter().enumerate().max_by(|a, b| a.1.total_cmp(b.1)) {
         trace::print(cluster, &format!("many{round}-"), *slowest);
     }
+
     Ok(())
 }

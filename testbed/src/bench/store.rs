@@ -85,35 +85,43 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
     let number = |name: &String| name.parse::<NonZeroUsize>().ok();
     let counts: Vec<usize> = only.iter().filter_map(number).map(NonZeroUsize::get).collect();
     let clients = if counts.is_empty() { CLIENTS.to_vec() } else { counts.clone() };
+
     let only: Vec<&String> = only.iter().filter(|name| number(name).is_none()).collect();
     if let Some(unknown) = only.iter().find(|name| !KNOWN.contains(&name.as_str())) {
         return Err(BenchError::Unknown(format!("store {unknown}")));
     }
+
     let named = |name: &str| only.iter().any(|only| *only == name);
     let all = only.iter().all(|name| *name == "ours");
     let wanted = |name: &str| all || named(name);
+
     let other = std::env::var_os("SKEIN_OTHER").map(PathBuf::from);
     if let Some(path) = other.as_ref().filter(|path| !path.is_file()) {
         let why = format!("SKEIN_OTHER is {}, which is not a file: set it to a skein binary", path.display());
         return Err(std::io::Error::other(why).into());
     }
+
     if other.is_some() && ["memory", "kills", "restart", "observers"].into_iter().any(named) {
         let why = "with SKEIN_OTHER, only writes, reads and local can be measured: omit the other arguments";
         return Err(std::io::Error::other(why).into());
     }
+
     if named("restart") {
         return restart::run(directory, !named("ours"));
     }
     if named("observers") {
         return observers::run(directory, &counts);
     }
+
     let ours = ours::Ours::start(&directory.join("ours"))?;
     if let Some(other) = other {
         let other = ours::Ours::of(Cluster::form_of("bench-other", &directory.join("other"), other)?)?;
         return beside(&wanted, &clients, &ours, ("other", Some(&other)), directory);
     }
+
     let etcd = if named("ours") { None } else { Some(etcd::Etcd::start(&directory.join("etcd"), &[])?) };
     beside(&wanted, &clients, &ours, ("etcd", etcd.as_ref()), directory)?;
+
     if wanted("memory")
         && let Some(etcd) = &etcd
     {
@@ -123,12 +131,14 @@ pub fn run(directory: &Path, only: &[String]) -> Result<(), BenchError> {
         memory("with equal key counts", &ours);
         memory("with equal key counts", etcd);
     }
+
     if wanted("kills") {
         kills::run(&ours)?;
         if let Some(etcd) = &etcd {
             kills::run(etcd)?;
         }
     }
+
     Ok(())
 }
 
@@ -145,11 +155,13 @@ fn fill_up<A: System + Sync, B: System>(one: &A, other: &B) -> Result<(), BenchE
     while keys(one.written()) < keys(other.written()) {
         let before = keys(one.written());
         load::round(one, Work::Put, *CLIENTS.iter().max().unwrap_or(&1), Duration::from_secs(1))?;
+
         if keys(one.written()) == before {
             let why = format!("{} stopped accepting writes at {before} keys", one.name());
             return Err(BenchError::Io(std::io::Error::other(why)));
         }
     }
+
     Ok(())
 }
 
@@ -162,6 +174,7 @@ fn beside<S: System + Sync>(
     directory: &Path,
 ) -> Result<(), BenchError> {
     table::header(title);
+
     for (name, work) in [("writes", Work::Put), ("reads", Work::Read), ("local", Work::Local)] {
         if wanted(name) {
             for &clients in clients {
@@ -172,6 +185,7 @@ fn beside<S: System + Sync>(
                 let peer = peer.as_ref().map(|round| round as table::Round);
                 row.compare(&|| load::round(ours, work, clients, ROUND), title, peer)?;
             }
+
             if wanted("memory") {
                 let when = format!("after {name}");
                 memory(&when, ours);
@@ -181,5 +195,6 @@ fn beside<S: System + Sync>(
             }
         }
     }
+
     Ok(())
 }

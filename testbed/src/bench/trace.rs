@@ -22,8 +22,10 @@ pub fn print(cluster: &Cluster, name: &str, span_ms: f64) {
         let timed = text.lines().filter_map(|line| Some((of_day_ms(line)?, line.get(28..)?)));
         lines.extend(timed.map(|(at, line)| (at, format!("{:<6} {line}", host.name()))));
     }
+
     lines.sort_by(|a, b| a.0.total_cmp(&b.0));
     let Some(begun) = lines.iter().find(|(_, line)| line.contains(name)).map(|(at, _)| *at) else { return };
+
     println!("  the slowest, since the controllers first saw it:");
     for (at, line) in lines.iter().filter(|(at, _)| (begun..=begun + span_ms).contains(at)) {
         if line.contains(name) || line.contains("planned") {

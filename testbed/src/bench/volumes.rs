@@ -25,6 +25,7 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
         [number] => number.parse().ok().filter(|divisor| (1..=1000).contains(divisor)),
         _ => None,
     };
+
     let divisor: u64 = divisor.ok_or_else(|| BenchError::Unknown(arguments.join(" ")))?;
     let bytes = BYTES / divisor;
     let files = FILES / divisor;
@@ -32,6 +33,7 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
         "for d in $(seq 100); do mkdir $d; head -c {} /dev/urandom | split -b 4096 -a 4 - $d/; done",
         files / 100 * 4096
     );
+
     for (case, fill) in [
         (format!("one file of {} MB", bytes / 1_000_000), format!("head -c {bytes} /dev/urandom > large")),
         (format!("{} files of 4 KiB", files / 100 * 100), small),
@@ -39,6 +41,7 @@ pub fn run(config: &BenchConfig, arguments: &[String]) -> Result<(), BenchError>
         // A cluster for each, so that the peak memory is its own.
         measure(&Cluster::start(config)?, &case, &fill)?;
     }
+
     Ok(())
 }
 
@@ -71,11 +74,14 @@ fn measure(cluster: &Cluster, case: &str, fill: &str) -> Result<(), BenchError> 
     spec["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
     spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     spec["containers"][0]["command"] = json!(["sh", "-c", HEARTBEAT]);
+
     cluster.api(0).post(start::DEPLOYMENTS, &writer)?;
     cluster.wait("the writer", || Ok(cluster.running("writer")? == 1))?;
+
     let (first, path) = place(cluster)?;
     let nodes = [first, (first + 1) % 3];
     shell(cluster, first, &format!("cd {path}; {fill}; sync -f ."))?;
+
     let before = nodes.map(|index| peak_megabytes(cluster, index));
     let mut rsync = Vec::new();
     let mut moves = Vec::new();
@@ -88,6 +94,7 @@ fn measure(cluster: &Cluster, case: &str, fill: &str) -> Result<(), BenchError> 
         moves.push(seconds);
         stops.push(stopped);
     }
+
     let rsync = median(rsync);
     let moved = median(moves);
     let longest = stops.iter().copied().fold(0.0, f64::max);
@@ -96,6 +103,7 @@ fn measure(cluster: &Cluster, case: &str, fill: &str) -> Result<(), BenchError> 
         rsync / moved
     );
     println!("volumes, {case}: pod stopped for {:.2} s (max {longest:.2})", median(stops));
+
     let after = nodes.map(|index| peak_megabytes(cluster, index));
     println!("volumes, {case}: peak RSS of the two agents {after:.0?} MB, before the moves {before:.0?} MB");
     shell(cluster, place(cluster)?.0, &format!("cd {}; rm -rf ./*", place(cluster)?.1)).map(drop)
@@ -114,11 +122,14 @@ fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchErr
     let path = warm(cluster, from)?;
     let settings = format!("uid = 0\ngid = 0\nlog file = /dev/null\n[data]\npath = {path}\n");
     std::fs::write(host.srv_path().join("rsyncd.conf"), settings)?;
+
     let _daemon = host.spawn(["rsync", "--daemon", "--no-detach", "--config=/srv/rsyncd.conf"])?;
     let url = format!("rsync://{}/", host.address());
     cluster.wait("the rsync daemon", || Ok(cluster.host(to).run(["rsync", &url])?.success()))?;
+
     let began = clock::now();
     shell(cluster, to, &format!("rsync -aHAX --numeric-ids {url}data/ {COPY}; sync -f {COPY}"))?;
+
     let seconds = began.elapsed().as_secs_f64();
     shell(cluster, to, &format!("rm -r {COPY}; sync -f /var/lib/skein"))?;
     Ok(seconds)
@@ -128,15 +139,19 @@ fn with_rsync(cluster: &Cluster, from: usize, to: usize) -> Result<f64, BenchErr
 fn with_skein(cluster: &Cluster, from: usize, to: usize) -> Result<(f64, f64), BenchError> {
     let old = warm(cluster, from)?;
     shell(cluster, from, &format!(": > {old}/beats"))?;
+
     let began = clock::now();
     shell(cluster, to, &format!("skein volume move data {}", cluster.host(to).name()))?;
+
     let seconds = began.elapsed().as_secs_f64();
     let path = place(cluster)?.1;
     let beats = || shell(cluster, to, &format!("cat {path}/beats"));
     let copied = beats()?.len();
     cluster.wait("the pod's next heartbeat", || Ok(beats()?.len() > copied))?;
+
     let times: Vec<f64> = beats()?.lines().filter_map(|line| line.parse().ok()).collect();
     cluster
         .wait("the old copy's removal", || Ok(!cluster.host(from).run(["test", "-e", &old])?.success()))?;
+
     Ok((seconds, times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max)))
 }

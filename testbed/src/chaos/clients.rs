@@ -109,6 +109,7 @@ impl<'a> Clients<'a> {
                 85..92 => seen = seen.max(self.list(host, Wanted::Any)),
                 _ => seen = seen.max(self.list(host, Wanted::AtLeast(seen))),
             }
+
             std::thread::sleep(PAUSE);
         }
     }
@@ -139,6 +140,7 @@ impl<'a> Clients<'a> {
         let seen = if let Told::Done { revision, .. } = told { revision } else { 0 };
         self.saw(seen);
         self.note(|history| history.calls.push(Call { host, key, ask, told, called, returned }));
+
         seen
     }
 
@@ -151,13 +153,16 @@ impl<'a> Clients<'a> {
             Wanted::Any => ("?resourceVersion=0".to_owned(), true, 0),
             Wanted::AtLeast(seen) => (format!("?resourceVersion={seen}"), true, seen),
         };
+
         let Ok((list, unsure)) = api.get_warned(&format!("{MAPS}{query}")) else { return 0 };
         let (Some(at), Some(items)) = (revision_of(&list), list["items"].as_array()) else { return 0 };
+
         let items = items.iter().filter_map(|map| Some((key_of(map)?, value_of(map)?, revision_of(map)?)));
         let list =
             List { host, stale, at_least, unsure, at, items: items.collect(), called, returned: self.time() };
         self.saw(at);
         self.note(|history| history.lists.push(list));
+
         at
     }
 
@@ -168,6 +173,7 @@ impl<'a> Clients<'a> {
         while !self.stopped() {
             at = self.watch(rng.random_range(0..self.cluster.len()), at, rng.random_range(1..=3));
         }
+
         // Finally, with all faults healed, catch up with every write.
         for host in 0..self.cluster.len() {
             at = self.watch(host, at, 1);
@@ -198,6 +204,7 @@ impl<'a> Clients<'a> {
             std::thread::sleep(Duration::from_millis(20));
             return from;
         };
+
         let mut watch = Watch { host, from, ..Watch::default() };
         for event in events {
             let object = &event["object"];
@@ -205,6 +212,7 @@ impl<'a> Clients<'a> {
                 watch.error = object["code"].as_u64().map(|code| (code, self.time()));
                 break;
             };
+
             if event["type"] == "BOOKMARK" {
                 watch.bookmark = Some(revision);
             } else if let Some(key) = key_of(object) {
@@ -214,6 +222,7 @@ impl<'a> Clients<'a> {
                 watch.told.push(Event { revision, key, value, time: self.time() });
             }
         }
+
         let heard = watch.told.last().map(|event| event.revision).max(watch.bookmark).unwrap_or(from);
         self.note(|history| history.watches.push(watch));
         heard
@@ -226,12 +235,14 @@ impl<'a> Clients<'a> {
             let before = self.answered();
             self.call(host, 0, Ask::Write(self.fresh()), None);
             self.call(host, 0, Ask::Create(self.fresh()), None);
+
             let history = self.history.lock();
             let written = history.calls[before.min(history.calls.len())..].iter();
             if !written.into_iter().any(|call| matches!(call.told, Told::Done { .. })) {
                 return false;
             }
         }
+
         for host in 0..self.cluster.len() {
             let before = self.lists();
             self.list(host, Wanted::Newest);
@@ -239,6 +250,7 @@ impl<'a> Clients<'a> {
             let Some(list) = history.lists.get(before) else { return false };
             shown.push(list.items.iter().map(|(key, value, _)| (*key, *value)).collect());
         }
+
         shown.windows(2).all(|pair| pair[0] == pair[1])
     }
 

@@ -26,18 +26,22 @@ impl Cluster {
         for host in cluster.bed.hosts() {
             host.start_agent()?;
         }
+
         let first = cluster.host(0);
         cluster
             .wait("skein init works", || first.run(["skein", "init"]).is_ok_and(|output| output.success()))?;
+
         for host in cluster.bed.hosts().iter().skip(1) {
             let text = first.ok(["skein", "token", "create"])?;
             let line = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap_or_default();
             let words: Vec<&str> = line.split_whitespace().collect();
             host.ok(words)?;
         }
+
         if let Some(count) = pinned {
             first.ok(["skein", "cluster", "voters", &count.to_string()])?;
         }
+
         cluster.wait("all voters are promoted", || cluster.all_vote())?;
         Ok(cluster)
     }

@@ -62,6 +62,7 @@ impl<'a> Harm<'a> {
             self.obeyed.drained |= self.drained.is_some_and(|host| !voting.contains(&host));
             self.obeyed.pinned |= self.pinned && voting.len() != self.cluster.voters;
         }
+
         let victim = self.victim();
         let name = self.cluster.host(victim).name().to_owned();
         let kinds = if self.cluster.len() > self.cluster.voters { 13 } else { 10 };
@@ -82,6 +83,7 @@ impl<'a> Harm<'a> {
             5 => {
                 let down = self.between(200, 4_000);
                 self.told(format!("{name} down for {down:?}"));
+
                 let host = self.cluster.host(victim);
                 host.kill(Kind::Silent)?;
                 std::thread::sleep(down);
@@ -107,6 +109,7 @@ impl<'a> Harm<'a> {
                 self.then_heal()?;
             }
         }
+
         let rest = self.between(50, 800);
         std::thread::sleep(rest);
         Ok(())
@@ -127,6 +130,7 @@ impl<'a> Harm<'a> {
         self.told(format!("{name} drained"));
         self.cluster.type_somewhere(&["skein", "node", "drain", name])?;
         self.drained = Some(voter);
+
         Ok(())
     }
 
@@ -145,6 +149,7 @@ impl<'a> Harm<'a> {
             (false, 1) => 3.min(self.cluster.len()),
             (false, _) => 1,
         };
+
         self.told(format!("voter count set to {count}"));
         self.pinned = !self.pinned;
         self.cluster.type_somewhere(&["skein", "cluster", "voters", &count.to_string()])
@@ -175,6 +180,7 @@ impl<'a> Harm<'a> {
         let Some(pid) = host.machine_pid(inside)? else { return Ok(()) };
         let _ = kill(Pid::from_raw(pid), Signal::SIGSTOP);
         std::thread::sleep(length);
+
         let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
         Ok(())
     }
@@ -199,6 +205,7 @@ impl<'a> Harm<'a> {
             self.told(format!("{} partitioned from {}", left.join(" "), right.join(" ")));
             self.cluster.bed.partition(&[left, right])?;
         }
+
         self.then_heal()
     }
 

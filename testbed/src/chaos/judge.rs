@@ -46,15 +46,18 @@ pub fn judge(history: &History) -> (Counts, Vec<String>) {
     let mut wrong = Vec::new();
     let canon = canon(history, &mut wrong);
     let heard = heard_without_gap(history);
+
     for watch in &history.watches {
         let told: Vec<_> = watch.told.iter().map(|event| (event.revision, event.key, event.value)).collect();
         let judged = canon.session(watch.from, &told, watch.bookmark);
         wrong.extend(judged.err().map(|error| format!("host{}: {error}", watch.host + 1)));
     }
+
     acknowledged(history, &canon, heard, &mut wrong);
     lists(history, &canon, heard, &mut wrong);
     revisions(history, &mut wrong);
     errors(history, &mut wrong);
+
     let mut counts = Counts {
         operations: history.calls.iter().filter(|call| call.told != Told::Nothing).count(),
         unknown: history.calls.iter().filter(|call| call.told == Told::Unknown).count(),
@@ -67,6 +70,7 @@ pub fn judge(history: &History) -> (Counts, Vec<String>) {
         expired: history.watches.iter().filter(|watch| watch.error.is_some()).count(),
         ..Counts::default()
     };
+
     registers(history, heard, &mut counts, &mut wrong);
     vacuous(history, heard, &counts, &mut wrong);
     (counts, wrong)
@@ -80,6 +84,7 @@ fn vacuous(history: &History, heard: u64, counts: &Counts, wrong: &mut Vec<Strin
     if counts.undecided > 0 {
         wrong.push(format!("{} keys could not be checked within {STEPS} steps each", counts.undecided));
     }
+
     // The run may end before the watches deliver the last writes.
     let ended = history.calls.iter().map(|call| call.returned).max().unwrap_or(0);
     let heard_of = |call: &&Call| match call.told {
@@ -87,6 +92,7 @@ fn vacuous(history: &History, heard: u64, counts: &Counts, wrong: &mut Vec<Strin
         _ => true,
     };
     let unheard = history.calls.iter().filter(|call| call.ask.value().is_some() && !heard_of(call)).count();
+
     if unheard > 0 {
         wrong.push(format!(
             "the watches have a gap after revision {heard}: {unheard} later acknowledged writes were not checked"
@@ -112,6 +118,7 @@ fn heard_without_gap(history: &History) -> u64 {
         .iter()
         .map(|watch| (watch.from, ends(watch.from, watch.told.last().map(|e| e.revision), watch.bookmark)))
         .collect();
+
     spans.sort_unstable();
     let mut heard = history.began;
     for (from, to) in spans {
@@ -119,6 +126,7 @@ fn heard_without_gap(history: &History) -> u64 {
             heard = heard.max(to);
         }
     }
+
     heard
 }
 
@@ -156,6 +164,7 @@ fn lists(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<String>
             ));
         }
     }
+
     for list in history.lists.iter().filter(|list| list.at < list.at_least) {
         wrong.push(format!(
             "A6: host{} listed {} to a client that had seen and requested {}",
@@ -164,10 +173,12 @@ fn lists(history: &History, canon: &Changes, heard: u64, wrong: &mut Vec<String>
             list.at_least
         ));
     }
+
     for host in 0..history.hosts {
         let own = history.lists.iter().filter(|list| list.host == host);
         backwards("A6", own.collect(), wrong);
     }
+
     let fresh = history.lists.iter().filter(|list| !list.stale);
     backwards("A1", fresh.collect(), wrong);
 }
@@ -188,6 +199,7 @@ fn backwards(name: &str, mut lists: Vec<&List>, wrong: &mut Vec<String>) {
     lists.sort_by_key(|list| list.called);
     let mut ended: Vec<&List> = lists.clone();
     ended.sort_by_key(|list| list.returned);
+
     let mut newest = 0;
     let mut next = 0;
     for list in lists {
@@ -195,6 +207,7 @@ fn backwards(name: &str, mut lists: Vec<&List>, wrong: &mut Vec<String>) {
             newest = newest.max(ended[next].at);
             next += 1;
         }
+
         let was_told = list.unsure && list.stale && is_of_the_last_moment(&ended[..next], list.at);
         if list.at < newest && !was_told {
             wrong.push(format!("{name}: host{} listed {} after {newest} was shown", list.host + 1, list.at));
@@ -219,6 +232,7 @@ fn errors(history: &History, wrong: &mut Vec<String>) {
                 Told::Done { revision, .. } => Some(revision),
                 _ => None,
             });
+
         let behind = newest.max().unwrap_or(0).saturating_sub(heard);
         let is_inside = told < made + HISTORY_MS * 1_000 && behind < HISTORY_REVISIONS;
         if code != 410 || is_inside {
@@ -242,11 +256,14 @@ fn revisions(history: &History, wrong: &mut Vec<String>) {
             asked.push((call.called, revision.saturating_sub(1), format!("{call:?}")));
         }
     }
+
     for list in history.lists.iter().filter(|list| !list.stale) {
         asked.push((list.called, list.at, format!("a list at {} of host{}", list.at, list.host + 1)));
     }
+
     acked.sort_unstable();
     asked.sort_unstable();
+
     let mut newest = 0;
     let mut next = 0;
     for (called, at_most, what) in asked {
@@ -254,6 +271,7 @@ fn revisions(history: &History, wrong: &mut Vec<String>) {
             newest = newest.max(acked[next].1);
             next += 1;
         }
+
         if at_most < newest {
             wrong.push(format!("A1: {what} began after {newest} was acknowledged"));
         }
@@ -268,6 +286,7 @@ fn registers(history: &History, heard: u64, counts: &mut Counts, wrong: &mut Vec
         _ => true,
     });
     let mut keys: BTreeMap<u64, Vec<Operation>> = BTreeMap::new();
+
     for call in &history.calls {
         let first = call.ask.value().and_then(|value| seen.get(&(call.key, value)).copied());
         if call.told == Told::Unknown {
@@ -277,6 +296,7 @@ fn registers(history: &History, heard: u64, counts: &mut Counts, wrong: &mut Vec
             keys.entry(call.key).or_default().push(operation);
         }
     }
+
     for (key, operations) in keys {
         match linear::within(&operations, STEPS) {
             Ok(true) => {}
@@ -303,16 +323,19 @@ fn first_seen(history: &History) -> BTreeMap<(u64, u64), u64> {
             see(event.key, value, event.time);
         }
     }
+
     for list in &history.lists {
         for (key, value, _) in list.items.iter() {
             see(*key, *value, list.returned);
         }
     }
+
     for call in &history.calls {
         if let (Ask::Read, Told::Done { value, .. }) = (call.ask, call.told) {
             see(call.key, value, call.returned);
         }
     }
+
     seen
 }
 
@@ -329,12 +352,14 @@ fn operation(call: &Call, first: Option<u64>, complete: bool) -> Option<Operatio
         (Ask::Swap { expected, new }, told) => Act::Swap(expected, new, told != Told::Conflict),
         (Ask::Delete, _) => Act::Write(0),
     };
+
     let returned = match (call.told, first) {
         (Told::Unknown, Some(first)) => first.max(call.called),
         (Told::Unknown, None) if complete && call.ask != Ask::Delete => return None,
         (Told::Unknown, None) => u64::MAX,
         _ => call.returned,
     };
+
     Some(Operation { act, called: call.called, returned })
 }
 

@@ -40,6 +40,7 @@ impl DelayLine {
         let line = DelayLine { switch, port: port.to_owned(), tap, times: Arc::default() };
         namespace::ip(&line.switch, &format!("link set {} txqueuelen {QUEUE_FRAMES} up\n", line.tap))?;
         start(file, Arc::clone(&line.times)).map_err(failed)?;
+
         Ok(line)
     }
 
@@ -80,6 +81,7 @@ fn start(mut tap: File, times: Arc<Times>) -> io::Result<()> {
             let _ = back.write(&frame);
         }
     })?;
+
     clock::thread("testbed-hold", move || {
         let mut buffer = vec![0; 1 << 16];
         let mut rng = StdRng::seed_from_u64(0);
@@ -89,6 +91,7 @@ fn start(mut tap: File, times: Arc<Times>) -> io::Result<()> {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(_) => return,
             };
+
             let jitter = rng.random_range(0..=times.jitter_ms.load(Ordering::Relaxed));
             let due = clock::now() + Duration::from_millis(times.delay_ms.load(Ordering::Relaxed) + jitter);
             let _ = queue.try_send((due, buffer[..length].to_vec()));

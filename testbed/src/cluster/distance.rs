@@ -25,6 +25,7 @@ impl Distance {
             line.set_jitter(JITTER);
             Ok(line)
         });
+
         let distance = Distance(lines.collect::<Result<_, ClusterError>>()?);
         distance.reapply(bed)?;
         Ok(distance)

@@ -36,6 +36,7 @@ impl Forward {
                 serve(stream);
             },
         )?;
+
         Ok(forward)
     }
 
@@ -44,6 +45,7 @@ impl Forward {
         let listener = with_short_path(path, UnixListener::bind)?;
         let forward = Forward { listener: listener.try_clone()?.into(), path: Some(path.to_owned()) };
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+
         accept_all(
             move || listener.accept(),
             move |(stream, _)| {
@@ -52,6 +54,7 @@ impl Forward {
                 }
             },
         )?;
+
         Ok(forward)
     }
 }
@@ -83,6 +86,7 @@ fn accept_all<S: Send + 'static>(
             }
         }
     };
+
     clock::thread("testbed-listener", accept_loop).map(drop)
 }
 
@@ -94,6 +98,7 @@ pub fn connect(outside: &Outside, to: SocketAddr) -> io::Result<TcpStream> {
     setsockopt(&stream, sockopt::TcpKeepIdle, &2)?;
     setsockopt(&stream, sockopt::TcpKeepInterval, &1)?;
     setsockopt(&stream, sockopt::TcpUserTimeout, &10_000)?;
+
     Ok(stream)
 }
 
@@ -131,6 +136,7 @@ fn copy(mut from: &File, mut to: &File) {
             _ => break,
         }
     }
+
     for socket in [from, to] {
         let _ = shutdown(socket.as_raw_fd(), Shutdown::Both);
     }

@@ -93,6 +93,7 @@ impl Nodes {
                 Err(_) => break,
             }
         }
+
         Filled::OnlyDisk
     }
 

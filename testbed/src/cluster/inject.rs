@@ -25,6 +25,7 @@ impl Nodes {
     pub fn inject(&self, fault: &Fault, rng: &mut impl Rng) -> Result<Applied, ClusterError> {
         fault.validate().map_err(ClusterError::InvalidFault)?;
         let injecting = lock(&self.injecting);
+
         let mut fault = fault.clone();
         let mut hosts = self.resolve(&mut fault, rng)?;
         let mut description = fault.to_string();
@@ -35,6 +36,7 @@ impl Nodes {
                     let why = "a group of all nodes is cut off from none: separate groups with spaces";
                     return Err(ClusterError::InvalidFault(why.into()));
                 }
+
                 let groups = groups.iter().map(|Group(all)| all.iter().map(Target::to_string).collect());
                 let groups = groups.collect();
                 let description = description.clone();
@@ -66,6 +68,7 @@ impl Nodes {
             }
             _ => hosts.iter().try_for_each(|host| self.apply(&fault, host))?,
         }
+
         Ok(Applied { description, nodes: hosts.iter().map(|host| host.name().to_owned()).collect() })
     }
 
@@ -88,8 +91,10 @@ impl Nodes {
             }
             Fault::Partition { groups, .. } => (groups.iter_mut().flat_map(|g| &mut g.0).collect(), PRESENT),
         };
+
         // The most specific targets choose first.
         targets.sort_by_key(|target| (**target == Target::Random, **target == Target::Follower));
+
         let mut hosts: Vec<&Host> = Vec::new();
         for target in targets {
             let name = self.choose(target, states, &hosts, rng)?;
@@ -97,14 +102,17 @@ impl Nodes {
             if !states.contains(&state) {
                 return Err(ClusterError::State { node: name, state });
             }
+
             if hosts.iter().any(|taken| taken.name() == name) {
                 return Err(ClusterError::InvalidFault(format!(
                     "{name} is the leader and also listed by name"
                 )));
             }
+
             *target = Target::Name(name);
             hosts.push(host);
         }
+
         Ok(hosts)
     }
 
@@ -119,13 +127,16 @@ impl Nodes {
             let names = self.hosts_in(states).into_iter().map(|host| host.name().to_owned());
             names.filter(|name| taken.iter().all(|host| host.name() != name)).collect()
         };
+
         let roles = || {
             if self.serving().is_empty() {
                 return Err(ClusterError::NoAgent);
             }
+
             let none = || ClusterError::Seen("name a node instead, or run 'heal --all'".to_owned());
             self.wait("a leader", || self.roles().ok_or_else(none))
         };
+
         let candidates = match target {
             Target::Name(name) => return Ok(name.clone()),
             Target::Leader => return Ok(roles()?.0),
@@ -138,6 +149,7 @@ impl Nodes {
             // A network fault on a powered-off node would have no effect.
             Target::Random => free(if states == PRESENT { AWAKE } else { states }),
         };
+
         candidates.choose(rng).cloned().ok_or_else(|| ClusterError::NoTarget(target.to_string()))
     }
 
@@ -219,9 +231,11 @@ impl Nodes {
         let full =
             || ClusterError::InvalidFault(format!("all {count} node names are used: start a new cluster"));
         let host = hosts.get(count).ok_or_else(full)?;
+
         // It counts as removed until it has joined, so it is neither queried nor chosen as a target.
         lock(&self.records).push(Node { removed: true, ..Node::default() });
         self.power_on(host).inspect_err(|_| drop(self.discard(host)))?;
+
         Ok(host)
     }
 
@@ -229,6 +243,7 @@ impl Nodes {
         if !self.is_bare {
             self.join(host).inspect_err(|_| drop(self.discard(host)))?;
         }
+
         self.change(host, |node| node.removed = false);
         if self.is_bare { Ok(()) } else { self.wait_ready(host) }
     }
@@ -245,6 +260,7 @@ impl Nodes {
             let members = status["members"].as_array();
             Ok::<_, ClusterError>(members.is_none_or(|all| all.iter().any(|member| member["name"] == name)))
         };
+
         if self.find(name)?.1 == Running && is_member()? {
             let timeout = self.scaled(DRAIN_TIMEOUT);
             let seconds = format!("{}s", timeout.as_secs());
@@ -253,6 +269,7 @@ impl Nodes {
                 let _ = self.driver.run(member, &["skein", "uncordon", name], &[], self.scaled(TIMEOUT));
             })?;
         }
+
         self.wait(&format!("the removal of {name}"), || {
             let removed = self.driver.ok(
                 other()?,
@@ -260,9 +277,11 @@ impl Nodes {
                 &[],
                 self.scaled(TIMEOUT),
             );
+
             // An earlier attempt may have succeeded although its response was lost.
             removed.map(drop).or_else(|error| if is_member()? { Err(error) } else { Ok(()) })
         })?;
+
         let _injecting = lock(&self.injecting);
         self.discard(host)
     }

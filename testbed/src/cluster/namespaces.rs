@@ -39,6 +39,7 @@ pub fn shell_in(init: i32, name: &str, command: &[String]) -> Vec<String> {
     let enter = ["nsenter", "--target", &init, "--all", "--"];
     let limits = ["setpriv", "--bounding-set=-sys_time,-sys_boot,-sys_module"];
     let inside = if command.is_empty() { vec!["bash".to_owned()] } else { command.to_vec() };
+
     [&env[..], &enter, &limits].concat().into_iter().map(str::to_owned).chain(inside).collect()
 }
 
@@ -59,12 +60,15 @@ impl Driver for Namespaces {
             let options = ["-q", "-m", "0", "-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard"];
             driver::tool(host, "mkfs.ext4", "e2fsprogs", |mkfs| mkfs.args(options).arg(&disk))?;
         }
+
         host.wait_for_disk_release()?;
         host.boot()?;
         host.ok(["ip", "link", "set", "eth0", "address", &driver::hardware_address(host)])?;
+
         if !self.proxy.is_empty() {
             host.ok(["rm", "/etc/skein/certs.d/_default/hosts.toml"])?;
         }
+
         Ok(())
     }
 
@@ -92,6 +96,7 @@ impl Driver for Namespaces {
         argv.extend(["/usr/local/bin/skein", "agent", "--cgroup-parent", &parent]);
         host.ok(["rm", "-f", AGENT_SOCKET])?;
         host.start_program_as_agent(argv.into_iter().map(str::to_owned).collect(), true)?;
+
         Ok(())
     }
 

@@ -122,26 +122,32 @@ impl Network {
         let mut lines = lock(&self.lines);
         let mut faults = lock(&self.faults).clone();
         act(&mut faults);
+
         let switch = self.bed.switch().namespace();
         let mut script = String::new();
         for family in ["bridge", "netdev"] {
             script += &format!("add table {family} faults\ndelete table {family} faults\n");
         }
+
         script += &self.drop_rules(&faults);
+
         for (node, time) in &faults.delays {
             let port = self.port(node);
             if !lines.contains_key(node) {
                 lines.insert(node.clone(), DelayLine::create(switch, &port)?);
             }
+
             let has_port = namespace::ip(switch, &format!("link show {port}\n")).is_ok();
             if let Some(line) = lines.get(node).filter(|_| has_port) {
                 line.set(time.0);
                 script += &line.rules();
             }
         }
+
         namespace::tool(switch.as_fd(), "nft", &["-f", "-"], &script)?;
         lines.retain(|node, _| faults.delays.contains_key(node));
         *lock(&self.faults) = faults;
+
         Ok(())
     }
 
@@ -150,6 +156,7 @@ impl Network {
         for port in faults.silent.iter().map(|node| self.port(node)) {
             rules.extend(["iifname", "oifname"].map(|side| format!("{side} {port} drop")));
         }
+
         for cut in &faults.cuts {
             let hosts = self.bed.hosts();
             let pairs = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (from, to)));
@@ -157,6 +164,7 @@ impl Network {
             let pairs: Vec<String> =
                 pairs.map(|(from, to)| format!("{} . {}", from.port(), to.port())).collect();
             let links = format!("iifname . oifname {{ {} }}", pairs.join(", "));
+
             match cut.port {
                 None => rules.push(format!("{links} drop")),
                 Some(Port { number, protocol }) => rules.extend(["sport", "dport"].map(|end| {
@@ -167,17 +175,20 @@ impl Network {
                 })),
             }
         }
+
         // The qemu driver controls its nodes over ssh, which must survive any loss.
         for (side, end) in [("iifname", "dport"), ("oifname", "sport")] {
             rules.push(format!("{side} {OUTSIDE_PORT} tcp {end} 22 accept"));
             rules.push(format!("{side} {OUTSIDE_PORT} ether type arp accept"));
         }
+
         for (node, share) in &faults.loss {
             let port = self.port(node);
             let last = ((share.0 * 10_000.0) as u32).max(1) - 1;
             let drop = |side| format!("{side} {port} numgen random mod 1000000 <= {last} drop");
             rules.extend(["iifname", "oifname"].map(drop));
         }
+
         let hook = "type filter hook forward priority 0;";
         format!("table bridge faults {{\nchain forward {{\n{hook}\n{}\n}}\n}}\n", rules.join("\n"))
     }

@@ -75,6 +75,7 @@ impl Nodes {
         self.driver.ok(&hosts[0], &init_command(), &[], self.scaled(TIMEOUT))?;
         hosts[1..].iter().try_for_each(|host| self.join(host))?;
         hosts.iter().try_for_each(|host| self.wait_ready(host))?;
+
         let wanted = (count.min(5) - 1) / 2 * 2 + 1;
         self.wait(&format!("{wanted} voters"), || {
             let voters = self.roles().map_or(0, |(_, voters)| voters.len());
@@ -89,10 +90,12 @@ impl Nodes {
         self.network.reapply()?;
         self.apply_clock_fault(host)?;
         self.apply_disk_faults(host)?;
+
         if self.change(host, |node| node.full_disk) {
             // The power cut freed the space of everything that it lost.
             self.take_free_space(host)?;
         }
+
         if self.is_bare { Ok(()) } else { self.start_agent(host) }
     }
 
@@ -193,6 +196,7 @@ impl Nodes {
                 self.change(host, |node| node.full_disk || node.slow_disk.is_some() || node.clock.is_some());
             (self.network.impairment(host.name(), &names), has_local_fault)
         });
+
         hosts
     }
 
@@ -216,8 +220,10 @@ impl Nodes {
                 Node { agent_stopped: true, .. } => NodeState::AgentStopped,
                 _ => NodeState::Running,
             };
+
             NodeStatus { name: host.name().to_owned(), address: host.address(), state }
         };
+
         nodes.iter().zip(self.bed.hosts()).map(status).collect()
     }
 
@@ -252,6 +258,7 @@ impl Nodes {
     pub fn apply_disk_faults(&self, host: &Host) -> Result<(), ClusterError> {
         let node = self.change(host, |node| node.clone());
         self.driver.slow_disk(host, node.slow_disk.map_or(Duration::ZERO, |delay| delay.0))?;
+
         if node.has_filler && !node.full_disk {
             self.return_free_space(host)?;
         }

@@ -49,6 +49,7 @@ pub fn serve(listener: TcpListener) -> Result<Forward, ClusterError> {
             let _ = write!(client, "HTTP/1.1 502 Bad Gateway\r\nConnection: close\r\n\r\n{error}\n");
         }
     };
+
     Forward::tcp(listener, serve).map_err(failed)
 }
 
@@ -61,6 +62,7 @@ fn upstream(name: &str) -> io::Result<Option<Upstream>> {
     if value.is_empty() {
         return Ok(None);
     }
+
     let invalid = || io::Error::other(format!("{name} must look like http://[USER:PASSWORD@]HOST:PORT"));
     let uri = value.parse::<Uri>().ok().filter(|uri| uri.scheme_str().is_none_or(|scheme| scheme == "http"));
     let authority = uri.as_ref().and_then(Uri::authority).ok_or_else(invalid)?;
@@ -68,8 +70,10 @@ fn upstream(name: &str) -> io::Result<Option<Upstream>> {
         let encoded = base64::engine::general_purpose::STANDARD.encode(percent_decode(user));
         format!("Proxy-Authorization: Basic {encoded}\r\n")
     });
+
     let host = authority.host().to_owned();
     let port = authority.port_u16().unwrap_or(80);
+
     Ok(Some(Upstream { host, port, authorization: authorization.unwrap_or_default() }))
 }
 
@@ -83,6 +87,7 @@ fn percent_decode(text: &str) -> Vec<u8> {
             None => bytes.extend("%".bytes().chain(part.bytes())),
         }
     }
+
     bytes
 }
 
@@ -95,12 +100,14 @@ impl Proxy {
         let [method, target, version] = first.split(' ').collect::<Vec<_>>()[..] else {
             return Err(invalid());
         };
+
         let uri: Uri = target.parse().map_err(|_| invalid())?;
         let host = uri.host().ok_or_else(invalid)?;
         let port = uri.port_u16().unwrap_or(80);
         let is_tunnel = method == "CONNECT";
         let upstream = if is_tunnel { &self.https } else { &self.http };
         let upstream = upstream.as_ref().filter(|_| host != MACHINE && !is_excepted(&self.exceptions, host));
+
         let mut server = match upstream {
             Some(upstream) => connect(&upstream.host, upstream.port)?,
             None => connect(if host == MACHINE { "127.0.0.1" } else { host }, port)?,
@@ -109,17 +116,21 @@ impl Proxy {
             client.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
             return Ok(server);
         }
+
         let path = if upstream.is_some() { target } else { uri.path_and_query().map_or("/", |p| p.as_str()) };
         let mut request = format!("{method} {path} {version}\r\n");
         request += upstream.map_or("", |upstream| &upstream.authorization);
+
         let is_hop =
             |line: &str| ["connection:", "proxy-"].iter().any(|h| line.to_lowercase().starts_with(h));
         for line in headers.lines().filter(|line| !line.is_empty() && !is_hop(line)) {
             request.extend([line, "\r\n"]);
         }
+
         // The client's next request may be for another server.
         request += if is_tunnel { "\r\n" } else { "Connection: close\r\n\r\n" };
         server.write_all(request.as_bytes())?;
+
         Ok(server)
     }
 }
@@ -133,9 +144,11 @@ fn read_head(client: &mut TcpStream) -> io::Result<String> {
         if head.len() == HEAD_BYTES {
             return Err(io::Error::other("the request's head is too long"));
         }
+
         client.read_exact(&mut byte)?;
         head.extend(byte);
     }
+
     client.set_read_timeout(None)?;
     String::from_utf8(head).map_err(io::Error::other)
 }
@@ -162,6 +175,7 @@ fn is_excepted(list: &str, host: &str) -> bool {
         let (network, length) = entry.split_once('/')?;
         Some((bits(network)? ^ bits(host)?).leading_zeros() >= length.parse().ok()?)
     };
+
     list.split(',').map(|entry| entry.trim().trim_start_matches('.')).any(|entry| {
         entry == "*" || entry == host || host.ends_with(&format!(".{entry}")) || in_range(entry) == Some(true)
     })
@@ -177,6 +191,7 @@ mod tests {
         for host in ["example.com", "a.example.com", "a.test", "192.0.2.7"] {
             assert!(is_excepted(list, host), "{host}");
         }
+
         for host in ["badexample.com", "192.0.3.7"] {
             assert!(!is_excepted(list, host) && !is_excepted("", host), "{host}");
         }

@@ -153,10 +153,12 @@ impl Qemu {
             if ssh.is_running() {
                 return forwarded.exists().then_some(Ok(()));
             }
+
             match self.start_ssh(host) {
                 Ok(next) => ssh = next,
                 Err(error) => return Some(Err(error)),
             }
+
             None
         });
         outcome.unwrap_or_else(|| Err(self.boot_failure(host)))?;
@@ -217,6 +219,7 @@ impl Qemu {
             self.system(host).directory(&self.cache).join("key").display().to_string(),
             format!("root@{}", host.address()),
         ];
+
         options.split_whitespace().map(str::to_owned).chain(last).collect()
     }
 }
@@ -265,6 +268,7 @@ impl Driver for Qemu {
             // The guest may have powered itself off.
             machines.remove(host.name());
         }
+
         is_on
     }
 
@@ -294,6 +298,7 @@ impl Driver for Qemu {
             let mut monitor = forward::connect_unix(&host.directory().join("qmp.sock"))?;
             monitor.set_read_timeout(Some(TIMEOUT))?;
             writeln!(monitor, "{}\n{throttle}", json!({"execute": "qmp_capabilities"}))?;
+
             let lines = BufReader::new(monitor).lines().map_while(Result::ok);
             let mut answers =
                 lines.filter(|line| line.starts_with("{\"return") || line.starts_with("{\"error"));
@@ -302,6 +307,7 @@ impl Driver for Qemu {
                 answer => Err(io::Error::other(answer)),
             }
         };
+
         exchange().map_err(doing("throttle a disk"))
     }
 

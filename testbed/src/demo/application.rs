@@ -33,6 +33,7 @@ pub fn start(cluster: &Cluster<'_>) -> Result<Applications, DemoError> {
         cluster.apply("host3", manifests::store(cluster.flavor))?;
         Ok(("through host2 and host3".to_owned(), ()))
     })?;
+
     for name in ["web", store_name] {
         transcript.step(&format!("skein rollout status deployment/{name}"), || {
             let seconds = cluster.cluster.scaled(ROLLOUT).as_secs().to_string();
@@ -41,16 +42,19 @@ pub fn start(cluster: &Cluster<'_>) -> Result<Applications, DemoError> {
             Ok((said.trim().lines().last().unwrap_or("").to_owned(), ()))
         })?;
     }
+
     let (web, store) = transcript.step("pods spread over the hosts", || spread(cluster))?;
     show(cluster, web.iter().chain([&store]));
     node_ports(cluster, &web)?;
     fill(cluster)?;
+
     let service = cluster.json("host1", &["get", "service", store_name])?;
     let address = service["spec"]["clusterIP"].as_str().and_then(|ip| ip.parse().ok());
     let store_service = address.ok_or_else(|| DemoError::Expected {
         expected: format!("a ClusterIP of the service {store_name}"),
         found: service["spec"].to_string(),
     })?;
+
     Ok(Applications { web, store, store_service })
 }
 
@@ -68,6 +72,7 @@ fn spread(cluster: &Cluster<'_>) -> Result<(String, (Vec<Pod>, Pod)), DemoError>
         let expected = format!("{WEB_REPLICAS} ready web pods on different hosts");
         return Err(DemoError::Expected { expected, found: format!("{web:?}") });
     }
+
     let store = cluster.pods("host1", cluster.flavor.store_name())?;
     match store.as_slice() {
         [pod] if pod.node == STORE_HOST && pod.ready => Ok((String::new(), (web, pod.clone()))),
@@ -89,6 +94,7 @@ fn node_ports(cluster: &Cluster<'_>, web: &[Pod]) -> Result<(), DemoError> {
             }
             Ok(if all.len() == web.len() { Ok(all.len()) } else { Err(format!("only {all:?} responded")) })
         })?;
+
         Ok((format!("{} requests, {answered} pods responded", REQUESTS_PER_HOST * cluster.names().len()), ()))
     })
 }
@@ -111,6 +117,7 @@ pub fn answers_of(cluster: &Cluster<'_>, host: &str, web: &[Pod]) -> Result<BTre
             }
         };
     }
+
     Ok(names)
 }
 
@@ -122,11 +129,13 @@ fn fill(cluster: &Cluster<'_>) -> Result<(), DemoError> {
             let job = cluster.json("host1", &["get", "job", "fill"])?;
             Ok(if job["status"]["succeeded"] == 1 { Ok(()) } else { Err(job["status"].to_string()) })
         })?;
+
         let log = cluster.ok("host3", &["skein", "logs", "job/fill"])?;
         let expected = format!("{store_name} holds {KEYS} keys");
         if log.lines().any(|line| line == expected) {
             return Ok((format!("its log: {}", log.trim()), ()));
         }
+
         Err(DemoError::Expected { expected: format!("the job's log to contain \"{expected}\""), found: log })
     })
 }

@@ -78,6 +78,7 @@ impl Cluster<'_> {
                 let alive = members.filter(|m| m["state"] == "alive").count();
                 let leader = status["leader"].as_str().unwrap_or("").to_owned();
                 let formed = voters == hosts.len() && alive == hosts.len() && !leader.is_empty();
+
                 Ok(if formed {
                     Ok(leader)
                 } else {
@@ -85,6 +86,7 @@ impl Cluster<'_> {
                 })
             })
         });
+
         let leaders: Vec<String> = leaders.collect::<Result<_, _>>()?;
         Ok(format!("{} is the leader", leaders.first().map_or("nobody", String::as_str)))
     }
@@ -96,6 +98,7 @@ impl Cluster<'_> {
             let said = self.cluster.run("host1", &["skein", "image", "load"], &bytes, COMMAND_LIMIT)?.ok()?;
             holders = said.trim().rsplit_once(" on ").map_or(said.clone(), |(_, on)| on.to_owned());
         }
+
         Ok(format!("synced on {holders}"))
     }
 }
@@ -104,6 +107,7 @@ impl Pod {
     fn of(pod: &Value) -> Pod {
         let text = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("").to_owned();
         let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+
         let mut ready = conditions.filter(|c| c["type"] == "Ready");
         let status = "/status/containerStatuses/0";
         let restarts = pod.pointer(&format!("{status}/restartCount")).and_then(Value::as_u64);

@@ -18,6 +18,7 @@ impl Console {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).arg(cluster.skein().ok_or(io::ErrorKind::NotFound)?);
         command.args(["console", "--no-open", "--socket"]).arg(cluster.socket());
+
         let process = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let mut console = Console { process, link: String::new() };
         let mut lines =
@@ -27,10 +28,13 @@ impl Console {
             console.process.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?.read_to_string(&mut error)?;
             return Err(io::Error::other(error.trim()));
         };
+
         console.link = first.rsplit(' ').next().unwrap_or_default().to_owned();
+
         // A link works once, and the console prints the next one.
         let links = lines.map_while(Result::ok).filter(|line| line.contains("http://"));
         clock::thread("demo-console", move || links.for_each(|line| println!("  {line}")))?;
+
         Ok(console)
     }
 }

@@ -37,6 +37,7 @@ const PROCESSES: &str = "for p in /proc/[0-9]*; do read -r c < $p/comm && [ \"$c
 pub fn agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), DemoError> {
     let store = cluster.flavor.store_name();
     let before = store_process(cluster)?;
+
     let old =
         cluster.transcript.step(&format!("kill -9 the agent of {STORE_HOST}, where {store} runs"), || {
             let old = kill_agent(cluster)?;
@@ -45,6 +46,7 @@ pub fn agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), D
             expect_keys(cluster, "host1", applications)?;
             Ok((format!("{store} still responds: {KEYS} keys"), old))
         })?;
+
     cluster.transcript.step("the agent restarts automatically", || {
         await_agent(cluster, &old)?;
         let pod = cluster.wait("the store to be ready, seen by its own agent", AGENT_BACK, || {
@@ -52,6 +54,7 @@ pub fn agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), D
             let pod = pods.iter().find(|pod| pod.ready && pod.name == applications.store.name).cloned();
             Ok(pod.ok_or_else(|| format!("{pods:?}")))
         })?;
+
         let after = store_process(cluster)?;
         if before != after || before.is_none() || pod.container != applications.store.container {
             let expected =
@@ -61,6 +64,7 @@ pub fn agent(cluster: &Cluster<'_>, applications: &Applications) -> Result<(), D
                 found: format!("process {after:?}, container {:?}", pod.container),
             });
         }
+
         let pid = before.as_ref().and_then(|line| line.split(' ').next()).unwrap_or("");
         Ok((format!("{store} is the same process, pid {pid}, 0 restarts"), ()))
     })
@@ -102,24 +106,30 @@ pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Kill
     let survivors: Vec<&str> = names.iter().map(String::as_str).filter(|host| *host != name).collect();
     let prober = Prober::new(web_probe(cluster), Some(name.clone()));
     let stop = AtomicBool::new(false);
+
     // The prober counts failures only of nodes that it has seen in service.
     prober
         .check(&cluster.session)
         .map_err(|error| DemoError::expected("responses from the survivors", error))?;
+
     let (mut line, killed) = clock::threads(|scope| {
         let _stop = StopOnDrop(&stop);
         scope.spawn(|| prober.run(&cluster.session, &stop));
         cluster.sleep(QUIET)?;
+
         let (line, killed) = kill(cluster, applications, &name, &survivors, &prober)?;
         let web = cluster.pods(survivors.first().copied().unwrap_or("host1"), "web")?;
+
         // Each request goes to a random pod, so no fixed number of them is sure to reach the replacement.
         clock::poll(REPLACED, QUIET / 10, || serving(&prober.samples(), &web, applications, killed));
         cluster.sleep(QUIET).map(|()| (line, killed))
     })?;
+
     let asked = prober.samples();
     let web = cluster.pods(survivors.first().copied().unwrap_or("host1"), "web")?;
     line.extend(serving(&asked, &web, applications, killed).map(|after| (Moment::Serving, after)));
     tell(cluster, &line)?;
+
     judge(cluster, &asked, killed)?;
     cluster.transcript.step("pods spread over the survivors", || new_spread(&name, &web))?;
     show(cluster, web.iter());
@@ -127,6 +137,7 @@ pub fn leader(cluster: &Cluster<'_>, applications: &Applications) -> Result<Kill
         survivors.iter().try_for_each(|host| expect_keys(cluster, host, applications))?;
         Ok((format!("{KEYS} keys"), ()))
     })?;
+
     Ok(Killed { name })
 }
 
@@ -141,6 +152,7 @@ pub fn comes_back(
         inject(cluster, &Fault::Start { target: Some(Target::Name(name.to_owned())) })?;
         Ok((String::new(), ()))
     })?;
+
     cluster.transcript.step("it rejoins the cluster", || {
         cluster.wait(&format!("{name} alive, a voter and Ready, as seen by all nodes"), RETURN, || {
             for from in cluster.names() {
@@ -150,8 +162,10 @@ pub fn comes_back(
             }
             Ok(Ok(()))
         })?;
+
         Ok(("alive, voter, node Ready".to_owned(), ()))
     })?;
+
     cluster.transcript.step("it runs none of the replaced pods", || {
         let wanted = cluster.pods(name, "web")?.iter().filter(|pod| pod.node == name).count();
         let server = cluster.flavor.web_process();
@@ -161,8 +175,10 @@ pub fn comes_back(
             let right = if wanted == 0 { running == 0 } else { running >= wanted };
             Ok(if right { Ok(()) } else { Err(format!("{running} processes of {server}")) })
         })?;
+
         Ok((String::new(), ()))
     })?;
+
     cluster.transcript.step("its NodePort responds", || {
         let web = cluster.pods(name, "web")?;
         let answered = cluster
@@ -183,11 +199,13 @@ fn took_part(cluster: &Cluster<'_>, from: &str, name: &str) -> Result<Result<(),
     let member =
         members.filter(|m| m["name"] == name).map(|m| (m["state"].as_str(), m["role"].as_str())).next();
     let (state, role) = member.unwrap_or_default();
+
     let node = cluster.json(from, &["get", "node", name])?;
     let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     let ready = conditions.filter(|c| c["type"] == "Ready").any(|c| c["status"] == "True");
     let voter = matches!(role, Some("voter" | "leader"));
     let holds = state == Some("alive") && voter && ready;
+
     Ok(if holds { Ok(()) } else { Err(format!("state {state:?}, role {role:?}, node ready {ready}")) })
 }
 
@@ -196,6 +214,7 @@ fn expect_keys(cluster: &Cluster<'_>, from: &str, applications: &Applications) -
     if found == KEYS {
         return Ok(());
     }
+
     Err(DemoError::Expected {
         expected: format!("{KEYS} keys in the store, queried from {from}"),
         found: found.to_string(),
@@ -243,6 +262,7 @@ fn kill(
     cluster.transcript.step(&format!("{name}: network cut, then SIGKILL of everything"), || {
         prober.wait_for_gap(&cluster.session);
         let killed_ms = cluster.now_ms();
+
         let victim = Victim { name, pods, killed: clock::now() };
         let line = clock::threads(|scope| {
             let watch = scope.spawn(|| timeline::watch(cluster, &victim, survivors, REPLACED));
@@ -250,9 +270,11 @@ fn kill(
             let line = watch.join().unwrap_or_default();
             done.map(|()| line)
         })?;
+
         if cluster.is_interrupted() {
             return Err(DemoError::Interrupted);
         }
+
         Ok(("a power loss, as its peers see it".to_owned(), (line, killed_ms)))
     })
 }
@@ -273,13 +295,16 @@ fn serving(asked: &[Sample], web: &[Pod], applications: &Applications, killed_ms
 fn tell(cluster: &Cluster<'_>, line: &Timeline) -> Result<(), DemoError> {
     let mut moments: Vec<_> = line.iter().collect();
     moments.sort_by_key(|(_, after)| **after);
+
     for (moment, after) in moments {
         cluster.transcript.line(&format!("{:>6} ms  {}", after.as_millis(), moment.name()));
     }
+
     let missing: Vec<&str> = Moment::ALL.iter().filter(|m| !line.contains_key(m)).map(|m| m.name()).collect();
     if missing.is_empty() {
         return Ok(());
     }
+
     let expected = format!("after the kill, within {REPLACED:?}: {}", missing.join("; "));
     Err(DemoError::Expected { expected, found: "it was not seen".to_owned() })
 }
@@ -289,19 +314,23 @@ fn judge(cluster: &Cluster<'_>, asked: &[Sample], killed_ms: u64) -> Result<(), 
         let ProbeResult { requests, failed, slowest_ms, .. } =
             ProbeResult::of("web", asked, cluster.now_ms());
         let longest = span(slowest_ms);
+
         let limit_ms = cluster.cluster.scaled(LONGEST_WAIT).as_millis() as u64;
         if failed == 0 && slowest_ms <= limit_ms && requests > 0 {
             return Ok((format!("{requests} sent, none failed, longest wait {longest}"), ()));
         }
+
         let bad = asked.iter().filter(|one| one.result.is_err() || one.took_ms > limit_ms).take(8);
         let bad = bad.map(|one| {
             let after = one.at_ms.saturating_sub(killed_ms);
             let took = span(one.took_ms);
             format!("\n{after} ms after the kill, took {took}: {:?}", one.result)
         });
+
         let expected = format!("no failed request, no wait above {}", span(limit_ms));
         let found =
             format!("{failed} of {requests} failed, longest wait {longest}{}", bad.collect::<String>());
+
         Err(DemoError::expected(expected, found))
     })
 }

@@ -82,6 +82,7 @@ spec:
 pub fn fill(flavor: Flavor) -> String {
     let name = flavor.store_name();
     let image = flavor.store_image();
+
     let (send, count) = match flavor {
         Flavor::Debian => (r#"echo "$commands" | redis-cli -h $host"#, "redis-cli -h $host DBSIZE"),
         Flavor::BusyBox => (

@@ -63,6 +63,7 @@ pub fn watch(cluster: &Cluster<'_>, victim: &Victim<'_>, survivors: &[&str], lim
             .collect();
         watchers.into_iter().filter_map(|watcher| watcher.join().ok()).collect()
     });
+
     merge(&lines, survivors.len())
 }
 
@@ -92,6 +93,7 @@ fn merge(lines: &[Timeline], survivors: usize) -> Timeline {
             merged.insert(moment, *last);
         }
     }
+
     merged
 }
 
@@ -104,12 +106,15 @@ fn follow(cluster: &Cluster<'_>, victim: &Victim<'_>, host: &str, look: Look, li
             Look::Endpoints => endpoints(cluster, victim, host),
             Look::Pods => pods(cluster, victim.name, host),
         };
+
         for moment in seen.unwrap_or_default() {
             line.entry(moment).or_insert_with(|| victim.killed.elapsed());
         }
+
         let all = look.moments().iter().all(|moment| line.contains_key(moment));
         (all || cluster.is_interrupted()).then_some(())
     });
+
     line
 }
 
@@ -117,6 +122,7 @@ fn status(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Moment>
     let status = cluster.json(host, &["cluster", "status"])?;
     let members = status["members"].as_array().into_iter().flatten();
     let state = members.filter(|m| m["name"] == victim).find_map(|m| m["state"].as_str()).unwrap_or("");
+
     let mut seen = Vec::new();
     if matches!(state, "suspected" | "dead") {
         seen.push(Moment::Suspected);
@@ -127,6 +133,7 @@ fn status(cluster: &Cluster<'_>, victim: &str, host: &str) -> Result<Vec<Moment>
     if status["leader"].as_str().is_some_and(|leader| !leader.is_empty() && leader != victim) {
         seen.push(Moment::NewLeader);
     }
+
     Ok(seen)
 }
 

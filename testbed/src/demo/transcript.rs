@@ -32,6 +32,7 @@ impl Transcript {
                 print(&format!("  {} {what}", paint(RED, "✗")));
             }
         })?;
+
         let time = paint(DIM, &format!("{:>7}", short(begun.elapsed())));
         print(&format!("  {} {what:WIDTH$} {time}  {outcome}", paint(GREEN, "✓")));
         Ok(value)

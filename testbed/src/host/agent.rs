@@ -22,9 +22,11 @@ impl Host {
         if self.shared.skein.is_none() {
             return Err(HostError::NoSkein { host: self.name.clone() });
         }
+
         let parent = self.cgroup_parent();
         let fixed = [SKEIN, "agent", "--cgroup-parent", &parent];
         let argv = fixed.iter().chain(flags).map(|a| (*a).to_owned()).collect();
+
         self.start_program_as_agent(argv, restart)
     }
 

@@ -65,6 +65,7 @@ impl<'h> Command<'h> {
         let input = input(self.input).map_err(io)?;
         let (output, stdout) = Collector::pipe().map_err(io)?;
         let (error, stderr) = Collector::pipe().map_err(io)?;
+
         let link = host.link()?;
         let command = self.argv.join(" ");
         let begun = clock::now();
@@ -73,6 +74,7 @@ impl<'h> Command<'h> {
         let refused =
             |reason| HostError::NotStarted { host: host.name().to_owned(), command: command.clone(), reason };
         let (id, pid) = started.map_err(refused)?;
+
         Ok(Process { host: host.name().to_owned(), command, link, id, pid, begun, stdout, stderr })
     }
 }
@@ -126,12 +128,14 @@ impl Process {
         if timed_out {
             self.signal(Signal::SIGKILL)?;
         }
+
         let late =
             || HostError::Late { host: self.host.clone(), what: "reap a killed command", limit: KILL_LIMIT };
         let end = ended.or_else(|| self.link.ended(self.id, KILL_LIMIT)).ok_or_else(late)?;
         let took = self.begun.elapsed();
         let stdout = self.stdout.finish();
         let stderr = self.stderr.finish();
+
         Ok(Output { command: self.command.clone(), end, stdout, stderr, took, timed_out })
     }
 }

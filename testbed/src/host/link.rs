@@ -55,21 +55,25 @@ impl Link {
     pub fn over(socket: OwnedFd) -> io::Result<Arc<Link>> {
         let reader = socket.try_clone()?;
         let link = Arc::new(Link { socket, state: Mutex::default(), changed: Condvar::new() });
+
         let weak = Arc::downgrade(&link);
         clock::thread("testbed-link", move || {
             loop {
                 let report = wire::recv::<Report>(reader.as_fd());
                 let Some(link) = weak.upgrade() else { return };
+
                 match report {
                     Ok(Some((report, _))) => link.lock().take(report),
                     Ok(None) | Err(_) => link.lock().gone = true,
                 }
+
                 link.changed.notify_all();
                 if link.lock().gone {
                     return;
                 }
             }
         })?;
+
         Ok(link)
     }
 
@@ -90,6 +94,7 @@ impl Link {
     ) -> Result<(u64, i32), String> {
         let id = self.lock().asked();
         wire::send(self.socket.as_fd(), &Order::Run { id, argv, env }, &fds).map_err(|e| e.to_string())?;
+
         let known = self.wait(limit, |state| match state.commands.get(&id) {
             Some(CommandState::Asked) if !state.gone => None,
             Some(CommandState::Running(pid)) => Some(Ok((id, *pid))),
@@ -98,6 +103,7 @@ impl Link {
             Some(CommandState::Refused(reason)) => Some(Err(reason.clone())),
             Some(CommandState::Asked) | None => Some(Err(GONE.to_owned())),
         });
+
         known.unwrap_or_else(|| Err(format!("its init did not respond within {limit:?}")))
     }
 
@@ -130,8 +136,10 @@ impl Link {
             state.agent.refused = None;
             state.agent.starts
         };
+
         wire::send(self.socket.as_fd(), &Order::StartAgent { argv, env, restart }, &[log])
             .map_err(|e| e.to_string())?;
+
         let started = self.wait(limit, |state| match (&state.agent.refused, state.agent.pid) {
             (Some(reason), _) => Some(Err(reason.clone())),
             (None, Some(pid)) if state.agent.starts > before => Some(Ok(pid)),
@@ -140,6 +148,7 @@ impl Link {
             }
             _ => state.gone.then(|| Err(GONE.to_owned())),
         });
+
         started.unwrap_or_else(|| Err(format!("its init did not respond within {limit:?}")))
     }
 
@@ -162,10 +171,12 @@ impl Link {
             if let Some(found) = look(&state) {
                 return Some(found);
             }
+
             let left = end.saturating_duration_since(clock::now());
             if left.is_zero() {
                 return None;
             }
+
             self.changed.wait_for(&mut state, left);
         }
     }

@@ -33,6 +33,7 @@ pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()>
         "config": image.config,
         "rootfs": { "type": "layers", "diff_ids": diffs },
     });
+
     let config = serde_json::to_vec(&configuration)?;
     let stored = |layer: &&Layer| descriptor(LAYER, &layer.digest, layer.size);
     let manifest = serde_json::to_vec(&json!({
@@ -41,8 +42,10 @@ pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()>
         "config": descriptor(CONFIG, &digest(&config), config.len() as u64),
         "layers": layers.iter().map(stored).collect::<Vec<_>>(),
     }))?;
+
     let mut entry = descriptor(MANIFEST, &digest(&manifest), manifest.len() as u64);
     entry["annotations"] = json!({ "org.opencontainers.image.ref.name": image.name });
+
     let index = serde_json::to_vec(&json!({ "schemaVersion": 2, "manifests": [entry] }))?;
     let layout = br#"{"imageLayoutVersion":"1.0.0"}"#;
 
@@ -50,12 +53,15 @@ pub fn write(archive: &Path, image: &Image, layers: &[&Layer]) -> io::Result<()>
     let mut tar = Builder::new(BufWriter::new(File::create(&aside)?));
     file(&mut tar, "oci-layout", layout.len() as u64, &layout[..])?;
     file(&mut tar, "index.json", index.len() as u64, index.as_slice())?;
+
     for blob in [&manifest, &config] {
         file(&mut tar, &format!("blobs/sha256/{}", digest(blob)), blob.len() as u64, blob.as_slice())?;
     }
+
     for layer in layers {
         file(&mut tar, &format!("blobs/sha256/{}", layer.digest), layer.size, File::open(&layer.file)?)?;
     }
+
     tar.into_inner()?.flush()?;
     fs::rename(aside, archive)
 }

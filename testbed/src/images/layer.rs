@@ -84,13 +84,16 @@ impl Layer {
     pub fn write(file: &Path, entries: &[Entry]) -> io::Result<Layer> {
         let stored = Hashing::new(BufWriter::new(File::create(file)?));
         let compressed = zstd::Encoder::new(stored, LEVEL)?;
+
         let mut tar = Builder::new(Hashing::new(compressed));
         for entry in entries {
             append(&mut tar, entry)?;
         }
+
         let (compressed, diff, _) = tar.into_inner()?.end();
         let (mut stored, digest, size) = compressed.finish()?.end();
         stored.flush()?;
+
         Ok(Layer { file: file.to_owned(), size, digest, diff })
     }
 }
@@ -112,12 +115,15 @@ fn walk(
     let mut names: Vec<_> =
         fs::read_dir(root.join(below))?.map(|e| e.map(|e| e.file_name())).collect::<Result<_, _>>()?;
     names.sort();
+
     for path in names.iter().map(|name| below.join(name)) {
         if LEFT_OUT.iter().any(|out| path == Path::new(out)) {
             continue;
         }
+
         let source = root.join(&path);
         let meta = fs::symlink_metadata(&source)?;
+
         let kind = meta.file_type();
         let content = if kind.is_dir() {
             Content::Directory
@@ -129,14 +135,17 @@ fn walk(
         } else {
             continue;
         };
+
         let directory =
             matches!(content, Content::Directory) && !EMPTY.iter().any(|empty| path == Path::new(empty));
         let owner = (u64::from(meta.uid()), u64::from(meta.gid()));
         found.push(Entry { path: path.clone(), mode: meta.mode() & 0o7777, owner, content });
+
         if directory {
             walk(root, &path, seen, found)?;
         }
     }
+
     Ok(())
 }
 
@@ -147,6 +156,7 @@ fn append(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
     header.set_gid(entry.owner.1);
     header.set_mtime(0);
     header.set_size(0);
+
     match &entry.content {
         Content::Directory => {
             header.set_entry_type(EntryType::Directory);
@@ -229,18 +239,23 @@ mod tests {
             for directory in ["sub", "usr/share/doc/x", "proc"] {
                 fs::create_dir_all(root.join(directory)).unwrap();
             }
+
             for file in order {
                 fs::write(root.join("sub").join(file), file).unwrap();
             }
+
             fs::write(root.join("proc/1"), "not of the image").unwrap();
             fs::hard_link(root.join("sub/one"), root.join("sub/three")).unwrap();
             std::os::unix::fs::symlink("sub/one", root.join("link")).unwrap();
+
             let entries = entries(&root).unwrap();
             let paths: Vec<_> = entries.iter().map(|e| e.path.to_str().unwrap().to_owned()).collect();
             assert_eq!(paths, ["link", "proc", "sub", "sub/one", "sub/three", "sub/two", "usr", "usr/share"]);
+
             digests
                 .push(Layer::write(&scratch.path().join(format!("{name}.layer")), &entries).unwrap().digest);
         }
+
         assert_eq!(digests[0], digests[1]);
     }
 }

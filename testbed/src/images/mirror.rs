@@ -88,6 +88,7 @@ fn candidates(directory: &Path) -> Vec<String> {
             }
         }
     }
+
     urls
 }
 
@@ -183,6 +184,7 @@ fn proxy(url: &str) -> Option<String> {
         .ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     let value = text.trim().strip_prefix("P=")?.trim_matches('\'');
+
     (!value.is_empty() && value != "DIRECT").then(|| value.to_owned())
 }
 

@@ -26,17 +26,21 @@ fn build(cache: &Path, folder: &str, name: &'static str, packages: &str) -> Resu
     let file = directory.join("postgres.tar");
     let layer_file = directory.join("root.layer");
     let _held = lock(&directory)?;
+
     if file.exists() {
         return Ok(file);
     }
+
     let mirror = mirror::of_this_machine(SUITE)?;
     let base = root::with_debian(&directory.join("root"), SUITE, packages, &mirror, |root| {
         let entries = layer::entries(root).map_err(|e| at(root, e))?;
         Layer::write(&layer_file, &entries).map_err(|e| at(&layer_file, e))
     })?;
+
     let config = json!({"Env": ["PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin:/sbin:/bin"], "StopSignal": "SIGINT"});
     let image = Image { name, files: Vec::new(), config };
     archive::write(&file, &image, &[&base]).map_err(|e| at(&file, e))?;
     fs::remove_file(&layer_file).map_err(|e| at(&layer_file, e))?;
+
     Ok(file)
 }

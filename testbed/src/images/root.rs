@@ -27,6 +27,7 @@ pub fn with_debian<T: Send>(
         debootstrap(place, suite, packages, mirror, &log)?;
         act(place)
     });
+
     fs::remove_dir(place).map_err(|e| at(place, e))?;
     made.map_err(|e| at(place, e))?
 }
@@ -49,16 +50,20 @@ fn debootstrap(
     let mut command = Command::new("debootstrap");
     command.args(["--variant=minbase", &format!("--include={packages}"), suite]).arg(place).arg(&mirror.url);
     command.env("DEBIAN_FRONTEND", "noninteractive").env("LC_ALL", "C");
+
     if let Some(proxy) = &mirror.proxy {
         command.env("http_proxy", proxy).env("https_proxy", proxy);
     }
+
     command.stdin(Stdio::null()).stderr(output.try_clone().map_err(|e| at(log, e))?).stdout(output);
     let status = command.status().map_err(ImageError::NoDebootstrap)?;
     if status.success() {
         return Ok(());
     }
+
     let text = fs::read_to_string(log).unwrap_or_default();
     let mut tail: Vec<&str> = text.lines().rev().take(15).collect();
     tail.reverse();
+
     Err(ImageError::Debootstrap { mirror: mirror.url.clone(), tail: tail.join("\n") })
 }

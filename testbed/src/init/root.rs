@@ -42,15 +42,19 @@ pub fn build(setup: &Setup) -> Result<(), RootError> {
     let nothing = None::<&str>;
     let all = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     step("making mounts private", "/", mount(nothing, "/", nothing, all, nothing))?;
+
     let root = overlay(&setup.stage)?;
     pseudo(&root)?;
     devices(&root.join("dev"))?;
+
     for bind in &setup.binds {
         attach(&root, bind)?;
     }
+
     if let Some(disk) = &setup.disk {
         step("mounting", disk, mount_image(disk, &root.join("var/lib/skein")))?;
     }
+
     files(&root, setup)?;
     step("setting the hostname", &setup.hostname, sethostname(&setup.hostname))?;
     enter(&root)
@@ -62,9 +66,11 @@ fn overlay(stage: &Path) -> Result<PathBuf, RootError> {
     for directory in [&upper, &work, &root] {
         step("creating", directory, fs::create_dir(directory))?;
     }
+
     let options = format!("lowerdir=/,upperdir={},workdir={}", upper.display(), work.display());
     let done = mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
     step("mounting an overlay at", &root, done)?;
+
     Ok(root)
 }
 
@@ -75,11 +81,14 @@ fn pseudo(root: &Path) -> Result<(), RootError> {
         let at = root.join(if kind == "proc" { "proc" } else { "sys" });
         step("mounting", &at, mount(Some(kind), &at, Some(kind), quiet, None::<&str>))?;
     }
+
     let cgroups = root.join("sys/fs/cgroup");
     bind("/sys/fs/cgroup".as_ref(), &cgroups, MsFlags::MS_REC)?;
+
     for (directory, options) in [("run", "mode=755"), ("tmp", "mode=1777"), ("dev", "mode=755")] {
         tmpfs(&root.join(directory), options)?;
     }
+
     let run = root.join("run/skein");
     step("creating", &run, fs::create_dir(&run))
 }
@@ -88,19 +97,24 @@ fn devices(dev: &Path) -> Result<(), RootError> {
     for directory in ["net", "pts", "shm"].map(|name| dev.join(name)) {
         step("creating", &directory, fs::create_dir(&directory))?;
     }
+
     let mode = Mode::from_bits_truncate(0o666);
     let mask = nix::sys::stat::umask(Mode::empty());
+
     for (name, major, minor) in DEVICES {
         let path = dev.join(name);
         step("creating the device", &path, mknod(&path, SFlag::S_IFCHR, mode, makedev(major, minor)))?;
     }
+
     nix::sys::stat::umask(mask);
     for (target, name) in DEVICE_LINKS {
         step("linking", name, symlink(target, dev.join(name)))?;
     }
+
     let pts = dev.join("pts");
     let options = Some("newinstance,ptmxmode=0666,mode=620,gid=5");
     step("mounting", &pts, mount(Some("devpts"), &pts, Some("devpts"), MsFlags::empty(), options))?;
+
     tmpfs(&dev.join("shm"), "mode=1777")
 }
 
@@ -111,17 +125,21 @@ fn attach(root: &Path, wanted: &Bind) -> Result<(), RootError> {
     if let Some(directory) = directory {
         step("creating", directory, fs::create_dir_all(directory))?;
     }
+
     if let Some(link) = file.filter(|file| file.is_symlink()) {
         // A mount would follow the link out of the root.
         step("removing", link, fs::remove_file(link))?;
     }
+
     if let Some(file) = file.filter(|file| !file.exists()) {
         step("creating", file, fs::write(file, ""))?;
     }
+
     bind(&wanted.source, &target, MsFlags::empty())?;
     if wanted.writable {
         return Ok(());
     }
+
     let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
     step("making read-only", &target, mount(None::<&str>, &target, None::<&str>, flags, None::<&str>))
 }
@@ -141,6 +159,7 @@ fn files(root: &Path, setup: &Setup) -> Result<(), RootError> {
     for (name, address) in &setup.names {
         hosts += &format!("{address} {name}\n");
     }
+
     let id: String =
         setup.hostname.bytes().chain(setup.address.bytes()).map(|b| format!("{b:02x}")).collect();
     let contents = [
@@ -151,15 +170,18 @@ fn files(root: &Path, setup: &Setup) -> Result<(), RootError> {
         ("etc/skein/certs.d/_default/hosts.toml", "server = \"http://127.0.0.1:1\"\n".into()),
         ("etc/machine-id", format!("{:0<32}\n", id.get(..id.len().min(32)).unwrap_or_default())),
     ];
+
     for (name, content) in contents {
         let path = root.join(name);
         if let Some(directory) = path.parent() {
             step("creating", directory, fs::create_dir_all(directory))?;
         }
+
         // It may be a link out of the root: replace it rather than write through it.
         let _ = fs::remove_file(&path);
         step("writing", &path, fs::write(&path, content))?;
     }
+
     Ok(())
 }
 

@@ -44,9 +44,11 @@ impl Forwards {
             })?,
             None => bind(wanted.preferred).or_else(|_| bind(0))?,
         };
+
         let Wanted { name, address, port, .. } = wanted;
         let endpoint = Endpoint { name, local: listener.local_addr()?, address, port };
         self.0.push((endpoint.clone(), cluster.forward(listener, address, port).map_err(io::Error::other)?));
+
         Ok(endpoint)
     }
 
@@ -58,6 +60,7 @@ impl Forwards {
             let found = missing.iter().position(same).map(|index| missing.remove(index));
             found.is_some() || !open.name.starts_with(SERVICE)
         });
+
         for wanted in missing {
             // The next list retries it.
             let _ = self.open(cluster, wanted, None);

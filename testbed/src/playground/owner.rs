@@ -38,24 +38,31 @@ pub fn serve(launch: &str) -> io::Result<()> {
         Ok(()) => drop(confirm.send(())),
         Err(_) => std::process::exit(1),
     })?;
+
     let (stop, stopped) = mpsc::channel();
     let started = Owner::start(launch, stop);
     protocol::send(io::stdout(), &started.as_ref().map(drop).map_err(ToString::to_string))?;
+
     // `up` prints the error that was just sent.
     let Ok((owner, control)) = started else { return Ok(()) };
+
     confirmed.recv().map_err(io::Error::other)?;
     let log = File::create(owner.cluster.directory().join("testbed.log"))?;
     nix::unistd::dup2_stderr(&log)?;
     nix::unistd::dup2_stdout(&log)?;
+
     let is_qemu = owner.launch.config.driver == DriverKind::Qemu;
     let interval = Duration::from_secs(if is_qemu { 20 } else { 2 });
     while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
         owner.follow_services();
     }
+
     drop(control);
+
     // A request that is still running, such as a drain, is not waited for: `down` removes what is left.
     let is_idle = || (Arc::strong_count(&owner) == 1).then_some(());
     clock::poll(Duration::from_secs(2), Duration::from_millis(5), is_idle);
+
     Ok(())
 }
 
@@ -64,6 +71,7 @@ impl Owner {
         let start = if launch.bare { Cluster::bare } else { Cluster::start };
         let cluster = start(&launch.config).map_err(io::Error::other)?;
         let directory = cluster.directory().to_owned();
+
         let mut forwards = Forwards::default();
         if !launch.bare {
             forwards.open_standard(&cluster)?;
@@ -72,6 +80,7 @@ impl Owner {
                 Err(error) => return Err(io::Error::other(error)),
             }
         }
+
         let kubeconfig = forwards.api_port().map(|port| cluster.kubeconfig_for(port));
         let kubeconfig = kubeconfig.transpose().map_err(io::Error::other)?;
         let owner = Arc::new(Owner { launch, forwards: forwards.into(), kubeconfig, stop, cluster });
@@ -81,19 +90,23 @@ impl Owner {
                 let _ = owner.converse(&client);
             }
         })?;
+
         Ok((owner, control))
     }
 
     fn converse(&self, client: &UnixStream) -> io::Result<()> {
         let request: Request = protocol::receive(&mut BufReader::new(client))?;
         let answer = self.answer(&request).map_err(|error| error.to_string());
+
         if let Request::Inject(fault) = &request {
             eprintln!("{fault}: {}", json!(answer));
         }
+
         let sent = protocol::send(client, &answer);
         if matches!(request, Request::Down) {
             let _ = self.stop.send(());
         }
+
         sent
     }
 

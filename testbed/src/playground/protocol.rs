@@ -70,12 +70,14 @@ impl fmt::Display for Status {
             let role = if self.leader.as_ref() == Some(name) { " (leader)" } else { "" };
             writeln!(f, "{name:<8} {address:<12} {state}{role}")?;
         }
+
         if !self.faults.is_empty() {
             writeln!(f, "\nFAULTS\n{}", self.faults.join("\n"))?;
         }
         if !self.forwards.is_empty() {
             writeln!(f, "\nLOCAL             REMOTE              FORWARD")?;
         }
+
         self.forwards.iter().try_for_each(|Endpoint { name, local, address, port }| {
             let remote = format!("{}:{port}", address.map_or("any node".to_owned(), |a| a.to_string()));
             writeln!(f, "{local:<17} {remote:<19} {name}")

@@ -127,21 +127,25 @@ fn durability(name: &str, history: &Durability, fewest: usize) -> Check {
             false,
         );
     };
+
     let lost = history.acknowledged.iter().filter(|(number, _)| !found.contains(number));
     let lost: Vec<String> = lost
         .map(|(number, at)| format!("number {number}, acknowledged at {}, is lost", timestamp(*at)))
         .collect();
+
     Check::new(name, format!("{count} acknowledged, {} lost", lost.len()), lost, count >= fewest)
 }
 
 fn fencing(instances: &BTreeMap<String, Instance>, skew_ms: u64) -> Check {
     let mut ordered: Vec<&Instance> = instances.values().collect();
     ordered.sort_by_key(|instance| (&instance.pod, instance.first_ms));
+
     let mut replacements = 0;
     let mut overlaps = Vec::new();
     for (index, new) in ordered.iter().enumerate() {
         let earlier = ordered[..index].iter().filter(|old| old.pod == new.pod);
         let Some(old) = earlier.max_by_key(|old| old.last_ms) else { continue };
+
         replacements += 1;
         let skew_ms = if old.node == new.node { 0 } else { skew_ms };
         if old.last_ms > new.first_ms + skew_ms {
@@ -151,6 +155,7 @@ fn fencing(instances: &BTreeMap<String, Instance>, skew_ms: u64) -> Check {
                 .push(format!("{pod} made progress on {} {late} after it started on {}", old.node, new.node));
         }
     }
+
     let summary = format!("{replacements} replacements of fenced pods, {} overlapped", overlaps.len());
     Check::new("fencing", summary, overlaps, replacements > 0)
 }
@@ -163,6 +168,7 @@ fn addresses(samples: &[Holders]) -> Check {
     let wrong: Vec<String> = wrong.collect();
     let summary =
         format!("{} ARP queries after settling, {} without exactly one holder", samples.len(), wrong.len());
+
     Check::new("addresses", summary, wrong, !samples.is_empty())
 }
 
@@ -174,6 +180,7 @@ fn isolation(name: &str, barrier: Barrier, attempts: &[Crossing], end_ms: u64) -
         .collect();
     let controls: Vec<u64> =
         attempts().filter(|attempt| attempt.control).map(|attempt| attempt.at_ms).collect();
+
     let times: Vec<u64> = [0].into_iter().chain(controls.iter().copied()).chain([end_ms]).collect();
     let blind_ms = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or(0);
     let summary = format!(
@@ -182,6 +189,7 @@ fn isolation(name: &str, barrier: Barrier, attempts: &[Crossing], end_ms: u64) -
         span(blind_ms),
         breaches.len()
     );
+
     Check::new(name, summary, breaches, controls.len() >= FEWEST_CONTROLS && blind_ms <= LONGEST_BLIND_MS)
 }
 
@@ -210,6 +218,7 @@ fn convergence(settlings: &[Settling]) -> Check {
     });
     let slowest = span(settlings.iter().map(|settling| settling.took_ms).max().unwrap_or(0));
     let summary = format!("healed {} times, longest wait {slowest}", settlings.len());
+
     Check::new("convergence", summary, problems.collect(), !settlings.is_empty())
 }
 
@@ -245,6 +254,7 @@ fn leaks(
         after.len(),
         left.len()
     );
+
     Check::new("leaks", summary, left, count > 0 && count == after.len())
 }
 

@@ -24,6 +24,7 @@ pub fn install(
     rng: &mut StdRng,
 ) -> Result<(), RunError> {
     session.cluster.load_busybox()?;
+
     for (_, image) in &scenario.images {
         match image {
             Image::Archive(path) => {
@@ -35,6 +36,7 @@ pub fn install(
                 let mut context = tar::Builder::new(Vec::new());
                 context.follow_symlinks(false);
                 context.append_dir_all(".", directory)?;
+
                 let argv = ["sh", "-c", BUILD, tag];
                 session
                     .cluster
@@ -43,9 +45,11 @@ pub fn install(
             }
         }
     }
+
     if prober {
         session.skein(&["apply", "-f", "-"], PROBER.as_bytes(), COMMAND_LIMIT)?;
     }
+
     scenario.setup.iter().try_for_each(|step| step.action.execute(session, rng).map(drop))
 }
 
@@ -64,11 +68,13 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<String>, Ru
             membership(&status, &nodes).into_iter().map(|problem| format!("{node} reports {problem}")),
         );
     }
+
     let node = session.api_node()?;
     if problems.is_empty() {
         let args = ["get", "nodes,deployments,statefulsets,daemonsets,pods", "-A"];
         problems.extend(items(&session.json_within(&node, &args, QUERY_LIMIT)?["items"]).filter_map(unready));
     }
+
     if problems.is_empty() {
         let check = session.cluster.run(&node, &["skein", "net", "check"], b"", COMMAND_LIMIT)?;
         problems.extend((!check.success()).then(|| {
@@ -76,6 +82,7 @@ pub fn problems(session: &Session, probers: &[Prober]) -> Result<Vec<String>, Ru
         }));
         problems.extend(probers.iter().filter_map(|prober| prober.check(session).err()));
     }
+
     Ok(problems)
 }
 
@@ -87,6 +94,7 @@ fn membership(status: &Value, nodes: &[String]) -> Vec<String> {
     let missing = nodes.iter().filter(|node| !members().any(|member| member["name"] == **node));
     problems.extend(missing.map(|node| format!("no member {node}")));
     problems.extend(text(status, "/leader").is_empty().then(|| "no leader".to_owned()));
+
     let voters = items(&status["voters"]).count();
     problems.extend((nodes.len() >= 3 && voters < 3).then(|| format!("only {voters} voters")));
     problems

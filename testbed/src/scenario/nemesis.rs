@@ -40,6 +40,7 @@ impl Nemesis<'_> {
             .roles(episode)
             .and_then(|nodes| episode.steps.iter().try_for_each(|step| self.step(step, &nodes)));
         self.tolerate(played)?;
+
         let healed = self.heal();
         self.tolerate(healed)?;
         self.settle(SETTLE_LIMIT)
@@ -64,11 +65,13 @@ impl Nemesis<'_> {
         let mut nodes: Vec<String> =
             episode.order.iter().filter_map(|&at| running.get(at).cloned()).collect();
         nodes.extend(running.into_iter().skip(episode.order.len()));
+
         let candidates: Vec<String> = match episode.victim {
             Victim::Leader => self.session.cluster.leader().into_iter().collect(),
             Victim::Fenced => self.pods()?.into_iter().filter(is_fenced).map(|pod| pod.node).collect(),
             Victim::Random => Vec::new(),
         };
+
         nodes.sort_by_key(|node| !candidates.contains(node));
         Ok(nodes)
     }
@@ -116,6 +119,7 @@ impl Nemesis<'_> {
                     && text(object, "/metadata/namespace") != "chaos";
                 let pinned =
                     owner.is_empty() || has_data || names(&spec["nodeSelector"]) || names(&spec["affinity"]);
+
                 names(&spec["nodeAffinity"]) || (spec["nodeName"] == **node && owner != "DaemonSet" && pinned)
             })
         })
@@ -126,14 +130,17 @@ impl Nemesis<'_> {
             self.session.note(format!("no node is replaced, because all {MOST_HOSTS} names are used"));
             return Ok(());
         }
+
         let irreplaceable = self.irreplaceable()?;
         let Some(old) = nodes.iter().find(|node| !irreplaceable(node)) else {
             self.session.note("no node is replaced, because each holds a volume or a pinned pod".to_owned());
             return Ok(());
         };
+
         self.execute("add")?;
         self.execute(&format!("drain {old}"))?;
         self.workloads.collect(self.session)?;
+
         self.execute(&format!("remove {old}")).map(drop)
     }
 
@@ -142,9 +149,11 @@ impl Nemesis<'_> {
         if !self.session.nodes_in(&[NodeState::Paused]).is_empty() {
             self.execute("resume")?;
         }
+
         for node in self.session.nodes_in(&[NodeState::Down, NodeState::AgentStopped]) {
             self.execute(&format!("start {node}"))?;
         }
+
         let session = self.session;
         session.wait("the nodes to be uncordoned", COMMAND_LIMIT * 2, || {
             let nodes = session.json(&session.api_node()?, &["get", "nodes"])?;
@@ -165,9 +174,11 @@ impl Nemesis<'_> {
                 deploy::problems(session, self.probers).unwrap_or_else(|error| vec![error.to_string()]);
             Ok(if problems.is_empty() { Ok(()) } else { Err(String::new()) })
         });
+
         if let Err(RunError::Interrupted) = waited {
             return Err(RunError::Interrupted);
         }
+
         let converged = problems.is_empty();
         let took_ms = session.now_ms() - at_ms;
         session.note(if converged {
@@ -175,10 +186,12 @@ impl Nemesis<'_> {
         } else {
             format!("not converged: {}", problems.join("; "))
         });
+
         lock(&self.workloads.histories).settlings.push(Settling { at_ms, took_ms, problems });
         self.tolerate(self.workloads.collect(session))?;
         self.tolerate(self.workloads.record_holders(session))?;
         self.tolerate(self.workloads.record_change(session))?;
+
         Ok(converged)
     }
 }

@@ -97,12 +97,14 @@ impl Plan {
 
     fn theme(&mut self) -> Theme {
         use Theme::{Change, Drain, Overlap, Pause, QuorumLoss, Replace, Rollout, Single, UnfitAndKill};
+
         if self.themes.is_empty() {
             self.themes =
                 vec![Single, Single, Single, Overlap, Overlap, QuorumLoss, Pause, Drain, Rollout, Replace];
             self.themes.extend([Change, Change, UnfitAndKill, UnfitAndKill, Theme::SlowDisksAndKill]);
             self.themes.shuffle(&mut self.rng);
         }
+
         self.themes.pop().unwrap_or(Single)
     }
 
@@ -121,13 +123,16 @@ impl Plan {
                 format!("loss A {}%", self.rng.random_range(5..=50)),
                 format!("delay A {}ms", self.rng.random_range(20..=400)),
             ];
+
             let local_faults = self.local_faults();
             self.faults.extend(local_faults);
             self.faults.shuffle(&mut self.rng);
         }
+
         let others: Vec<String> =
             (0..self.nodes).filter(|other| *other != role).map(|n| format!("{{{n}}}")).collect();
         let text = self.faults.pop().unwrap_or_default().replace("OTHERS", &others.join(","));
+
         Step::Do(text.replace('A', &format!("{{{role}}}")).replace('B', &format!("{{{}}}", role + 1)))
     }
 
@@ -153,10 +158,12 @@ impl Plan {
     fn overlap(&mut self) -> Vec<Step> {
         let mut first = self.fault(0);
         let mut second = self.fault(1);
+
         // Filling a store takes writes, which the other fault might keep from it.
         if second.fills_disk() {
             std::mem::swap(&mut first, &mut second);
         }
+
         vec![first, self.wait(0, 4000), second, self.wait(3000, 16_000)]
     }
 
@@ -196,12 +203,14 @@ impl Plan {
     fn episode(&mut self) -> Episode {
         let mut order: Vec<usize> = (0..self.nodes).collect();
         order.shuffle(&mut self.rng);
+
         // Every run starts by isolating a fenced pod, so that the fencing checker has data to check.
         if !std::mem::replace(&mut self.opened, true) {
             let isolate = Step::Do("partition {0} {rest}".to_owned());
             let steps = vec![self.wait(2000, 2000), isolate, Step::AwaitFencing, self.wait(2000, 2000)];
             return Episode { victim: Victim::Fenced, order, steps };
         }
+
         let victim = [Victim::Leader, Victim::Fenced, Victim::Random][self.rng.random_range(0..3)];
         Episode { victim, order, steps: self.steps() }
     }
@@ -228,6 +237,7 @@ impl fmt::Display for Episode {
             Victim::Fenced => "the node of a fenced pod",
             Victim::Random => "a random node",
         };
+
         let steps = self.steps.iter().map(|step| match step {
             Step::Do(text) => text.clone(),
             Step::Wait(duration) => format!("wait {duration:?}"),
@@ -236,6 +246,7 @@ impl fmt::Display for Episode {
             Step::CheckFreshness => "check-freshness".to_owned(),
             Step::Replace => "replace a node".to_owned(),
         });
+
         write!(f, "{}; {{0}} is {victim}", steps.collect::<Vec<_>>().join(", "))
     }
 }
@@ -262,15 +273,18 @@ mod tests {
             let mut verbs = BTreeSet::new();
             for episode in Plan::new(seed, count).take(80) {
                 assert!(!episode.steps.contains(&Step::Replace) || episode.steps.len() == 1);
+
                 for step in &episode.steps {
                     let Step::Do(text) = step else { continue };
                     bind(text, &nodes).parse::<Action>().unwrap();
                     verbs.insert(text.split(" {").next().unwrap().to_owned());
+
                     if text.starts_with("pause") {
                         assert!(matches!(episode.steps[..], [_, Step::Wait(wait), _] if wait.as_secs() < 9));
                     }
                 }
             }
+
             assert_eq!(verbs.len(), 15, "{verbs:?}");
         }
     }

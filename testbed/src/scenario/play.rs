@@ -65,20 +65,24 @@ pub fn scenario(session: &mut Session, scenario: &Scenario, seed: u64) -> Result
 pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> Result<Outcome, RunError> {
     let mut rng = StdRng::seed_from_u64(chaos.seed);
     let probers = probers(scenario);
+
     let mut histories = Histories::default();
     for node in session.cluster.nodes() {
         histories.before.insert(node.name.clone(), workloads::resources(session, &node.name)?);
     }
+
     deploy::install(session, scenario, true, &mut rng)?;
     let workloads = Workloads::install(session, histories)?;
     deploy::wait_until_ready(session, &probers)?;
     session.begin();
+
     let session = &*session;
     let stop = AtomicBool::new(false);
     let observer = Observer::default();
     let workloads = &workloads;
     let observer = &observer;
     let probers = &probers[..];
+
     let mut nemesis =
         Nemesis { session, observer, workloads, probers, rng, executed: 0, failures: Vec::new() };
     let (played, duration_ms) = clock::threads(|scope| {
@@ -87,6 +91,7 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
         scope.spawn(|| workloads.run(session, observer, &stop));
         (episodes(&mut nemesis, scenario.nodes, chaos), session.now_ms())
     });
+
     let probes = results(probers, duration_ms);
     let judge = || {
         let mut checks = checks::all(&lock(&workloads.histories), duration_ms, chaos.skew_ms);
@@ -95,19 +100,24 @@ pub fn chaos(session: &mut Session, scenario: &Scenario, chaos: &Chaos<'_>) -> R
         }
         checks
     };
+
     let finished = played.and_then(|()| {
         session.note("reading back all writes and images".to_owned());
         workloads.read_back(session);
+
         // Looking for leaks deletes all pods, and with them the evidence of another failure.
         if chaos.sabotage.is_empty() && judge().iter().any(|check| !check.details.is_empty()) {
             return Ok(());
         }
+
         session.note("deleting all pods to look for leaks".to_owned());
         nemesis.tolerate(workloads.record_leftovers(session))?;
         nemesis.tolerate(workloads.collect(session))
     });
+
     let mut checks = judge();
     checks.push(steps(nemesis.executed, nemesis.failures, finished.is_err()));
+
     let histories = json!({"probes": samples(probers), "workloads": &*lock(&workloads.histories)});
     Ok(Outcome { duration_ms, probes, checks, histories })
 }
@@ -120,15 +130,18 @@ fn episodes(nemesis: &mut Nemesis<'_>, nodes: usize, chaos: &Chaos<'_>) -> Resul
         due.try_for_each(|sabotage| sabotage.commit(session, workloads))
     };
     nemesis.tolerate(sabotage(true))?;
+
     for (index, episode) in Plan::new(chaos.seed, nodes).enumerate() {
         session.note(format!("episode {}", index + 1));
         if !nemesis.play(&episode)? || Duration::from_millis(session.now_ms()) >= chaos.duration {
             break;
         }
     }
+
     if !chaos.sabotage.is_empty() {
         nemesis.tolerate(sabotage(false))?;
         nemesis.settle(SABOTAGE_SETTLE_LIMIT)?;
     }
+
     Ok(())
 }

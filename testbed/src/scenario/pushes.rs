@@ -31,8 +31,10 @@ pub fn image(number: u64) -> io::Result<[String; 3]> {
     let mut header = tar::Header::new_ustar();
     header.set_size(content.len() as u64);
     header.set_mode(0o644);
+
     let mut tar = tar::Builder::new(Vec::new());
     tar.append_data(&mut header, "number", content.as_bytes())?;
+
     let layer = String::from_utf8(tar.into_inner()?).map_err(io::Error::other)?;
     let config = json!({"architecture": api::ARCHITECTURE, "os": "linux", "rootfs": {"type": "layers", "diff_ids": [digest(&layer)]}});
     let config = config.to_string();
@@ -41,6 +43,7 @@ pub fn image(number: u64) -> io::Result<[String; 3]> {
         "schemaVersion": 2, "mediaType": MANIFEST_TYPE,
         "config": descriptor("config.v1+json", &config), "layers": [descriptor("layer.v1.tar", &layer)],
     });
+
     Ok([layer, config, manifest.to_string()])
 }
 
@@ -60,8 +63,10 @@ impl Registry {
     fn curl(&self, session: &Session, turn: u64, args: &[&str]) -> io::Result<Option<String>> {
         let mut nodes = session.cluster.nodes();
         nodes.retain(|node| node.state == NodeState::Running);
+
         let Some(node) = nodes.get(turn as usize % nodes.len().max(1)) else { return Ok(None) };
         let resolve = format!("registry.skein:5000:{}", node.address);
+
         let ca = self.directory.path().join("ca.crt");
         let login = format!("{USER}:{PASSWORD}");
         let ca = ca.to_string_lossy();
@@ -80,6 +85,7 @@ impl Registry {
             "-u",
             &login,
         ];
+
         Ok(session.cluster.outside().run([&curl, args].concat())?.ok().ok())
     }
 
@@ -91,6 +97,7 @@ impl Registry {
         };
         let tag = ("PUT", format!("manifests/{number}"), MANIFEST_TYPE);
         let file = self.directory.path().join("body");
+
         for (body, (method, path, kind)) in
             [(&layer, upload(&layer)), (&config, upload(&config)), (&manifest, tag)]
         {
@@ -103,6 +110,7 @@ impl Registry {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 
@@ -126,12 +134,15 @@ impl Registry {
                 }
                 session.sleep(Duration::ZERO)?;
             }
+
             missing.retain(|number| !found.contains(number));
             if missing.is_empty() || clock::now() > *deadline.get_or_insert(clock::now() + RETRY_LIMIT) {
                 break;
             }
+
             session.sleep(Duration::from_secs(1))?;
         }
+
         Ok(found)
     }
 }

@@ -50,11 +50,13 @@ impl Sabotage {
                 || Ok(if seen(&lock(&workloads.histories)) { Ok(()) } else { Err("none yet".to_owned()) });
             session.wait(what, COMMAND_LIMIT, look)
         };
+
         let crossed = |barrier| {
             recorded("a breach", &|histories| {
                 histories.isolation.iter().any(|a| a.crossed && a.barrier == barrier)
             })
         };
+
         match self {
             Sabotage::Writes => skein("exec database-0 -- busybox truncate -s 0 /data/log"),
             Sabotage::Images => {
@@ -62,6 +64,7 @@ impl Sabotage {
                 let number =
                     lock(&workloads.histories).pushes.acknowledged.keys().next().copied().unwrap_or(0);
                 let digest = pushes::digest(&pushes::image(number)?[0]);
+
                 everywhere(&format!(
                     "find /var/lib/skein/blobs -name '*{}' -delete",
                     digest.trim_start_matches("sha256:")

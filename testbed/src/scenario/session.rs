@@ -37,6 +37,7 @@ impl From<ClusterError> for RunError {
 pub fn on_interrupt() -> io::Result<Arc<AtomicBool>> {
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM].into_iter().collect();
     signals.thread_block()?;
+
     let interrupted = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&interrupted);
     clock::thread("signals", move || {
@@ -44,6 +45,7 @@ pub fn on_interrupt() -> io::Result<Arc<AtomicBool>> {
             interrupt(&flag);
         }
     })?;
+
     Ok(interrupted)
 }
 
@@ -89,6 +91,7 @@ impl scenario::cluster::Cluster for Cluster {
             "{FIND_PROBER}; exec timeout -s KILL {seconds} nsenter -t $pid -m -n -p -r -w /bin/busybox \"$@\""
         );
         let argv = [&["sh", "-c", &script, "probe"], argv].concat();
+
         match self.run(node, &argv, b"", limit + Duration::from_secs(5))? {
             output if output.code() == Some(NO_PROBER) => {
                 Err(format!("the prober pod is not running on {node}").into())
@@ -170,6 +173,7 @@ impl OnNodes for Session {
             "ip neigh; bridge fdb",
             "conntrack -L",
         ];
+
         let up = self.nodes_in(&[NodeState::Running, NodeState::AgentStopped]);
         for node in self.cluster.nodes() {
             if let Ok(log) = self.cluster.log(&node.name) {
@@ -178,12 +182,14 @@ impl OnNodes for Session {
             if !up.contains(&node.name) {
                 continue;
             }
+
             let state = EVIDENCE.map(|line| {
                 let output = self.cluster.run(&node.name, &["sh", "-c", line], b"", Duration::from_secs(5));
                 format!("--- {line}\n{}\n", output.map_or_else(|e| e.to_string(), |o| o.stdout + &o.stderr))
             });
             std::fs::write(directory.join(format!("{}.txt", node.name)), state.concat())?;
         }
+
         Ok(())
     }
 }

@@ -130,6 +130,7 @@ impl Workloads {
         else {
             return;
         };
+
         let at_ms = session.now_ms();
         let script = format!("{FIND_PROBER}{CROSS}");
         let Ok(output) =
@@ -137,6 +138,7 @@ impl Workloads {
         else {
             return;
         };
+
         let got = |word: &str| output.stdout.lines().any(|line| line == word);
         let attempt = |barrier, target: &str, control, crossed| Crossing {
             at_ms,
@@ -146,6 +148,7 @@ impl Workloads {
             control,
             crossed,
         };
+
         lock(&self.histories).isolation.extend([
             attempt(Barrier::Policy, guarded, got("allowed"), got("policy")),
             attempt(Barrier::Network, private, got("allowed") && got("up"), got("network")),
@@ -157,11 +160,13 @@ impl Workloads {
         for node in session.nodes_in(&[NodeState::Running]) {
             let log = session.cluster.log(&node)?;
             let progress = session.ok(&node, &["sh", "-c", "[ ! -e $0 ] || cat $0", PROGRESS])?;
+
             let mut histories = lock(&self.histories);
             if !log.is_empty() {
                 let alarms = log.lines().filter(|line| checks::is_alarm(line)).map(str::to_owned);
                 histories.alarms.entry(node.clone()).or_default().extend(alarms);
             }
+
             for (pod, uid, at_ms) in progress.lines().filter_map(parse_progress) {
                 let new =
                     || Instance { pod: pod.to_owned(), node: node.clone(), first_ms: at_ms, last_ms: at_ms };
@@ -169,6 +174,7 @@ impl Workloads {
                 instance.last_ms = instance.last_ms.max(at_ms);
             }
         }
+
         Ok(())
     }
 
@@ -188,6 +194,7 @@ impl Workloads {
                 if !output.stderr.trim().is_empty() {
                     return Err(RunError::expected("a working arping", output.stderr));
                 }
+
                 let replies = output.stdout.lines().filter(|line| line.contains("reply from"));
                 let answers: BTreeSet<String> =
                     replies.filter_map(|line| line.split(['[', ']']).nth(1).map(str::to_owned)).collect();
@@ -196,6 +203,7 @@ impl Workloads {
                 }
             }
         };
+
         let addresses = balancer_addresses(session)?;
         clock::threads(|scope| {
             let queries: Vec<_> = addresses.iter().map(|address| scope.spawn(|| ask(address))).collect();
@@ -214,6 +222,7 @@ impl Workloads {
         let numbers =
             |log: String| log.lines().filter_map(|line| line.strip_suffix(';')?.parse().ok()).collect();
         let writes = log.map(numbers).inspect_err(|error| session.note(error.to_string())).ok();
+
         let pushed = lock(&self.histories).pushes.acknowledged.keys().copied().collect();
         let pushes =
             self.registry.pull_all(session, pushed).inspect_err(|error| session.note(error.to_string())).ok();
@@ -233,8 +242,10 @@ impl Workloads {
             for namespace in &namespaces {
                 session.ok(&node, &["skein", "delete", kinds, "--all", "-n", namespace, "--no-wait"])?;
             }
+
             Ok(if namespaces.is_empty() { Ok(()) } else { Err(format!("some remain in {namespaces:?}")) })
         })?;
+
         let begun = clock::now();
         for node in session.nodes_in(&[NodeState::Running]) {
             let found = loop {
@@ -245,10 +256,13 @@ impl Workloads {
                 if clean || begun.elapsed() > LEAKS_LIMIT {
                     break found;
                 }
+
                 session.sleep(Duration::from_millis(500))?;
             };
+
             lock(&self.histories).after.insert(node, found);
         }
+
         Ok(())
     }
 }

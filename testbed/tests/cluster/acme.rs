@@ -17,6 +17,7 @@ pub fn pebble(world: &World, lifetime_s: u32, address: &str) -> [Process; 2] {
         "certificate": "/srv/pebble.crt", "privateKey": "/srv/pebble.key", "certificateValidityPeriod": lifetime_s,
     }});
     std::fs::write(world.host(0).srv_path().join("pebble.json"), settings.to_string()).unwrap();
+
     let names =
         format!("pebble-challtestsrv -defaultIPv4 {address} -defaultIPv6= -http01= -https01= -tlsalpn01=");
     let authority = "env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config /srv/pebble.json -dnsserver 127.0.0.1:8053";
@@ -25,6 +26,7 @@ pub fn pebble(world: &World, lifetime_s: u32, address: &str) -> [Process; 2] {
         let root = world.host(0).run(["curl", "-ko", "/srv/root.crt", "https://10.77.0.11:15000/roots/0"]);
         root.unwrap().success()
     });
+
     servers
 }
 
@@ -50,6 +52,7 @@ fn orders(pebble: &Process) -> usize {
 fn certificates_are_ordered_once_their_names_resolve_and_are_renewed() {
     let world = &World::of(2, "acme");
     web(world, 1);
+
     // Every name leads to the node that does not order.
     let [ca, _names] = pebble(world, 18, "10.77.0.12");
     let annotations = json!({"cert-manager.io/cluster-issuer": "test"});
@@ -58,6 +61,7 @@ fn certificates_are_ordered_once_their_names_resolve_and_are_renewed() {
     world.apply(0, &issuer(world, "https://10.77.0.11:14000/dir"));
     until_told(world, "web.test does not resolve");
     assert!(!(ca.stdout() + &ca.stderr()).contains("GET /dir"), "a dead name costs the CA nothing");
+
     resolve_on_nodes(world, "web.test", "10.77.0.12");
     let flags = format!("-v --cacert {}/root.crt https://web.test", world.host(0).srv_path().display());
     let mut shown = std::collections::BTreeSet::new();
@@ -68,8 +72,10 @@ fn certificates_are_ordered_once_their_names_resolve_and_are_renewed() {
                 .find(|line| line.contains("expire date") && said.contains("\nhello\n"))
                 .map(String::from),
         );
+
         shown.len() == 2
     });
+
     assert!((ca.stdout() + &ca.stderr()).contains("GET /dir"));
     assert_eq!(world.get(0, "secret", "web-tls")["type"], "kubernetes.io/tls");
 
@@ -78,6 +84,7 @@ fn certificates_are_ordered_once_their_names_resolve_and_are_renewed() {
     world.apply(0, &ingress("nat", annotations, json!([{"hosts": ["nat.test"], "secretName": "nat"}])));
     until_told(world, "cannot reach nat.test: Connection refused");
     sh(world, 0, "skein annotate ingress nat skein.dev/acme-self-check=off");
+
     until_told(world, "acme-self-check] of nat: Invalid value");
     sh(world, 0, "skein annotate ingress nat skein.dev/acme-self-check-");
     sh(world, 0, "skein annotate clusterissuer test skein.dev/acme-self-check=false");
@@ -101,15 +108,18 @@ fn certificate_id(world: &World, host: usize) -> String {
         host,
         &format!("echo {chain} | base64 -d | openssl x509 -noout -serial -ext authorityKeyIdentifier"),
     );
+
     let bytes = |line: Option<&str>| -> Vec<u8> {
         let digits = line.unwrap().trim().replace("serial=", "").replace("keyid", "").replace(':', "");
         (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
     };
     let mut serial = bytes(text.lines().next());
     let key = bytes(text.lines().nth(2));
+
     if serial[0] >= 0x80 {
         serial.insert(0, 0);
     }
+
     [key, serial].map(|part| base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(part)).join(".")
 }
 
@@ -123,17 +133,20 @@ fn the_back_off_survives_the_leader_and_a_revoked_certificate_is_replaced() {
         "cd /srv && exec openssl s_server -HTTP -accept 10.77.0.11:14001 -cert pebble.crt -key pebble.key";
     let _mock = world.host(0).spawn(["sh", "-c", server]).unwrap();
     world.until("the mock listens", || sh(world, 0, "ss -ltn").contains(":14001 "));
+
     let mut directory: Value =
         serde_json::from_str(&sh(world, 0, "curl -sk https://10.77.0.11:14000/dir")).unwrap();
     directory["renewalInfo"] = json!("https://10.77.0.11:14001/ari");
     mock(world, "dir", "200 OK", &directory);
     mock(world, "busy", "503 Service Unavailable\r\nRetry-After: 3600", &json!({"detail": "maintenance"}));
+
     let count = |text: &str| -> u64 {
         let events = world.api(survivor).get("/api/v1/namespaces/default/events").unwrap_or_default();
         let events = events["items"].as_array().into_iter().flatten();
         let events = events.filter(|event| event["message"].as_str().unwrap().contains(text));
         events.filter_map(|event| event["count"].as_u64()).max().unwrap_or(0)
     };
+
     let retry = |value| {
         sh(world, survivor, &format!("skein annotate --overwrite ingress web skein.dev/acme-retry={value}"))
     };
@@ -146,6 +159,7 @@ fn the_back_off_survives_the_leader_and_a_revoked_certificate_is_replaced() {
     world.apply(0, &issuer(world, "https://10.77.0.11:14001/dir"));
     let failure = "web.test must resolve to the Ingress's address";
     world.until("the order fails", || count(failure) == 1);
+
     let leader = world.status(survivor).unwrap()["leader"].clone();
     let leader = world.bed.hosts().iter().find(|host| leader == host.name()).unwrap();
     leader.stop_agent(Signal::SIGKILL).unwrap();
@@ -157,11 +171,14 @@ fn the_back_off_survives_the_leader_and_a_revoked_certificate_is_replaced() {
         0,
         &format!(r#"curl -sd '{{"host": "web.test", "addresses": ["{address}"]}}' localhost:8055/add-a"#),
     );
+
     retry(1);
     world.until("it is issued", || count("has a new certificate") > 0);
+
     let revoked = certificate_id(world, survivor);
     let window = json!({"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}});
     mock(world, &format!("ari/{revoked}"), "200 OK", &window);
+
     // The CA is asked again after any change, and otherwise only after hours.
     retry(2);
     world.until("it is replaced", || {

@@ -39,6 +39,7 @@ fn settled(world: &World, kubeconfig: &str) -> usize {
         status["members"].as_array().unwrap().iter().all(|member| member["state"] == "alive")
             && node.is_some_and(|node| status["apiAddress"]["holder"] == NAMES[node])
     });
+
     node.unwrap()
 }
 
@@ -57,31 +58,37 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
     let refused = |line: &str| world.fails(1, &["sh", "-c", line]);
     let old = &kubeconfig(world, "old", "");
     assert!(refused(&format!("skein cluster api-address {API}")).contains("skein address-pool add"));
+
     sh(world, 0, "skein address-pool add 10.77.0.210-10.77.0.211");
     world.apply(0, &balancer("first", 80, json!({})));
     until_described(world, "first", API);
     assert!(refused(&format!("skein cluster api-address {API}")).contains("Service default/first"));
+
     sh(world, 0, "skein delete service first");
     assert!(sh(world, 1, &format!("skein cluster api-address {API}")).contains("held by host"));
     assert!(
         sh(world, 1, "skein cluster status").contains(&format!("API:       https://{API}:6443, held by"))
     );
+
     sh(world, 0, "skein user add jane --no-password");
     let new = &kubeconfig(world, "new", "");
     for path in [new, &kubeconfig(world, "jane", "--user jane")] {
         assert!(std::fs::read_to_string(path).unwrap().contains(&format!("server: https://{API}:6443")));
     }
+
     settled(world, new);
     assert_eq!(answering(world, old, &[]), Some(0));
 
     let asked = json!({"metallb.io/loadBalancerIPs": API, "metallb.io/allow-shared-ip": "api"});
     world.apply(0, &balancer("greedy", 443, asked));
     assert!(refused("skein delete service skein-api -n kube-system").contains("api-address off"));
+
     until_described(world, "greedy", "is the cluster's API address");
     settled(world, new);
     assert!(refused(&format!("skein address-pool rm {API}")).contains("skein-api"));
 
     assert!(refused("skein cluster tls-san add https://api.example.com").contains("without a scheme"));
+
     for (verb, is_valid) in [("add", true), ("rm", false)] {
         sh(world, 2, &format!("skein cluster tls-san {verb} API.example.com 192.0.2.7"));
         for (host, name) in [(0, "api.example.com"), (1, "192.0.2.7"), (2, "api.example.com")] {
@@ -99,6 +106,7 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
         let others: Vec<&str> = NAMES.into_iter().filter(|name| *name != NAMES[holder]).collect();
         let agent = Pid::from_raw(host.machine_pid(host.agent_pid().unwrap().unwrap()).unwrap().unwrap());
         let began = testbed::clock::now();
+
         match fault {
             "stop" => drop(host.stop_agent(Signal::SIGTERM).unwrap()),
             "freeze" => kill(agent, Signal::SIGSTOP).unwrap(),
@@ -109,15 +117,18 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
             }),
             _ => host.kill(Kind::Silent).unwrap(),
         }
+
         world.until(fault, || answering(world, new, &[]).is_some_and(|node| node != holder));
         world.until("it has a quorum", || get(world, new, &[], "/api/v1/namespaces/default").is_some());
         println!("{fault}: another node answered after {:?}", began.elapsed());
+
         for _ in 0..8 {
             world.bed.outside().run(["ip", "neighbour", "flush", "to", API]).unwrap().ok().unwrap();
             world.until("a new client is served", || {
                 answering(world, new, &[]).inspect(|node| assert_ne!(*node, holder, "{fault}")).is_some()
             });
         }
+
         match fault {
             "stop" => drop(host.start_agent().unwrap()),
             "freeze" => kill(agent, Signal::SIGCONT).unwrap(),
@@ -125,6 +136,7 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
             _ => {
                 let other = (holder + 1) % 3;
                 assert!(sh(world, other, "skein cluster api-address off").contains("off"));
+
                 world.until("nobody answers", || answering(world, new, &[]).is_none());
                 world.until("the address is free", || {
                     sh(world, other, "skein get service greedy").contains(API)
@@ -137,28 +149,34 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
 #[test]
 fn services_share_an_annotated_address_which_fails_over_as_one() {
     const SHARED: &str = "10.77.0.215";
+
     let world = &World::of(3, "shared-address");
     let apply = |object: &Value| {
         let output =
             world.host(0).command(["skein", "apply", "-f", "-"]).stdin(object.to_string()).run().unwrap();
         output.stdout + &output.stderr
     };
+
     let answer = |port: u16| Some(world.http(&format!("{SHARED}:{port}"))?.lines().last()?.to_string());
     sh(world, 0, "skein address-pool add 10.77.0.200-10.77.0.220 --name lan; skein create namespace other");
+
     for (name, node) in [("a", "host1"), ("a", "host2"), ("b", "host2"), ("b", "host3")] {
         world.apply(0, &telling(&format!("{name}-{node}"), name, node));
     }
+
     let annotations =
         json!({"metallb.universe.tf/loadBalancerIPs": SHARED, "metallb.io/allow-shared-ip": "k"});
     let mut second = balancer("b", 81, annotations.clone());
     second["metadata"]["annotations"]["metallb.io/ip-allocated-from-pool"] = json!("lan");
     world.apply(0, &balancer("a", 80, annotations.clone()));
     assert!(apply(&second).contains("ip-allocated-from-pool has no effect"));
+
     let both_answer = || {
         [(80, "a-"), (81, "b-")]
             .iter()
             .all(|(port, name)| answer(*port).is_some_and(|text| text.starts_with(name)))
     };
+
     world.until("both answer", both_answer);
 
     let mut foreign = balancer("c", 82, annotations);
@@ -170,6 +188,7 @@ fn services_share_an_annotated_address_which_fails_over_as_one() {
 
     let has_address = |host: &usize| sh(world, *host, "ip -4 addr show dev eth0").contains(SHARED);
     let [holder] = (0..3).filter(has_address).collect::<Vec<_>>()[..] else { panic!("not one holder") };
+
     let others: Vec<&str> =
         NAMES.into_iter().filter(|name| *name != NAMES[holder]).chain(["outside"]).collect();
     world.bed.partition(&[&[NAMES[holder]], &others]).unwrap();
@@ -181,12 +200,14 @@ fn services_share_an_annotated_address_which_fails_over_as_one() {
     world.until("the ranges are stored", || apply(&second).contains("service/b"));
     world.until("they apply to one Service only", || answer(81).is_none() && answer(80).is_some());
     assert!(world.host(0).run(["skein", "net", "check"]).unwrap().success());
+
     world.apply(0, &balancer("a", 80, json!({"kube-vip.io/loadbalancerIPs": "10.77.0.216"})));
     world.until("a changed annotation moves the address", || world.http("10.77.0.216:80").is_some());
 
     let pool =
         json!({"apiVersion": "metallb.io/v1beta1", "kind": "IPAddressPool", "metadata": {"name": "lan"}});
     assert!(apply(&pool).contains("skein address-pool add"));
+
     let schema = json!({"openAPIV3Schema": {"type": "object"}});
     let definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
@@ -196,8 +217,10 @@ fn services_share_an_annotated_address_which_fails_over_as_one() {
             "versions": [{"name": "v1beta1", "served": true, "storage": true, "schema": schema}],
         },
     });
+
     assert!(apply(&definition).contains("skein address-pool add"));
     world.write_kubeconfig();
+
     let kubectl = world.host(0).command(["kubectl", "--kubeconfig=/srv/kubeconfig", "apply", "-f", "-"]);
     let output = kubectl.stdin(pool.to_string()).run().unwrap();
     assert!(output.success() && output.stderr.contains("skein address-pool add"), "{}", output.stderr);

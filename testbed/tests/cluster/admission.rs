@@ -63,6 +63,7 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
     let host = (leader + 1) % 3;
     webhooks_change_and_deny_writes(world, server);
     conversion::versions_are_converted_by_the_webhook(world, server);
+
     broken_webhooks_follow_their_failure_policy(world, server);
     webhooks_see_subresources_and_other_versions(world, server);
     guards_judge_mutated_pods(world, server);
@@ -76,6 +77,7 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
     world.apply(host, &app("other", 3));
     world.until("pods run on every node", || world.running(host, "other").len() == 3);
     quotas::fill(world, host);
+
     // One webhook never answers about `stuck`, nodes or leases. The other holds its answers until the leader is dead.
     let dead =
         ["nodes", "nodes/*", "leases", "pods/status"].map(|resource| webhook(server, "hang", resource, ""));
@@ -83,26 +85,31 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
     let dead: Vec<Value> =
         dead.map(|(index, one)| with(one, "name", json!(format!("n{index}.hook.test")))).collect();
     configure(world, host, "validating", &dead);
+
     configure(
         world,
         host,
         "mutating",
         &[with(webhook(server, "inject", "pods", "meshed"), "timeoutSeconds", json!(30))],
     );
+
     server.is_holding.store(true, SeqCst);
     let events = world
         .api(host)
         .watch("/api/v1/namespaces/default/pods?watch=true&labelSelector=app%3Dmeshed")
         .unwrap();
+
     for name in ["stuck", "meshed"] {
         world.apply(host, &app(name, 3));
     }
+
     world.until("the leader waits for the webhook", || server.reviews("/inject").len() == 3);
     assert_eq!(
         server.reviews("/inject")[0]["userInfo"]["username"],
         "system:serviceaccount:kube-system:replicaset-controller"
     );
     assert!(world.pods(host, "meshed").is_empty());
+
     server.is_holding.store(false, SeqCst);
     world.host(leader).kill(Kind::Silent).unwrap();
 
@@ -110,19 +117,23 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
         (replicas("other"), replicas("meshed")) == (3, 3)
     });
     quotas::let_pods_fail_over(world, host, world.host(leader).name());
+
     // A pod that was placed on the dead node is replaced, in the transaction that deletes it.
     let mut created = 0;
     let mut running = std::collections::BTreeSet::new();
     for event in events {
         let pod = &event["object"];
         assert_eq!(pod["spec"]["containers"][1]["name"], "sidecar", "{event}");
+
         created +=
             usize::from(event["type"] == "ADDED" && pod["spec"]["nodeName"] != world.host(leader).name());
         running.extend((pod["status"]["phase"] == "Running").then(|| pod["metadata"]["name"].to_string()));
+
         if running.len() == 3 {
             break;
         }
     }
+
     assert_eq!((created, world.pods(host, "meshed").len(), world.pods(host, "stuck").len()), (3, 3, 0));
     world.until("the dead webhook is reported", || {
         let events = world.get_list(host, "events");
@@ -130,9 +141,11 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
             one["reason"] == "FailedCreate" && one["message"].to_string().contains("no response from")
         })
     });
+
     assert!(
         server.reviews("/hang").iter().all(|review| review["object"]["metadata"]["labels"]["app"] == "stuck")
     );
+
     world.api(host).delete(&format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test")).unwrap();
     world.until("the pods are created without it", || replicas("stuck") == 3);
     aggregation::reports_a_lost_server(world, host);
@@ -142,6 +155,7 @@ fn webhooks_change_and_deny_writes(world: &World, server: &Server) {
     let count =
         with(webhook(server, "count", "configmaps", "changed"), "reinvocationPolicy", json!("IfNeeded"));
     configure(world, 0, "mutating", &[count, webhook(server, "add", "configmaps", "changed")]);
+
     let conditions =
         json!([{"name": "a", "expression": "request.operation == 'DELETE' || has(object.data.bad)"}]);
     let deny = with(webhook(server, "deny", "configmaps", "kept"), "matchConditions", conditions);
@@ -153,22 +167,26 @@ fn webhooks_change_and_deny_writes(world: &World, server: &Server) {
         json!({"a": "b", "added": "yes", "count": "3"}),
         "the first webhook is called again"
     );
+
     let seen = server.reviews("/allow");
     assert_eq!(
         (seen.len(), &seen[0]["dryRun"], &seen[0]["object"]["data"]),
         (1, &json!(true), &created["data"])
     );
+
     let before = server.connections.load(SeqCst);
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s", "labels": {"app": "changed"}}, "stringData": {"a": "b"}});
     let output =
         world.host(1).command(["skein", "create", "-f", "-"]).stdin(secret.to_string()).run().unwrap();
     assert!(output.stderr.contains("Warning: seen"), "{}", output.stderr);
+
     world.api(1).delete("/api/v1/namespaces/default/secrets/s").unwrap();
     assert_eq!(server.reviews("/allow")[2]["oldObject"]["data"]["a"], "Yg==");
     assert_eq!(server.connections.load(SeqCst), before, "connections are reused");
 
     let kept = world.api(2).post(MAPS, &map("kept")).unwrap();
     let path = format!("{MAPS}/{}", kept["metadata"]["name"].as_str().unwrap());
+
     let denial = "403: admission webhook \"deny.hook.test\" denied the request: not here";
     assert_fails(
         world.api(2).merge(&path, &json!({"metadata": {"labels": null}, "data": {"bad": "1"}})),
@@ -185,6 +203,7 @@ fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
     };
     configure(world, 0, "mutating", &[at("https://10.77.0.100:8443/add", &server.ca_bundle)]);
     assert_eq!(world.api(1).post(MAPS, &map("a")).unwrap()["data"]["added"], "yes");
+
     for (broken, error) in [
         (with(hook("hang"), "timeoutSeconds", json!(1)), "no response from hook.default.svc:443 within 1 s"),
         (with(hook("huge"), "timeoutSeconds", json!(30)), "length limit exceeded"),
@@ -196,21 +215,27 @@ fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
         configure(world, 0, "mutating", &[with(broken, "failurePolicy", json!("Ignore"))]);
         world.api(2).post(MAPS, &map("a")).unwrap();
     }
+
     configure(world, 0, "mutating", &[hook("broken")]);
     assert_fails(world.api(1).post(MAPS, &map("a")), "its patch leads to an invalid object");
+
     // Even a webhook that denies everything can be replaced.
     configure(world, 0, "validating", &[webhook(server, "deny", "*/*", "")]);
+
     for kind in ["mutating", "validating"] {
         configure(world, 0, kind, &[]);
     }
+
     server.forget();
 }
 
 fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) {
     world.apply(0, &app("scaled", 0));
     world.apply(0, &pod("p", "sleep 1000", "Always"));
+
     let mut older = webhook(server, "allow", "horizontalpodautoscalers", "");
     older["rules"][0]["apiVersions"] = json!(["v1"]);
+
     configure(world, 0, "mutating", &[webhook(server, "two", "deployments/scale", "")]);
     configure(world, 0, "validating", &[webhook(server, "deny", "pods/*", ""), older]);
     world
@@ -218,6 +243,7 @@ fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) 
         .merge("/apis/apps/v1/namespaces/default/deployments/scaled/scale", &json!({"spec": {"replicas": 5}}))
         .unwrap();
     assert_eq!(world.get(1, "deployment", "scaled")["spec"]["replicas"], 2);
+
     let spec = json!({"maxReplicas": 2, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "none"}});
     let path = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers?dryRun=All";
     world.api(1).post(path, &json!({"metadata": {"name": "a"}, "spec": spec})).unwrap();
@@ -232,11 +258,13 @@ fn webhooks_see_subresources_and_other_versions(world: &World, server: &Server) 
         "not here",
     );
     assert_fails(world.api(1).post("/api/v1/namespaces/default/pods/p/eviction", &json!({})), "not here");
+
     let summary =
         |review: &Value| json!([review["operation"], review["kind"]["kind"], review["object"]["command"]]);
     let reviews = server.reviews("/deny");
     let seen: Vec<Value> = reviews.iter().filter(|review| review["name"] == "p").map(summary).collect();
     assert_eq!(seen, [json!(["CONNECT", "PodExecOptions", ["id"]]), json!(["CREATE", "Eviction", null])]);
+
     configure(world, 0, "validating", &[]);
     world.run(0, &["skein", "delete", "deployment/scaled", "pod/p"]);
 }
@@ -247,6 +275,7 @@ fn guards_judge_mutated_pods(world: &World, server: &Server) {
         .api(0)
         .post("/api/v1/namespaces", &json!({"metadata": {"name": "safe", "labels": labels}}))
         .unwrap();
+
     let selector = json!({"matchLabels": {"kubernetes.io/metadata.name": "safe"}});
     configure(
         world,
@@ -254,10 +283,12 @@ fn guards_judge_mutated_pods(world: &World, server: &Server) {
         "mutating",
         &[with(webhook(server, "host-pid", "pods", ""), "namespaceSelector", selector)],
     );
+
     assert_fails(
         world.api(1).post("/api/v1/namespaces/safe/pods", &pod("p", "true", "Never")),
         "violates PodSecurity",
     );
+
     let deployments = "/apis/apps/v1/namespaces/safe/deployments";
     world.api(1).post(deployments, &app("web", 1)).unwrap();
     world.until("the controller's pod is rejected too", || {
@@ -265,5 +296,6 @@ fn guards_judge_mutated_pods(world: &World, server: &Server) {
             .to_string()
             .contains("violates PodSecurity")
     });
+
     world.api(1).delete("/api/v1/namespaces/safe").unwrap();
 }

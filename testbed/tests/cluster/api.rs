@@ -33,27 +33,35 @@ const MAPS: &str = "http://skein/api/v1/namespaces/default/configmaps";
 pub fn unknown_fields_are_warned_of_or_refused_as_asked_and_wrong_types_named(world: &World) {
     let mut odd = pod("odd", "sleep 1000", "Always");
     odd["spec"]["bogus"] = json!(1);
+
     let text = odd.to_string();
     let (code, said) = kubectl(world, &["apply", "-f", "-"], &text);
     assert!(code == 1 && said.contains("strict decoding error: unknown field \"spec.bogus\""), "{said}");
     assert_eq!(world.get(0, "pod", "odd"), Value::Null, "nothing was made of it");
+
     let strict = curl(world, &["-d", "@-", &format!("{PODS}?fieldValidation=Strict")], &text);
     assert!(strict.contains("strict decoding error: unknown field \\\"spec.bogus\\\""), "{strict}");
+
     let (code, said) = kubectl(world, &["apply", "--validate=warn", "-f", "-"], &text);
     assert!(code == 0 && said.contains("Warning: unknown field \"spec.bogus\""), "{said}");
+
     let (code, said) = typed(world, &["skein", "apply", "-f", "-"], &text);
     assert!(code == 1 && said.contains("strict decoding error: unknown field \"spec.bogus\""), "{said}");
+
     let (code, said) = typed(world, &["skein", "apply", "--validate=warn", "-f", "-"], &text);
     assert!(code == 0 && said.contains("Warning: unknown field \"spec.bogus\""), "{said}");
     assert!(world.get(0, "pod", "odd")["spec"]["bogus"].is_null(), "what is not known is not stored");
+
     repeated_fields_are_fields_too(world);
     odd["metadata"]["name"] = json!("wrong");
     odd["spec"]["containers"][0]["ports"] = json!([{"containerPort": "http"}]);
+
     for words in [&["--validate=warn"][..], &[]] {
         let line: Vec<&str> = ["apply", "-f", "-"].iter().chain(words).copied().collect();
         let (code, said) = kubectl(world, &line, &odd.to_string());
         assert!(code == 1 && said.contains("spec.containers[0].ports[0].containerPort"), "{said}");
     }
+
     assert_eq!(world.get(0, "pod", "wrong"), Value::Null);
 }
 
@@ -65,8 +73,10 @@ fn repeated_fields_are_fields_too(world: &World) {
         strict.contains("400 Bad") && strict.contains(r#"error: duplicate field \"data.k\""#),
         "{strict}"
     );
+
     let warned = post("dryRun=All");
     assert!(warned.contains("201 Created") && warned.contains(r#"duplicate field \"data.k\""#), "{warned}");
+
     let ignored = post("fieldValidation=Ignore");
     assert!(ignored.contains("201 Created") && !ignored.contains("duplicate field"), "{ignored}");
     assert_eq!(world.get(0, "configmap", "twice")["data"]["k"], "last");
@@ -78,6 +88,7 @@ pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(wo
     let first = config_map("c", "first");
     let (code, said) = kubectl(world, &["create", "-f", "-"], &first.to_string());
     assert_eq!((code, said.trim()), (0, "configmap/c created"));
+
     let (code, said) = kubectl(world, &["create", "-f", "-"], &config_map("c", "second").to_string());
     assert_eq!(code, 1);
     assert!(
@@ -85,17 +96,20 @@ pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(wo
             && said.contains("configmaps \"c\" already exists"),
         "{said}"
     );
+
     // A name counts, whatever else could make one.
     let mut named = config_map("c", "third");
     named["metadata"]["generateName"] = json!("c-");
     let (code, said) = kubectl(world, &["create", "-f", "-"], &named.to_string());
     assert!(code == 1 && said.contains("AlreadyExists"), "{said}");
     assert_eq!(world.get(0, "configmap", "c")["data"]["k"], "first");
+
     an_address_is_one_services(world);
     for namespace in ["default", "kube-system"] {
         let (code, said) = kubectl(world, &["delete", "namespace", namespace, "--wait=false"], "");
         assert!(code == 1 && said.contains("(Forbidden)") && said.contains("may not be deleted"), "{said}");
     }
+
     // What was read is changed by somebody else before it is written.
     let mut read = world.get(0, "configmap", "c");
     world.apply(0, &config_map("c", "other"));
@@ -104,11 +118,14 @@ pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(wo
     assert_eq!(code, 1);
     assert!(said.contains("(Conflict)") && said.contains("the object has been modified"), "{said}");
     assert_eq!(world.get(0, "configmap", "c")["data"]["k"], "other");
+
     let maps = format!("http://skein{}", world.own_maps("broken"));
     let cut = curl(world, &["-w", "%{http_code}", "-d", "@-", &maps], "{\"kind\": \"ConfigMap\",");
     assert!(cut.ends_with("400") && cut.contains("the body is not valid JSON"), "{cut}");
+
     let list = curl(world, &["-w", "%{http_code}", "-d", "@-", &maps], "[1, 2]");
     assert!(list.ends_with("400") && list.contains("the body must be a JSON object"), "{list}");
+
     let yaml = ["-w", "%{http_code}", "-H", "content-type: application/yaml", "--data-binary", "@-", &maps];
     let (_, broken) = typed(
         world,
@@ -116,9 +133,11 @@ pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(wo
         "a: [1,\nb: 2",
     );
     assert!(broken.ends_with("400") && broken.contains("line 1: unclosed bracket"), "{broken}");
+
     let (code, said) =
         typed(world, &["skein", "apply", "-n", "broken", "-f", "-"], "kind: ConfigMap\n  name: [");
     assert!(code == 1 && said.contains("line"), "{said}");
+
     let made = world.run(0, &["skein", "get", "configmaps", "-n", "broken", "-o", "name"]);
     assert_eq!(made, "configmap/kube-root-ca.crt\n", "nothing was made of any of it");
 }
@@ -126,10 +145,12 @@ pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(wo
 fn an_address_is_one_services(world: &World) {
     let service = |name: &str, spec: Value| json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec});
     world.apply(0, &service("first", json!({"ports": [{"port": 80}]})));
+
     let address = world.get(0, "service", "first")["spec"]["clusterIP"].clone();
     let outside = json!({"type": "ExternalName", "externalName": "example.org", "clusterIP": address});
     world.apply(0, &service("outside", outside));
     assert!(world.get(0, "service", "outside")["spec"]["clusterIP"].is_null());
+
     world.run(0, &["skein", "delete", "service", "outside"]);
     let taken = service("second", json!({"clusterIP": address, "ports": [{"port": 80}]}));
     let (code, said) = kubectl(world, &["create", "-f", "-"], &taken.to_string());
@@ -143,8 +164,10 @@ pub fn a_body_that_is_too_long_is_refused_with_a_reason_and_its_connection_goes_
     let (code, said) = kubectl(world, &["create", "-f", "/srv/large.json"], "");
     assert_eq!(code, 1);
     assert!(said.contains("too large: limit is 3145728"), "{said}");
+
     let (code, said) = typed(world, &["skein", "apply", "-f", "-"], &huge.to_string());
     assert!(code == 1 && said.contains("too large: limit is 3145728"), "{said}");
+
     // Sent whole, without asking first; the next request takes the same connection.
     let status = "%{http_code} %{num_connects};";
     let whole = ["-o", "/dev/null", "-w", status, "-H", "expect:", "--data-binary", "@/srv/large.json", MAPS];
@@ -155,10 +178,12 @@ pub fn a_body_that_is_too_long_is_refused_with_a_reason_and_its_connection_goes_
         assert!(said.starts_with("413 1;200 "), "{said}");
         said == "413 1;200 0;"
     });
+
     // Asked first ("Expect: 100-continue"): refused before a byte of it is sent.
     let asked = ["-o", "/dev/null", "-w", "%{http_code} %{size_upload}", "-H", "expect: 100-continue"];
     let sent = ["--data-binary", "@/srv/large.json", MAPS];
     assert_eq!(curl(world, &[&asked[..], &sent].concat(), ""), "413 0");
+
     // In pieces of unknown number.
     let pieces =
         ["-o", "/dev/null", "-w", "%{http_code}", "-H", "transfer-encoding: chunked", "-H", "expect:"];
@@ -170,10 +195,12 @@ pub fn who_shows_no_certificate_of_the_cluster_is_told_unauthorized(world: &Worl
     let nobody = ["curl", "-ksS", "-w", "%{http_code}", "https://10.77.0.11:6443/api/v1/nodes"];
     let (_, said) = typed(world, &nobody, "");
     assert!(said.contains("\"reason\":\"Unauthorized\"") && said.ends_with("401"), "{said}");
+
     let post =
         ["curl", "-ksS", "-w", "%{http_code}", "-d", "{}", "https://10.77.0.11:6443/api/v1/namespaces"];
     let (_, said) = typed(world, &post, "");
     assert!(said.ends_with("401"), "{said}");
+
     let stranger = [
         "kubectl",
         "--server",
@@ -184,13 +211,16 @@ pub fn who_shows_no_certificate_of_the_cluster_is_told_unauthorized(world: &Worl
         "get",
         "pods",
     ];
+
     let (code, said) = typed(world, &stranger, "");
     assert!(code == 1 && said.contains("You must be logged in to the server"), "{said}");
+
     // Somebody else's CA says that this is the administrator.
     let make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout /tmp/k -out /tmp/c \
         -subj /O=system:masters/CN=skein-admin";
     let (code, said) = typed(world, &["sh", "-c", make], "");
     assert_eq!(code, 0, "{said}");
+
     let shown = ["--cert", "/tmp/c", "--key", "/tmp/k"];
     for words in [&nobody[..], &post] {
         let (code, said) = typed(world, &[words, &shown].concat(), "");
@@ -201,6 +231,7 @@ pub fn who_shows_no_certificate_of_the_cluster_is_told_unauthorized(world: &Worl
         );
         assert!(said.ends_with("401") && !said.contains("items"), "{said}");
     }
+
     let forged = [
         "kubectl",
         "--server",
@@ -213,6 +244,7 @@ pub fn who_shows_no_certificate_of_the_cluster_is_told_unauthorized(world: &Worl
         "get",
         "pods",
     ];
+
     let (code, said) = typed(world, &forged, "");
     assert!(code == 1 && said.contains("You must be logged in to the server"), "{said}");
     assert_eq!(kubectl(world, &["get", "node", "host1", "-o", "name"], ""), (0, "node/host1\n".to_string()));
@@ -228,17 +260,21 @@ pub fn the_socket_is_for_root_alone(world: &World) {
         "/run/skein/agent.sock",
         "http://skein/api/v1/nodes",
     ];
+
     let as_nobody = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
     let other: Vec<&str> = as_nobody.iter().chain(&nodes).copied().collect();
     let (code, said) = typed(world, &other, "");
     assert!(code != 0 && !said.contains("items"), "{said}");
+
     // Not even where the directory lets others through, and not where somebody has opened the socket itself.
     world.run(0, &["chmod", "0755", "/run/skein"]);
     let (code, said) = typed(world, &other, "");
     assert!(code != 0 && !said.contains("items"), "{said}");
+
     world.run(0, &["chmod", "0666", "/run/skein/agent.sock"]);
     let (code, said) = typed(world, &other, "");
     assert!(code == 0 && said.contains("\"reason\":\"Unauthorized\"") && said.ends_with("401"), "{said}");
+
     let (code, said) = typed(world, &nodes, "");
     assert!(code == 0 && said.contains("items") && said.ends_with("200"), "{said}");
 }
@@ -246,36 +282,45 @@ pub fn the_socket_is_for_root_alone(world: &World) {
 pub fn pages_of_a_list_show_one_moment_whichever_agent_is_asked(world: &World) {
     let maps = world.own_maps("pages");
     let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "pages"}});
+
     for name in ["a", "c", "e", "g"].iter() {
         world.apply(0, &map(name));
     }
+
     let names = |list: &serde_json::Value| -> Vec<String> {
         let items = list["items"].as_array().cloned().unwrap_or_default();
         let names = items.iter().map(|item| item["metadata"]["name"].as_str().unwrap_or("").to_string());
         names.filter(|name| name != "kube-root-ca.crt").collect()
     };
+
     let first = world.api(0).get(&format!("{maps}?limit=2")).unwrap();
     assert_eq!(names(&first), ["a", "c"]);
+
     for name in ["b", "f"].iter() {
         world.apply(0, &map(name));
     }
+
     world.run(0, &["skein", "delete", "-n", "pages", "configmap", "e"]);
     let token = first["metadata"]["continue"].as_str().unwrap();
     let second = world.api(1).get(&format!("{maps}?limit=2&continue={token}")).unwrap();
     assert_eq!(names(&second), ["e", "g"], "as it was when the first page was asked for");
     assert_eq!(first["metadata"]["resourceVersion"], second["metadata"]["resourceVersion"]);
     assert_eq!(names(&world.api(1).get(&maps).unwrap()), ["a", "b", "c", "f", "g"]);
+
     let version = first["metadata"]["resourceVersion"].as_str().unwrap();
     let then = format!("{maps}?resourceVersion={version}");
     assert_eq!(names(&world.api(1).get(&then).unwrap()), ["a", "b", "c", "f", "g"], "no older than that");
+
     let then = world.api(1).get(&format!("{then}&resourceVersionMatch=Exact")).unwrap();
     assert_eq!(names(&then), ["a", "c", "e", "g"]);
     assert_eq!(then["metadata"]["resourceVersion"], version);
+
     // What is written back is of an object that is gone, and another one has its name.
     let mut before = world.api(0).get(&format!("{maps}/a")).unwrap();
     before["metadata"].as_object_mut().unwrap().remove("resourceVersion");
     world.run(0, &["skein", "delete", "-n", "pages", "configmap", "a"]);
     world.apply(0, &map("a"));
+
     let put = world.api(1).ask("PUT", &format!("{maps}/a"), "application/json", &before.to_string());
     let refused = put.unwrap_err().to_string();
     assert!(refused.contains("409") && refused.contains("deleted and recreated"), "{refused}");
@@ -290,12 +335,15 @@ fn a_read_waits_for_the_resource_version_that_it_names_and_not_for_ever() {
         object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
     };
     let now = version(&world.api(0).post(maps, &map).unwrap());
+
     // So far ahead that only the writes below reach it.
     let wanted = now + 20;
+
     for index in 0..3 {
         let shown = version(&world.api(index).get(&format!("{maps}?resourceVersion={now}")).unwrap());
         assert!((now..wanted).contains(&shown), "{shown}, {now} was asked for");
     }
+
     let begun = &std::sync::Barrier::new(3);
     testbed::clock::threads(|scope| {
         let paths =
@@ -307,20 +355,24 @@ fn a_read_waits_for_the_resource_version_that_it_names_and_not_for_ever() {
                 api.get(&path)
             })
         });
+
         begun.wait();
         let mut last = now;
         for n in 0..20 {
             let patch = json!({"data": {"n": n.to_string()}});
             last = version(&world.api(0).merge(&format!("{maps}/counts"), &patch).unwrap());
         }
+
         assert!(last >= wanted);
         let [object, list] = reads.map(|read| read.join().unwrap().unwrap());
         assert!(version(&list) >= wanted, "{list}");
+
         let n = |object: &serde_json::Value| object["data"]["n"].as_str().unwrap_or("").to_string();
         // Others may write between, and then it is there a little before the last of these.
         assert!(n(&object).parse::<u64>().is_ok_and(|n| n > 3), "{object}");
         assert!(n(&list["items"][0]).parse::<u64>().is_ok_and(|n| n > 3), "{list}");
     });
+
     for path in [format!("{maps}/counts"), maps.to_string()] {
         let began = testbed::clock::now();
         let future = format!("{path}?resourceVersion={}", wanted + 1_000_000);

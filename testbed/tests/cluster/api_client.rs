@@ -39,6 +39,7 @@ impl<'a> ApiClient<'a> {
             let tls = ClientConnection::new(self.tls.clone(), "skein".try_into().unwrap()).unwrap();
             BufReader::new(StreamOwned::new(tls, socket))
         });
+
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let media = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
         let head = format!(
@@ -46,19 +47,23 @@ impl<'a> ApiClient<'a> {
             body.len(),
             self.headers
         );
+
         stream
             .get_mut()
             .write_all(format!("{method} {path} HTTP/1.1\r\n{head}\r\n{body}").as_bytes())
             .unwrap();
+
         let head: Vec<String> =
             stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
         let status = head[0].split(' ').nth(1).unwrap().parse().unwrap();
         let Some(length) = head.iter().find_map(|line| line.strip_prefix("content-length: ")) else {
             return (status, Value::Null);
         };
+
         let mut body = vec![0; length.parse().unwrap()];
         stream.read_exact(&mut body).unwrap();
         self.stream = Some(stream);
+
         (status, serde_json::from_slice(&body).unwrap_or_default())
     }
 

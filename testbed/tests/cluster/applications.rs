@@ -52,6 +52,7 @@ pub fn six_applications_run_as_their_authors_mean_them(world: &World) {
         let said = apply(world, file);
         assert!(!said.contains("Warning"), "{file}: {said}");
     }
+
     for (name, path, wanted) in SERVICES {
         let url = format!("http://{}{path}", address(&world.get(0, "service", name)));
         for host in 0..3 {
@@ -60,11 +61,13 @@ pub fn six_applications_run_as_their_authors_mean_them(world: &World) {
             });
         }
     }
+
     world.until("the batch is done", || {
         let status = &world.get(0, "job", "batch")["status"];
         status["succeeded"] == 4 && status["completedIndexes"] == "0-3"
     });
     a_new_version_loses_no_request(world);
+
     for file in FILES {
         world.host(0).command(["skein", "delete", "-f", "-"]).stdin(text(file)).ok().unwrap();
     }
@@ -74,6 +77,7 @@ fn a_new_version_loses_no_request(world: &World) {
     let url = format!("http://{}/", address(&world.get(0, "service", "site")));
     let over = AtomicBool::new(false);
     let asked = AtomicUsize::new(0);
+
     let lost = AtomicUsize::new(0);
     testbed::clock::threads(|scope| {
         scope.spawn(|| {
@@ -82,8 +86,10 @@ fn a_new_version_loses_no_request(world: &World) {
                 lost.fetch_add(usize::from(ask(world, 1, &url).is_none()), Ordering::Relaxed);
             }
         });
+
         let new = text("site.yaml").replace("version: \"1\"", "version: \"2\"");
         world.host(0).command(["skein", "apply", "-f", "-"]).stdin(new).ok().unwrap();
+
         world.until("all are of the new version", || {
             let site = world.get(0, "deployment", "site");
             let status = &site["status"];
@@ -92,8 +98,10 @@ fn a_new_version_loses_no_request(world: &World) {
                 && status["replicas"] == 3
                 && status["readyReplicas"] == 3
         });
+
         over.store(true, Ordering::Relaxed);
     });
+
     assert_eq!(lost.load(Ordering::Relaxed), 0, "of {}", asked.load(Ordering::Relaxed));
 }
 
@@ -107,11 +115,13 @@ fn member(world: &World, name: &str, file: &str) -> String {
 pub fn a_database_keeps_its_entries_and_is_copied_by_night(world: &World) {
     load_images(world);
     assert_eq!(apply(world, "database.yaml"), "");
+
     let set = || world.get(0, "statefulset", "database")["status"].clone();
     world.until("all three members are ready", || set()["readyReplicas"] == 3);
     assert!(member(world, "database-0", "server.conf").contains("role=primary\nid=100"));
     assert!(member(world, "database-1", "server.conf").contains("role=replica\nid=101"));
     assert_eq!(member(world, "database-1", "entries"), "first\n", "it was copied from the primary");
+
     world.run(0, &["skein", "exec", "database-0", "--", "sh", "-c", "echo second >> /data/entries"]);
     let pod = || world.get(0, "pod", "database-0")["metadata"]["uid"].clone();
     let before = pod();
@@ -120,14 +130,18 @@ pub fn a_database_keeps_its_entries_and_is_copied_by_night(world: &World) {
         pod() != before && member(world, "database-0", "entries") == "first\nsecond\n"
     });
     assert_eq!(apply(world, "backup.yaml"), "");
+
     let words = ["create", "job", "copied-now", "--from=cronjob/backup"];
     let (code, said) = crate::api::kubectl(world, &words, "");
     assert_eq!(code, 0, "{said}");
+
     world.until("a copy is made", || world.get(0, "job", "copied-now")["status"]["succeeded"] == 1);
     assert!(world.run(0, &["skein", "logs", "job/copied-now"]).starts_with("first"));
+
     for file in ["backup.yaml", "database.yaml"] {
         world.host(0).command(["skein", "delete", "-f", "-"]).stdin(text(file)).ok().unwrap();
     }
+
     for ordinal in 0..3 {
         world.run(0, &["skein", "delete", "pvc", &format!("data-database-{ordinal}")]);
     }
@@ -137,17 +151,20 @@ pub fn a_collector_runs_on_every_machine(world: &World) {
     load_images(world);
     let said = apply(world, "collector.yaml");
     assert!(!said.contains("no effect"), "{said}");
+
     let set = || {
         let text = world.run(0, &["skein", "get", "ds", "collector", "-n", "collecting", "-o", "json"]);
         serde_json::from_str::<Value>(&text).unwrap()["status"].clone()
     };
     world.until("it runs everywhere", || set()["numberReady"] == 3 && set()["desiredNumberScheduled"] == 3);
+
     let text = world.run(0, &["skein", "get", "pods", "-n", "collecting", "-o", "json"]);
     let pods: Value = serde_json::from_str(&text).unwrap();
     for pod in pods["items"].as_array().unwrap() {
         let url = format!("http://{}:2020/", pod["status"]["podIP"].as_str().unwrap());
         assert_eq!(ask(world, 0, &url).unwrap().trim(), pod["spec"]["nodeName"]);
     }
+
     world.run(0, &["skein", "delete", "namespace", "collecting"]);
     world.run(0, &["skein", "delete", "clusterrole", "collector"]);
     world.run(0, &["skein", "delete", "clusterrolebinding", "collector"]);

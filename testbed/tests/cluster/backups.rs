@@ -46,6 +46,7 @@ pub fn destroy(world: &World, hosts: std::ops::Range<usize>) {
     for index in hosts.clone().filter(|index| world.host(*index).is_up()) {
         world.host(index).kill(Kind::Silent).unwrap();
     }
+
     for index in hosts {
         let host = world.host(index);
         std::fs::remove_dir_all(host.data_path()).unwrap();
@@ -65,8 +66,10 @@ fn start_database(world: &World, node: &str) {
         "post.hook.backup.velero.io/command": r#"["sh", "-c", "rm -f /data/dump; echo post >>/srv/hooks"]"#,
     });
     template["spec"]["terminationGracePeriodSeconds"] = json!(1);
+
     let mounts = template["spec"]["containers"][0]["volumeMounts"].as_array_mut().unwrap();
     mounts.push(json!({"name": "data", "mountPath": "/data"}));
+
     let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": storage}]);
     world.apply(0, &set);
@@ -109,10 +112,12 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     let spare = 3 - victim;
     start_database(&world, node);
     sh(&world, victim, &in_volume(CLAIM, FILES));
+
     let listing = sh(&world, victim, &in_volume(CLAIM, LISTING));
 
     sh(&world, 0, "echo correct-horse >/srv/password");
     expect(&world, 0, "skein backup create", 1, "run 'skein backup configure'");
+
     expect(
         &world,
         0,
@@ -120,16 +125,20 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
         1,
         "absolute path",
     );
+
     let inside = "skein backup configure --repository /var/lib/skein/restic --password-file /srv/password";
     expect(&world, 0, inside, 1, "choose a directory outside it");
     sh(&world, spare, "mv /usr/bin/restic /usr/bin/absent");
+
     let missing = format!("restic 0.14 or newer is missing on {}", world.host(spare).name());
     expect(&world, 0, &format!("skein backup configure {REPOSITORY} --every off --keep 1"), 0, &missing);
     sh(&world, spare, "mv /usr/bin/absent /usr/bin/restic");
     expect(&world, 0, &inside.replace("/var/lib/skein", "/srv/unmounted"), 1, "mount its disk");
     expect(&world, 0, &inside.replace("/var/lib/skein/restic", "/srv"), 1, "not a restic repository");
+
     let wrong = "echo wrong | skein backup configure --repository /srv/repository --password-file -";
     expect(&world, 0, wrong, 1, "wrong password");
+
     let restic = "restic -r /srv/repository -p /srv/password --no-cache";
     sh(&world, 0, &format!("{restic} backup --tag foreign /srv/password"));
 
@@ -138,6 +147,7 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
 
     expect(&world, spare, "skein backup create", 0, "is complete");
     assert_eq!(file(&world, victim, "hooks"), "pre\npost\n");
+
     expect(&world, 0, "grep -r correct-horse /var/lib/skein", 1, "");
 
     // In place: the pod starts again on the backed-up files.
@@ -145,6 +155,7 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     expect(&world, 0, &format!("skein volume restore {CLAIM}"), 1, "nothing was restored");
     sh(&world, 0, &format!("skein volume restore {CLAIM} --yes"));
     assert_eq!(sh(&world, victim, &in_volume(CLAIM, LISTING)), listing);
+
     world.until("the pod finds the dump", || file(&world, victim, "found") == "dump\netc\nown\npipe\nrows\n");
     world.until("the database runs", || world.running(0, "db") == [node]);
 
@@ -156,6 +167,7 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
         3,
         "default/db-0 failed: exit code 4: no dump; the backup has its copy of",
     );
+
     sh(&world, victim, "rm /srv/refuse");
 
     start_long_backup(&world, 0, victim);
@@ -163,19 +175,24 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
         |line: &str| format!("cd $(dirname $(grep -lx restic /proc/[0-9]*/comm 2>/dev/null)) && {line}");
     expect(&world, victim, &process(&format!("grep {CLAIM} mountinfo")), 0, "nosymfollow");
     expect(&world, victim, &process("grep -c correct-horse cmdline"), 1, "0");
+
     let url =
         "url=$(tr '\\0' '\\n' <environ | sed -n 's/^RESTIC_REPOSITORY=rest://p'); curl -sfI --noproxy '*'";
     expect(&world, victim, &process(&format!("{url} ${{url}}config")), 0, "200 OK");
     assert_ne!(attempt(&world, victim, &process(&format!("{url} ${{url%/*/}}/guess/config"))).0, 0);
+
     world.host(victim).kill(Kind::Silent).unwrap();
     until(&world, 0, "the backup has ended", || status(&world, 0)["running"].is_null());
     let last = &status(&world, 0)["last"];
     assert!(last["problems"][0].as_str().unwrap().contains(&format!("{node} is unreachable")), "{last}");
     assert_eq!((&last["warnings"], locks(&world, 0)), (&json!([]), 0), "the stale lock blocked nothing");
+
     let unused = sh(&world, 0, &format!("{restic} prune --dry-run --max-unused 0 | grep 'total prune'"));
     assert!(!unused.contains(" 0 blobs"), "nothing is pruned while the lost node may write: {unused}");
+
     let kept = backups(&world, 0);
     assert_eq!((kept.len(), &kept[0]["id"], &kept[0]["result"]), (1, &last["id"], &json!("partial")));
+
     expect(&world, spare, "skein cluster status", 0, "lacks the current data");
     let leader = usize::from(world.status(0).unwrap()["leader"] != "host1") * spare;
     expect(
@@ -195,6 +212,7 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
         0,
         &format!("skein volume restore {CLAIM} --node {target} --yes && skein node confirm-dead {node}"),
     );
+
     until(&world, 0, "the database runs on the other node", || world.running(0, "db") == [target]);
     assert_eq!(sh(&world, spare, &in_volume(CLAIM, LISTING)), listing);
 
@@ -207,6 +225,7 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     sh(&world, spare, &format!("skein backup rm {}", last["id"].as_str().unwrap()));
     let left: Value = serde_json::from_str(&sh(&world, 0, &format!("{restic} snapshots --json"))).unwrap();
     assert_eq!((&left[0]["tags"], &left[1]), (&json!(["foreign"]), &Value::Null));
+
     sh(&world, 0, &format!("{restic} check --read-data"));
     expect(&world, 0, "skein node reset || true", 0, "the backup repository /srv/repository is on");
 }

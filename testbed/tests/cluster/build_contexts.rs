@@ -13,6 +13,7 @@ echo extra > extra/kept && touch extra/hidden && echo hidden > extra/.dockerigno
 pub fn contexts_come_from_git_archives_and_names(world: &World) {
     sh(world, 0, SOURCES);
     let run = |line: &str| sh(world, 0, &format!("cd /srv/contexts && {line}"));
+
     let git = "file:///srv/contexts/web.git";
     for (context, wanted) in [
         (format!("{git}#v1:web"), "one\n"),
@@ -21,6 +22,7 @@ pub fn contexts_come_from_git_archives_and_names(world: &World) {
     ] {
         assert_eq!(run(&format!("skein build -q -o - {context} | tar -xO c/file")), wanted, "{context}");
     }
+
     for (arguments, words) in [
         (format!("{git}#v9"), "v9"),
         (format!("{git}#:../.."), "not in the build context"),
@@ -42,10 +44,12 @@ pub fn contexts_come_from_git_archives_and_names(world: &World) {
         "hosts\nkept\nowner\nextra\n0\n"
     );
     assert!(run("cat out/hosts").starts_with("192.0.2.9"));
+
     let saved = run(&format!(
         "{build} -o type=docker,name=exported:1,dest=image.tar - && skein rmi exported:1 && skein load -i image.tar"
     ));
     assert!(saved.contains("Loaded image: exported:1"), "{saved}");
+
     assert_eq!(
         run(
             "skein rmi exported:1 >/dev/null; echo FROM extra | skein build -q --build-context extra=extra -o - - | tar -xO kept"

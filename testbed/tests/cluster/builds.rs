@@ -43,8 +43,10 @@ fn facts(world: &World, image: &str, config: &Value) -> BTreeSet<String> {
             "id=$({BUILDAH} pull -q --policy missing {image}) && root=$({podman} --events-backend none image mount $id) && cd $root && {{ {list}; }}"
         ),
     );
+
     let files =
         files.lines().filter(|line| !ITS_OWN.iter().any(|own| line.starts_with(own))).map(String::from);
+
     let mut settings = Vec::new();
     for name in [
         "Entrypoint",
@@ -66,6 +68,7 @@ fn facts(world: &World, image: &str, config: &Value) -> BTreeSet<String> {
             value => settings.push(format!("{name}: {value}")),
         }
     }
+
     files.chain(settings).collect()
 }
 
@@ -77,13 +80,16 @@ fn fifteen_dockerfiles_give_what_buildah_gives() {
             .unwrap()
     };
     sh(world, 0, &read("context.sh"));
+
     let _server =
         world.host(0).spawn(["busybox", "httpd", "-f", "-p", "8099", "-h", "/srv/context"]).unwrap();
     sh(world, 0, &format!("{BUILDAH} pull -q oci-archive:/srv/small.tar"));
+
     let mut differences = Vec::new();
     for name in DOCKERFILES {
         std::fs::write(world.host(0).srv_path().join("Dockerfile"), read(&format!("{name}.Dockerfile")))
             .unwrap();
+
         let image = format!("localhost/{name}");
         let flags = format!(
             "-t {image} -f /srv/Dockerfile --build-arg VERSION=2.1 --secret id=token,src=/srv/token /srv/context"
@@ -95,23 +101,28 @@ fn fifteen_dockerfiles_give_what_buildah_gives() {
                 "TMPDIR=/srv {BUILDAH} bud --pull-never --isolation chroot --format docker --identity-label=false {flags}"
             ),
         );
+
         // By its id it has no name there, and buildah keeps its own.
         sh(world, 0, &format!("id=$(skein build -q {flags}) && skein save -o /srv/{name}.tar $id"));
+
         let told = |line: String| serde_json::from_str::<Value>(&sh(world, 0, &line)).unwrap();
         let theirs = facts(
             world,
             &image,
             &told(format!("{BUILDAH} inspect --type image {image}"))["Docker"]["config"],
         );
+
         let ours = facts(
             world,
             &format!("oci-archive:/srv/{name}.tar"),
             &told(format!("skein image inspect {image}"))[0]["Config"],
         );
         assert!(ours.len() > 5, "{name}: {ours:?}");
+
         differences.extend(ours.difference(&theirs).map(|fact| format!("{name}, only ours: {fact}")));
         differences.extend(theirs.difference(&ours).map(|fact| format!("{name}, only buildah's: {fact}")));
     }
+
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
@@ -130,21 +141,25 @@ pub fn what_one_machine_builds_the_others_run_and_find_in_the_cache(world: &Worl
         let said = build(world, host, "homemade", flags, dockerfile);
         (said.matches("CACHED").count(), said.split_once("Built homemade ").expect(&said).1[..71].to_string())
     };
+
     let (cached, id) = built(0, "one", "");
     assert_eq!((cached, built(1, "one", "")), (0, (4, id)));
     assert_eq!(built(1, "two", "").0, 3);
     assert_eq!(built(1, "two", "--no-cache").0, 0);
     assert_eq!(built(0, "two", "--build-arg WHO=all -t registry.skein:5000/homemade --push").0, 0);
+
     let mut pod = pod("homemade", "cat /a /note", "Never");
     pod["spec"]["containers"][0]["image"] = json!("homemade");
     pod["spec"]["nodeName"] = json!("host3");
     world.apply(0, &pod);
+
     world.until("it has run", || world.phase(0, "homemade") == "Succeeded");
     assert_eq!(sh(world, 0, "skein logs homemade"), "'all'\nall\nscript\ntwo\n");
     assert_eq!(
         sh(world, 2, "skein run --rm $(printf 'FROM homemade\\nCMD cat /note' | skein build -q -)"),
         "two\n"
     );
+
     sh(world, 0, "skein delete pod homemade");
 }
 
@@ -154,6 +169,7 @@ pub fn a_build_that_fails_names_its_line_and_reaches_nothing_of_the_machine(worl
         0,
         "mkdir -p /srv/failing && cd /srv/failing && ln -s /srv out && touch hidden && echo hidden > .dockerignore",
     );
+
     for (step, words) in [
         ("RUN echo $((6 * 7)); exit 3", "42\nerror: Dockerfile:2: the command exited with code 3"),
         ("RUN busybox mount -t tmpfs x /tmp", "ermission denied"),
@@ -169,12 +185,14 @@ pub fn a_build_that_fails_names_its_line_and_reaches_nothing_of_the_machine(worl
         let said = build(world, 0, "failing", "-q", &format!("FROM small:1\n{step}\n"));
         assert!(said.contains(words) && said.contains(&format!("2 | {step}\ncode 1")), "{said}");
     }
+
     let endless = world
         .host(0)
         .command(["skein", "build", "-"])
         .stdin("FROM small:1\nRUN sleep 98765")
         .spawn()
         .unwrap();
+
     let runs = || sh(world, 0, "busybox ps").contains("sleep 98765");
     world.until("the step runs", runs);
     endless.signal(Signal::SIGKILL).unwrap();
@@ -187,20 +205,25 @@ pub fn a_commit_holds_what_its_container_changed_and_nothing_more(world: &World)
         1,
         "skein run -d --name worked --stop-timeout 0 -e KEPT=yes --tmpfs /deep/volume small:1 sleep 1000",
     );
+
     sh(
         world,
         1,
         "skein exec worked sh -c 'echo new > /tmp/a; busybox rm /www/index.html; touch /deep/volume/x; : >> /etc/passwd'",
     );
+
     let changes = "C /tmp\nA /tmp/a\nC /www\nD /www/index.html\n";
     assert_eq!(sh(world, 0, "skein diff worked"), changes);
+
     sh(
         world,
         0,
         "skein commit -m 'by hand' -c 'CMD echo $KEPT /www/* $(cat a)' -c 'WORKDIR /tmp' worked worked:1",
     );
+
     assert_eq!(sh(world, 2, "skein run --rm worked:1"), "yes /www/* new\n");
     assert!(sh(world, 0, "skein history worked:1").contains("by hand"));
+
     let image = world.api(0).get("/skein/v1/images/inspect?name=worked:1").unwrap();
     let blob = image["manifest"]["layers"][1]["digest"].as_str().unwrap().replace(':', "/");
     assert_eq!(
@@ -210,6 +233,7 @@ pub fn a_commit_holds_what_its_container_changed_and_nothing_more(world: &World)
     assert!(
         world.fails(0, &["skein", "commit", "-c", "RUN x", "worked"]).contains("RUN is not allowed here")
     );
+
     sh(world, 0, "skein exec worked true && skein stop worked");
     assert_eq!(sh(world, 0, "skein diff worked"), changes, "also once it is stopped");
 

@@ -22,6 +22,7 @@ fn response(world: &World, path: &str, headers: &str, end: &[u8]) -> String {
             .unwrap();
     socket.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
     write!(socket, "GET {path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n").unwrap();
+
     let mut bytes = Vec::new();
     let mut chunk = [0; 4096];
     while !bytes.windows(end.len()).any(|window| window == end) {
@@ -29,6 +30,7 @@ fn response(world: &World, path: &str, headers: &str, end: &[u8]) -> String {
         assert!(count > 0, "{path}: {}", String::from_utf8_lossy(&bytes));
         bytes.extend(&chunk[..count]);
     }
+
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
@@ -44,20 +46,25 @@ pub fn logs_and_hosts_files_have_the_bytes_that_clients_expect(world: &World) {
     writes["spec"]["nodeName"] = json!(world.host(1).name());
     writes["spec"]["hostAliases"] = json!([{"ip": "192.0.2.1", "hostnames": ["a", "b"]}]);
     writes["spec"]["containers"][0]["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
+
     let log = run_to_end(world, &writes);
     assert!(
         log.starts_with("# Kubernetes-managed hosts file.\n") && log.ends_with("192.0.2.1\ta\tb\nabc"),
         "{log:?}"
     );
+
     let status = &world.get(0, "pod", "exact-log")["status"]["containerStatuses"][0];
     assert_eq!(status["state"]["terminated"]["message"], log);
     assert_eq!(kubectl(world, "kubectl logs exact-log --limit-bytes=3"), "# K");
     assert_eq!(kubectl(world, "kubectl logs exact-log --limit-bytes=2 --timestamps"), "20");
+
     let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\
         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: binary.k8s.io\r\n";
+
     // A final binary frame of three bytes.
     let framed = response(world, &format!("{PODS}/exact-log/log?tailLines=1"), upgrade, b"\x82\x03abc");
     assert!(framed.starts_with("HTTP/1.1 101") && framed.contains("binary.k8s.io"), "{framed}");
+
     kubectl(world, "kubectl delete pod exact-log --wait=false");
 }
 
@@ -69,6 +76,7 @@ pub fn a_pod_that_cannot_start_says_why(world: &World) {
         "volumeMounts": [{"name": "v", "mountPath": "/v", "subPathExpr": "$(X)"}],
     }]);
     world.apply(0, &waits);
+
     let status = || world.get(0, "pod", "bad-sub-path")["status"].take();
     world.until("it names the reason", || {
         status()["initContainerStatuses"][0]["state"]["waiting"]["reason"] == "CreateContainerConfigError"
@@ -78,6 +86,7 @@ pub fn a_pod_that_cannot_start_says_why(world: &World) {
         "{}",
         status()
     );
+
     kubectl(world, "kubectl delete pod bad-sub-path --wait=false");
 }
 
@@ -86,6 +95,7 @@ pub fn the_proxy_keeps_the_links_of_a_page_below_it(world: &World) {
         0,
         &pod("page", r#"echo '<a href="/x">x</a>' > /www/index.html; httpd -f -p 8080 -h /www"#, "Never"),
     );
+
     let proxy = format!("{PODS}/page:8080/proxy");
     let client =
         ["kubectl", "--kubeconfig", "/srv/kubeconfig", "get", "--raw", &format!("{proxy}/index.html")];
@@ -93,17 +103,20 @@ pub fn the_proxy_keeps_the_links_of_a_page_below_it(world: &World) {
     world.until("the link leads through the proxy", || {
         world.host(0).run(client).unwrap().stdout.contains(&link)
     });
+
     let moved = response(world, &format!("{proxy}?a=b"), "", b"\r\n\r\n");
     assert!(
         moved.starts_with("HTTP/1.1 301") && moved.contains(&format!("location: {proxy}/?a=b\r\n")),
         "{moved}"
     );
+
     kubectl(world, "kubectl delete pod page --wait=false");
 }
 
 pub fn a_volume_is_given_to_the_pods_group(world: &World) {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     world.apply(0, &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "grouped"}, "spec": spec}));
+
     let run = |name: &str, security: Value, line: &str| {
         let mut user = pod(name, line, "Never");
         user["spec"]["securityContext"] = security;
@@ -111,15 +124,18 @@ pub fn a_volume_is_given_to_the_pods_group(world: &World) {
         user["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "v"}]);
         run_to_end(world, &user)
     };
+
     let member = |policy: Value| json!({"runAsUser": 1000, "fsGroup": 2000, "fsGroupChangePolicy": policy});
     let write =
         "umask 077; busybox rm -rf /v/a; busybox mkdir /v/a; echo x > /v/a/f; busybox chgrp -R 5 /v/a";
     let read = "cat /v/a/f 2>/dev/null || echo denied";
     run("group-1", json!({}), write);
     assert_eq!(run("group-2", member(json!("OnRootMismatch")), read), "x\n");
+
     run("group-3", json!({}), write);
     assert_eq!(run("group-4", member(json!("OnRootMismatch")), read), "denied\n");
     assert_eq!(run("group-5", member(Value::Null), read), "x\n");
+
     kubectl(
         world,
         "kubectl delete pod/group-1 pod/group-2 pod/group-3 pod/group-4 pod/group-5 pvc/grouped --wait=false",
@@ -143,10 +159,12 @@ fn a_replication_controller_keeps_its_pods_running_when_the_leader_dies() {
     world.apply(0, &json!({"apiVersion": "v1", "kind": "ReplicationController", "metadata": {"name": "web"}, "spec": {"template": template}}));
     world.run(0, &["skein", "scale", "rc/web", "--replicas=3"]);
     world.until("three pods are ready", || world.get(0, "rc", "web")["status"]["readyReplicas"] == 3);
+
     let leader = world.status(0).unwrap()["leader"].clone();
     let victim = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
     let other = (victim + 1) % 3;
     assert!(world.running(other, "web").iter().any(|node| leader == *node));
+
     world.host(victim).kill(Kind::Silent).unwrap();
     world.until("its pod is replaced", || {
         world.running(other, "web").iter().filter(|node| leader != **node).count() == 3

@@ -20,17 +20,20 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
     let world = World::of(5, "connections");
     world.run(0, &["skein", "cluster", "voters", "3"]);
     world.until("three voters", || world.status(0).unwrap()["voters"].as_array().unwrap().len() == 3);
+
     let voters = world.status(0).unwrap()["voters"].as_array().unwrap().clone();
     let (voters, observers): (Vec<_>, Vec<_>) =
         (0..5).partition(|index| voters.contains(&json!(world.host(*index).name())));
     let voter = voters[0];
     let reader = observers[0];
+
     let writer = observers[1];
     let mut quiet =
         pod("quiet", "echo first; until [ -e /go ]; do sleep 0.1; done; echo second; sleep 1000", "Never");
     quiet["spec"]["nodeName"] = json!(world.host(writer).name());
     world.apply(0, &quiet);
     world.until("the pod runs", || world.phase(0, "quiet") == "Running");
+
     let follow = "skein logs -f quiet >/srv/log; echo ended >>/srv/log";
     let _follower = world.host(reader).spawn(["sh", "-c", follow]).unwrap();
     let log = || std::fs::read_to_string(world.host(reader).srv_path().join("log")).unwrap_or_default();
@@ -44,8 +47,10 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
     world.until("connections close, and the log has been silent for longer than that takes", || {
         followed.elapsed() > Duration::from_secs(28) && all("skein_mesh_connections") < open
     });
+
     let handshakes = (all("skein_mesh_connections_opened_total") - opened) / 2;
     assert!(handshakes < 30, "{handshakes} handshakes for more than 500 probes");
+
     world.run(voter, &["skein", "exec", "quiet", "--", "sh", "-c", "echo >/go"]);
     world.until("the silent stream still works", || log() == "first\nsecond\n");
 
@@ -58,11 +63,13 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
 
     // A log whose node dies ends with an error. curl exits with 18 after a partial response.
     world.run(voter, &["skein", "label", "pod", "quiet", "app=quiet"]);
+
     let url = "http://localhost/api/v1/namespaces/default/pods/quiet/log?follow=true";
     let followers = [
         ("curl", format!("curl -sN --unix-socket /run/skein/agent.sock '{url}'"), 18),
         ("selector", "skein logs -f -l app=quiet".into(), 1),
     ];
+
     let log = |name| std::fs::read_to_string(world.host(voter).srv_path().join(name)).unwrap_or_default();
     let _followers = followers.each_ref().map(|(name, command, _)| {
         let follow = format!("{command} >/srv/{name}; echo $? >>/srv/{name}");
@@ -70,10 +77,12 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
         world.until(&format!("the {name} log is followed"), || log(name) == "first\nsecond\n");
         follower
     });
+
     world.host(writer).kill(Kind::Silent).unwrap();
     for (name, _, code) in &followers {
         world.until(&format!("the {name} log fails"), || log(name) == format!("first\nsecond\n{code}\n"));
     }
+
     world.until("the death is detected", || {
         condition(&world.get(voter, "node", world.host(writer).name()), "Ready")["status"] == "Unknown"
     });

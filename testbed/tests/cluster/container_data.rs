@@ -60,16 +60,19 @@ fn a_container_keeps_its_image_and_volumes_through_retagging_reboot_and_reschedu
     let sh = Shell(world);
     let first = sh.build(1);
     assert_eq!(sh.run("skein run --name once app:1 cat /version"), "1");
+
     for (name, flags) in [("stays", ""), ("moves", "--reschedule")] {
         let command = "sh -c 'cat /version >> /data/runs; trap exit TERM; sleep 1000 & wait'";
         sh.run(&format!("skein run -d --node host3 --name {name} --restart always {flags} app:1 {command}"));
     }
+
     // A container as cluster version 4 stored it: no pin, and its data among its own files.
     let mut old = pod("old", "cat /version >> /data/runs; cat /data/runs", "Never");
     old["metadata"]["annotations"] = json!({"skein.dev/container": "true"});
     old["spec"]["nodeName"] = json!("host3");
     old["spec"]["containers"][0]["image"] = json!("app:1");
     world.apply(0, &old);
+
     let mut plain = pod("plain", "trap exit TERM; sleep 1000 & wait", "Always");
     plain["spec"]["nodeName"] = json!("host1");
     plain["spec"]["containers"][0]["image"] = json!("app:1");
@@ -81,6 +84,7 @@ fn a_container_keeps_its_image_and_volumes_through_retagging_reboot_and_reschedu
     sh.build(2);
     assert_eq!(sh.run("skein start -a once"), "1");
     assert_eq!(sh.run("skein run --rm app:1 cat /version"), "2");
+
     sh.run("skein restart stays");
     sh.until("skein exec stays cat /data/runs", "1\n1");
     sh.run("skein kill -s TERM stays; skein kill -s TERM plain");
@@ -97,6 +101,7 @@ fn a_container_keeps_its_image_and_volumes_through_retagging_reboot_and_reschedu
     sh.until("skein inspect -f '{{.State.Status}}' stays moves | xargs", "unknown running");
     sh.until("skein exec moves cat /data/runs", "1");
     assert_eq!(sh.volumes(), before + 2, "it has new volumes, and the old ones are kept");
+
     world.host(2).boot().unwrap();
     world.host(2).start_agent().unwrap();
     sh.until("skein exec stays cat /data/runs", "1\n1\n1\n1");
@@ -110,6 +115,7 @@ fn a_container_keeps_its_image_and_volumes_through_retagging_reboot_and_reschedu
     let second = sh.run("skein image inspect -f '{{.Id}}' app:1");
     let note = r#"{"metadata":{"annotations":{"skein.dev/container":"true"}}}"#;
     sh.run(&format!("skein rmi app:1; skein patch pod plain --type merge -p '{note}'"));
+
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.host(0).agent_after(agent, Duration::from_secs(10)).unwrap();
@@ -130,29 +136,37 @@ fn anonymous_volumes_outlive_their_container(sh: &Shell<'_>) {
     let write = "sh -c 'cat /www/index.html; echo kept > /data/x; touch /extra/y /outside'";
     assert_eq!(sh.run(&format!("skein run --name v -v /extra app:1 {write}")), "hello");
     assert_eq!(sh.run("skein diff v"), "A /outside");
+
     let mounts = sh.run("skein inspect -f '{{range .Mounts}}{{.Type}}:{{.Destination}} {{end}}' v");
     assert_eq!(mounts, "volume:/extra volume:/data volume:/www");
+
     let data = sh.run("skein inspect -f '{{(index .Mounts 1).Name}}' v");
     assert!(sh.run("skein volume ls").contains(&data) && data.len() == 64, "{data}");
+
     sh.fails(&format!("skein volume rm {data}"), "in use by container v");
     sh.run("skein commit v v:2");
     assert_eq!(sh.run("skein run --rm v:2 ls /data"), "");
+
     sh.run("skein run --rm --read-only app:1 touch /data/x");
     sh.fails("skein run --name v app:1 true", "is in use");
     sh.fails("skein run app:1 missing-command", "missing-command");
     sh.run("skein run --name w app:1 true; skein rm -v w");
     assert_eq!(sh.volumes(), 3, "only those of v are left");
+
     sh.run("skein run -d --rm app:1 true");
     sh.until("skein volume ls -q | wc -l", "3");
 
     assert_eq!(sh.run("skein rmi -f app:1"), "Untagged: app:1");
     assert_eq!(sh.run("skein images -q --no-trunc -f dangling=true"), image);
+
     sh.run("skein rm v");
     assert_eq!(sh.run(&format!("skein run --rm -v {data}:/d small:1 cat /d/x")), "kept");
     assert_eq!(sh.volumes(), 3, "--rm spares a volume that is mounted by name");
+
     let directory = sh.run(&format!("skein volume inspect -f '{{{{.Mountpoint}}}}' {data}"));
     sh.run(&format!("test -d {directory}; skein volume prune -f"));
     assert_eq!(sh.volumes(), 0);
+
     sh.until(&format!("test ! -e {directory}"), "");
 }
 
@@ -186,6 +200,7 @@ fn privileged_containers_share_mounts_and_devices_across_an_agent_restart() {
     sh.fails("skein run --privileged -v /srv/data:/x:rshared small:1 true", "mount --make-rshared /srv/data");
     sh.run("mount --make-rshared /; mount -t tmpfs none /srv/data/disk; touch /srv/data/disk/file");
     assert!(sh.run("skein run --rm -v /srv/data:/x:rshared small:1 true").contains("needs --privileged"));
+
     let dev = || sh.run("ls -Ai /dev; grep ' /dev' /proc/self/mountinfo");
     let before = dev();
     sh.run("skein run -d --name p --privileged -v /srv/data:/x:rshared -v /dev:/dev small:1 sleep 1000");
@@ -193,6 +208,7 @@ fn privileged_containers_share_mounts_and_devices_across_an_agent_restart() {
     let mut mounter = pod("mounter", "busybox mount -o rbind /x /v; exec sleep 1000", "Always");
     mounter["spec"]["volumes"] =
         json!([{"name": "v", "emptyDir": null}, {"name": "x", "hostPath": {"path": "/srv/data"}}]);
+
     let mount =
         |name| json!({"name": name, "mountPath": format!("/{name}"), "mountPropagation": "Bidirectional"});
     mounter["spec"]["containers"][0]["volumeMounts"] = json!([mount("v"), mount("x")]);
@@ -200,6 +216,7 @@ fn privileged_containers_share_mounts_and_devices_across_an_agent_restart() {
     mounter["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
     let apply = format!("echo '{mounter}' | skein apply -f -");
     assert_eq!([sh.run(&apply), sh.run(&apply)], ["pod/mounter created", "pod/mounter unchanged"]);
+
     sh.until("ls /var/lib/skein/pods/*/volumes/v/disk", "file");
 
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
@@ -207,6 +224,7 @@ fn privileged_containers_share_mounts_and_devices_across_an_agent_restart() {
     sh.until("skein exec mounter -- sh -c ': < /dev/net/tun'", "");
     sh.run("skein exec p sh -c 'busybox mount -t tmpfs none /x/own; touch /x/own/file; : < /dev/fuse'");
     assert_eq!(sh.run("skein run --rm -t -u 1000 small:1 sh -c 'echo reopened > /dev/stdout'"), "reopened");
+
     let address = world.get(0, "pod", "p")["status"]["podIP"].as_str().unwrap().to_owned();
     sh.run(&format!("skein run --rm small:1 busybox ping -c 1 {address}"));
     sh.fails(&format!("skein run --rm --cap-drop NET_RAW small:1 busybox ping -c 1 {address}"), "denied");
@@ -237,6 +255,7 @@ fn until_received(sh: &Shell<'_>, what: &str) {
 fn while_sending(socket: &UdpSocket, to: &str, test: impl FnOnce()) {
     let send = || drop(socket.send_to(b"x", to));
     send();
+
     testbed::clock::threads(|scope| {
         let (_sending, stop) = channel::<()>();
         scope.spawn(move || {
@@ -258,8 +277,10 @@ fn udp_flows_that_began_earlier_reach_a_port_once_it_is_published() {
     let run = |ports: &str| {
         sh.run(&format!("skein rm -f u; skein run -d --name u -l app=u {ports} small:1 sleep 1000"))
     };
+
     for ports in ["-p 5515:514/udp".to_string(), format!("-p {node}:5515:514/udp")] {
         sh.run("skein rm -f u");
+
         while_sending(&outside(), &format!("{node}:5515"), || {
             run(&ports);
             until_received(&sh, "the sender began first");
@@ -274,6 +295,7 @@ fn udp_flows_that_began_earlier_reach_a_port_once_it_is_published() {
 
     // The previous container sent first, from the published port, as a VPN peer does.
     run("-p 514:514/udp");
+
     let init = world.host(0).init_pid().unwrap();
     let pid = sh.run("busybox pidof sleep");
     let network = File::open(format!("/proc/{init}/root/proc/{pid}/ns/net")).unwrap();
@@ -282,8 +304,10 @@ fn udp_flows_that_began_earlier_reach_a_port_once_it_is_published() {
     let peer = outside();
     own.send_to(b"x", (OUTSIDE, peer.local_addr().unwrap().port())).unwrap();
     peer.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+
     let (_, sender) = peer.recv_from(&mut [0]).unwrap();
     assert_eq!(sender, (node, 514).into());
+
     drop((own, network));
     while_sending(&peer, &sender.to_string(), || {
         run("-p 514:514/udp");

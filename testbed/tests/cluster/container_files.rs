@@ -39,6 +39,7 @@ impl Shell<'_> {
                 (Err(text), Some(words)) if text.contains(words) => None,
                 (found, _) => Some(format!("{line}\n  wanted {wanted:?}\n  found {found:?}")),
             });
+
         let wrong: Vec<String> = wrong.collect();
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     }
@@ -53,6 +54,7 @@ impl Shell<'_> {
         );
         let upload = self.0.host(0).spawn(["sh", "-c", &line]).unwrap();
         self.0.until("the upload has begun", || self.run(&count) != before);
+
         upload
     }
 }
@@ -69,16 +71,19 @@ fn process_settings_logs_and_copies_work_through_another_node_and_across_failure
     let sh = &Shell(world);
     let setup = "cd /srv; mkdir gpu shared; mknod gpu/card c 1 7; echo host > secret; echo old > one";
     world.run(2, &["sh", "-ec", setup]);
+
     let parts = [process_settings, pod_security, logs, copies_follow_dockers_rules, copies_in_every_state];
     testbed::clock::threads(|scope| {
         for part in parts {
             scope.spawn(move || part(sh));
         }
     });
+
     assert_eq!(
         world.run(2, &["sh", "-c", "cd /srv; cat secret one shared/file; ls /dev/absent 2>&-; true"]),
         "host\nnew\nnew\n"
     );
+
     memory_stays_flat(sh);
     failures(sh);
 }
@@ -91,6 +96,7 @@ fn memory_stays_flat(sh: &Shell<'_>) {
     let before = [0, 2].map(peak_kib);
     sh.run("skein exec -u 0 rules busybox truncate -s 200M /shared/huge");
     sh.run("skein cp rules:/shared/huge - | (sleep 1; skein cp - kept:/)");
+
     let after = [0, 2].map(peak_kib);
     assert!(before.iter().zip(after).all(|(before, after)| after < before + 50_000), "{before:?} {after:?}");
 }
@@ -102,6 +108,7 @@ fn process_settings(sh: &Shell<'_>) {
     let show = "ulimit -Sn; ulimit -Hn; ulimit -Hc; id -G; cat /proc/self/oom_score_adj; grep Cpus_allowed_list /proc/self/status";
     let main = format!("{show}; trap \"exit 42\" USR1; sleep 1000 & wait");
     sh.run(&format!("run -d --name set {flags} small:1 sh -c '{main}'"));
+
     let shown = |group: u32| format!("100 200 0 {group} 77 321 Cpus_allowed_list: 0");
     let cgroup =
         |v1: &str, v2: &str| format!("skein exec set sh -c 'cd /sys/fs/cgroup; cat {v1} 2>&- || cat {v2}'");
@@ -134,6 +141,7 @@ fn process_settings(sh: &Shell<'_>) {
 fn pod_security(sh: &Shell<'_>) {
     sh.run("skein create namespace team; create -n team --name before -v /srv:/host small:1 true");
     sh.run("skein label namespace team pod-security.kubernetes.io/enforce=baseline");
+
     let flags = "--ulimit nofile=1024 --oom-score-adj 5 --log-opt max-size=1m -m 32m --tmpfs /memory";
     sh.check(&[
         ("run -n team --device /dev/zero small:1 true", "!--device (volume"),
@@ -155,6 +163,7 @@ fn logs(sh: &Shell<'_>) {
     sh.run(
         "create --name log small:1 sh -c 'echo >> /runs; echo out$(wc -l < /runs); sleep 0.1; echo err >&2'",
     );
+
     sh.check(&[
         ("skein logs log", ""),
         ("for n in 1 2 3; do skein start -a log > /dev/null 2>&1; skein wait log; date +%s.%N > after$n; done", "0 0 0"),
@@ -168,6 +177,7 @@ fn logs(sh: &Shell<'_>) {
         ("run -d --name small --log-opt max-size=2k --log-opt max-file=2 small:1 busybox seq 5000 > /dev/null; skein wait small", "0"),
         ("n=$(skein logs small | wc -l); test $n -gt 20 -a $n -lt 100; skein logs --tail 1 small", "5000"),
     ]);
+
     let path = "/api/v1/namespaces/default/pods/log/log";
     assert_eq!(
         sh.run(&format!("curl -s --unix-socket /run/skein/agent.sock http://skein{path}")),
@@ -180,6 +190,7 @@ fn copies_follow_dockers_rules(sh: &Shell<'_>) {
     sh.run(&format!("run -d --name rules -u 5:6 -w /www {mounts} small:1 sh -c \"$idle\""));
     sh.run("mkdir -p d/sub got; echo new > d/file; ln d/file d/hard; ln -s file d/link; chmod 640 d/file; chown -Rh 7:8 d");
     sh.run("skein exec -u 0 rules sh -c 'rm -f /bin/tar; ln -s /srv/secret /out; ln -s ../../../../srv /up; ln -s www /web'");
+
     sh.check(&[
         ("skein cp d rules:/a; skein exec rules busybox stat -c '%u:%g %a %h' /a/file", "5:6 640 2"),
         ("skein cp -a d rules:/a; skein exec rules busybox stat -c %u:%g /a/d/file /a/d/link /a", "7:8 7:8 5:6"),
@@ -207,6 +218,7 @@ fn copies_follow_dockers_rules(sh: &Shell<'_>) {
 
 fn copies_in_every_state(sh: &Shell<'_>) {
     sh.run("head -c 30000000 /dev/urandom > big; echo in > in");
+
     sh.check(&[
         ("create --name kept -v data:/www -v data:/ro:ro small:1 cat /in /www/in; skein cp kept:/www/index.html - | tar xO", "hello"),
         ("skein cp in kept:/; skein cp in kept:/www; skein start -a kept; skein wait kept", "in in 0"),

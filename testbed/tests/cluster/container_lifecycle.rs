@@ -35,6 +35,7 @@ pub fn a_created_container_holds_no_port_and_runs_only_when_started(world: &Worl
     user.says("skein create --name new -p 8093:80 -v site:/www small:1 sh -c 'echo new >> /www/index.html; httpd -f -h /www'");
     assert_eq!(user.says("skein ps -a --filter name=new --format '{{.Status}}'"), "Created");
     assert_eq!(user.says("skein stop new; skein logs -f new; skein wait new"), "new\n0");
+
     user.says("skein get pod new | grep -w Created");
     user.fails("skein kill new", 1, "is not running");
     user.fails("skein pause new", 1, "container new is not running");
@@ -44,14 +45,17 @@ pub fn a_created_container_holds_no_port_and_runs_only_when_started(world: &Worl
         "hello",
         "filled, and unchanged"
     );
+
     user.fails("skein start new", 1, "belongs to old");
     assert_eq!(field(&user, "new", "Status"), "created");
+
     user.says("skein rm -f old && skein start new");
     world.until("the new one has the port", || user.ends("curl -s localhost:8093").1 == "hello\nnew");
     assert_eq!(user.says("skein inspect -f '{{.RestartCount}}' new; skein rm -f new"), "0\nnew");
 
     user.says("skein create --rm -i --node host2 --name once small:1 sh -c 'cat; exit 4' && skein stop once");
     assert_eq!(user.ends("echo typed | skein start -ai once"), (4, "typed".into()));
+
     user.says(
         "skein create --name never small:1 && skein rm never && skein create small:1 && skein prune -f",
     );
@@ -66,23 +70,29 @@ pub fn a_health_check_sets_the_status_and_writes_only_its_changes(world: &World)
         "skein run -d --node host2 --name h --restart always {CHECK} {START_PERIOD} small:1 sleep 1000"
     ));
     user.says("skein run -d --name slow --health-cmd 'sleep 9' --health-timeout 200ms --health-interval 100ms small:1 sleep 1000");
+
     let health = |name| field(&user, name, "Health.Status");
     world.until("three checks have timed out", || health("slow") == "unhealthy");
     assert!(user.says("skein inspect slow").contains("timed out after 200ms"));
     assert!(user.says("skein ps --filter name=h").contains("(health: starting)"));
+
     user.says("skein exec h sh -c 'echo fine > /ok'");
     world.until("it is healthy", || health("h") == "healthy");
     let version = "skein get pod h -o jsonpath={.metadata.resourceVersion}";
     assert_eq!(user.says(version), user.says(&format!("sleep 1; {version}")));
+
     user.says("skein exec h sh -c 'rm /ok'");
     world.until("it is unhealthy", || health("h") == "unhealthy");
     assert_eq!(field(&user, "h", "Health.FailingStreak"), "2");
     assert!(user.says("skein inspect h").contains("can't open '/ok'"));
+
     user.says("skein restart -t 0 h");
     assert_eq!(health("h"), "starting");
+
     let expected =
         "create start health_status: healthy health_status: unhealthy kill die 137 stop start restart";
     assert_eq!(actions(&user, "h"), expected);
+
     user.says("mkdir /srv/checked && printf 'FROM small:1\\nHEALTHCHECK --interval=100ms CMD [\"true\"]\\n' > /srv/checked/Dockerfile");
     user.says("skein build -t checked:1 /srv/checked && skein run -d --name image checked:1 sleep 1000");
     world.until("the image's check has run", || health("image") == "healthy");
@@ -98,6 +108,7 @@ pub fn a_paused_container_is_frozen_until_it_is_resumed_or_stopped(world: &World
     user.fails("skein unpause p", 1, "container p is not paused");
     assert_eq!(user.says("skein pause p"), "p");
     assert!(user.says("skein ps").contains("(Paused)"));
+
     for (line, words) in [
         ("exec p true", "is paused"),
         ("start p", "is paused"),
@@ -106,19 +117,24 @@ pub fn a_paused_container_is_frozen_until_it_is_resumed_or_stopped(world: &World
     ] {
         user.fails(&format!("skein {line}"), 1, words);
     }
+
     user.says("skein commit p paused:1 && skein cp p:/ok /srv/paused-ok");
     assert!(!counts(&user, "p"));
+
     user.says("skein unpause p");
     assert!(counts(&user, "p"));
+
     world.until("its checks have resumed", || field(&user, "p", "Health.Status") == "healthy");
     assert_eq!(
         user.says("skein exec p sh -c 'rm /ok'; skein pause p; skein stop -t 100 p; skein wait p"),
         "p\np\n3",
         "it handles SIGTERM"
     );
+
     let expected = "create start health_status: healthy pause unpause health_status: healthy";
     let found = actions(&user, "p");
     assert!(found.starts_with(expected) && found.ends_with("pause kill die 3 stop"), "{found}");
+
     user.says("skein start p && skein pause p && skein restart -t 0 p && skein exec p true && skein pause p");
 
     user.says(
@@ -129,6 +145,7 @@ pub fn a_paused_container_is_frozen_until_it_is_resumed_or_stopped(world: &World
         user.says("cut -d ' ' -f 2,3 /srv/paused-events | xargs") == "container rename container destroy"
     });
     assert!(user.says("cat /srv/paused-events").contains("(image=small:1, name=q, oldName=/p, tier=web)"));
+
     user.fails("skein events --filter colour=red", 1, "invalid filter");
     assert_eq!(
         user.says("skein events --since 0 --until 0s -f event=start -f container=h"),
@@ -142,6 +159,7 @@ fn container_states_survive_a_killed_agent_and_follow_docker_after_a_reboot() {
     let world = &World::of(3, "lifecycle");
     let user = User::new(world, "surviving");
     let host = world.host(0);
+
     for (name, flags) in [
         ("always", "--restart always"),
         ("unless", "--restart unless-stopped"),
@@ -149,11 +167,13 @@ fn container_states_survive_a_killed_agent_and_follow_docker_after_a_reboot() {
     ] {
         user.says(&format!("skein run -d --name {name} {flags} small:1 sleep 1000 && skein kill {name}"));
     }
+
     user.says("skein annotate pod earlier skein.dev/restart-");
     user.says("skein create --name created --restart always small:1 sh -c 'cat /copied; exit 0'");
     user.says("echo copied > /srv/copied && skein cp /srv/copied created:/copied");
     user.says(&format!("skein run -d --name paused --restart always small:1 {COUNTER}"));
     user.says(&format!("skein run -d --name checked {CHECK} small:1 sh -c 'touch /ok; sleep 1000'"));
+
     world.run(
         1,
         &[
@@ -168,8 +188,10 @@ fn container_states_survive_a_killed_agent_and_follow_docker_after_a_reboot() {
             "while :; do echo x | tee -a /count; sleep 0.05; done",
         ],
     );
+
     user.fails("skein exec -d checked nope", 127, "nope");
     user.says("skein pause paused && skein get pod paused | grep -w Paused");
+
     let web = "-p 8093:80 small:1 httpd -f -h /www";
     user.says(&format!(
         "for n in 1 2 3; do skein run -d --name gone$n {web} && skein kill gone$n || exit; done"
@@ -185,6 +207,7 @@ fn container_states_survive_a_killed_agent_and_follow_docker_after_a_reboot() {
     world.until("the agent is back", || user.ends("skein exec checked true").0 == 0);
     assert!(counts(&user, "checked"), "the detached command outlives the agent");
     assert_eq!(user.says(&size), before, "not thawed even briefly");
+
     world.until("the running container has the port", || user.ends("curl -sm 1 localhost:8093").1 == "hello");
     user.says("skein kill web && skein start gone1 && skein kill gone1");
     let states = || {
@@ -192,8 +215,10 @@ fn container_states_survive_a_killed_agent_and_follow_docker_after_a_reboot() {
             .1
     };
     assert_eq!(states(), "exited exited exited created paused running");
+
     user.says("skein exec checked sh -c 'rm /ok'");
     world.until("the new agent checks it", || field(&user, "checked", "Health.Status") == "unhealthy");
+
     let line = "skein events -n surviving --until 0s -f container=checked -f event=health_status --format {{.Status}}";
     world.until("another node has seen only these changes", || {
         world.run(1, &line.split(' ').collect::<Vec<_>>())
@@ -205,8 +230,10 @@ fn container_states_survive_a_killed_agent_and_follow_docker_after_a_reboot() {
     host.start_agent().unwrap();
     world.until("the node is back", || states() == "running exited exited created running exited");
     assert!(counts(&user, "paused"));
+
     let listed = user.says("skein get pod checked");
     assert!(listed.contains("Interrupted"), "{listed}");
+
     user.says("skein kill always");
     host.stop_agent(Signal::SIGKILL).unwrap();
     host.start_agent().unwrap();

@@ -25,6 +25,7 @@ pub fn concurrent_requests_get_distinct_ports_and_names(world: &World) {
         race(world, &format!("{run} && skein inspect -f '{{{{json .HostConfig.PortBindings}}}}' racer$I"));
     assert!(ports.iter().all(testbed::Output::success), "{ports:?}");
     assert_eq!(ports.iter().map(|output| &output.stdout).collect::<BTreeSet<_>>().len(), 6, "{ports:?}");
+
     let full = world.fails(1, &["skein", "run", "-v", "/data", "-p", "18100-18105:80", "small:1"]);
     assert!(full.contains("no host port from 18100 to 18105 is free"), "{full}");
 
@@ -36,10 +37,12 @@ pub fn concurrent_requests_get_distinct_ports_and_names(world: &World) {
             won.len() == 1 && lost.iter().all(|index| renames[*index].stderr.contains("is in use")),
             "{renames:?}"
         );
+
         if round < 2 {
             sh(world, 0, &format!("skein rename Winner racer{}", won[0]));
         }
     }
+
     assert!(world.fails(0, &["skein", "create", "--name", "Winner", "small:1"]).contains("is in use"));
     sh(world, 0, "skein rm -f $(skein ps -aq -f label=racing)");
 }
@@ -48,6 +51,7 @@ pub fn a_renamed_container_frees_its_name(world: &World) {
     let old = sh(world, 0, "skein run -d --name shop -e AGE=old small:1 sleep 999");
     sh(world, 1, "skein rename shop shop_old");
     assert!(world.fails(1, &["skein", "exec", "shop", "true"]).contains("not found"));
+
     let new = sh(world, 0, "skein run -d --name shop -e AGE=new small:1 sleep 999");
     assert_eq!(
         sh(world, 2, "for c in shop_old shop; do skein exec $c sh -c 'echo $AGE'; done"),
@@ -57,6 +61,7 @@ pub fn a_renamed_container_frees_its_name(world: &World) {
     assert!(
         world.fails(2, &["skein", "exec", "-w", "/none", "shop", "true"]).contains("working directory /none")
     );
+
     sh(world, 2, "skein rm -f shop_old && skein exec shop true && skein rm -f shop");
 }
 
@@ -66,6 +71,7 @@ pub fn the_create_route_takes_dockers_request(world: &World) {
         let curl = "curl -si --unix-socket /run/skein/agent.sock 'localhost/skein/v1/containers/default?name=posted&start=true'";
         sh(world, 0, &format!("{curl} -d '{request}'"))
     };
+
     for (pointer, value, words) in [
         ("/Image", json!("none:1"), "404"),
         ("/Cmd", json!(5), "invalid create request"),
@@ -75,6 +81,7 @@ pub fn the_create_route_takes_dockers_request(world: &World) {
         *wrong.pointer_mut(pointer).unwrap() = value;
         assert!(post(&wrong).contains(words), "{wrong}: {}", post(&wrong));
     }
+
     let mut request = request;
     request["HostConfig"]["BlkioWeight"] = json!(500);
     let response = post(&request);
@@ -82,11 +89,13 @@ pub fn the_create_route_takes_dockers_request(world: &World) {
         response.contains("201 Created") && response.contains("--blkio-weight is not supported"),
         "{response}"
     );
+
     let described = world.api(1).get("/skein/v1/containers/default/posted").unwrap();
     assert_eq!(
         (&described["Config"]["Labels"]["a b"], &described["HostConfig"]["ShmSize"]),
         (&json!("c"), &json!(1 << 20))
     );
+
     sh(world, 0, "skein rm -f posted");
 }
 
@@ -100,16 +109,19 @@ pub fn rm_asks_on_a_terminal_before_it_reaches_other_nodes(world: &World) {
             ),
         );
     }
+
     let names = |flags: &str| {
         sh(world, 0, &format!("skein ps -f label=asked --format '{{{{.Names}}}}' {flags} | sort"))
     };
     assert_eq!([names("--node"), names("--node host2")], ["near\n", "far\n"]);
     assert_eq!(sh(world, 0, "cat /tmp/near.id; echo"), sh(world, 0, "skein inspect -f '{{.Id}}' near"));
+
     let remove =
         |answer| sh(world, 0, &format!("echo {answer} | script -qc 'skein rm -f near far' /dev/null"));
     let declined = remove("n");
     assert!(declined.contains("far on host2") && declined.contains("nothing was removed"), "{declined}");
     assert_eq!(names(""), "far\nnear\n");
+
     remove("y");
     assert_eq!(names(""), "");
 }

@@ -25,25 +25,32 @@ pub fn docker_s_words_run_stop_start_and_remove_containers(world: &World) {
         ends(world, "skein run --rm -e A=b -w /tmp small:1 sh -c 'echo $A $PWD; exit 7'"),
         (7, "b /tmp".into())
     );
+
     let (code, said) = ends(world, "skein run --rm small:1 nothing-of-that-name");
     assert!(code == 127 && said.contains("nothing-of-that-name"), "{code}: {said}");
+
     let (code, said) = ends(world, "skein run --rm --pull never none:1");
     assert!(code == 125 && said.contains("skein pull none:1"), "{code}: {said}");
     assert!(!sh(world, 0, "skein ps -a").contains("small-"), "--rm removes it");
 
     let id = sh(world, 0, "skein run -d --name kept small:1 sh -c 'echo x >> /count; sleep 1000'");
     assert_eq!(id.trim().len(), 32);
+
     let line = sh(world, 0, "skein ps --filter name=kept");
     assert!(line.contains("Up ") && line.contains(&id[..12]), "{line}");
     assert_eq!(sh(world, 1, "skein exec kept wc -c /count 2>/dev/null || skein exec kept cat /count"), "x\n");
     assert!(ends(world, "skein run --name kept small:1 true").1.contains("is in use"));
+
     sh(world, 0, "skein stop -t 1 kept");
     assert!(!sh(world, 0, "skein ps").contains("kept"));
     assert!(sh(world, 0, "skein ps -a --filter name=kept").contains("Exited (137)"));
+
     sh(world, 1, &format!("skein start {}", &id[..12]));
     assert_eq!(sh(world, 0, "skein exec kept cat /count"), "x\nx\n", "it keeps its files");
+
     let root = sh(world, 0, "skein exec kept cat /proc/mounts | grep '^overlay / '");
     assert!(!root.contains("volatile"), "fsync must work in files that are kept: {root}");
+
     sh(world, 0, "skein restart -t 0 kept");
     assert_eq!(sh(world, 0, "skein exec kept cat /count"), "x\nx\nx\n");
     assert!(ends(world, "skein rm kept").1.contains("is running"));
@@ -54,22 +61,27 @@ pub fn docker_s_words_run_stop_start_and_remove_containers(world: &World) {
         world.host(0).run(["curl", "-sf", "localhost:8085", "127.0.0.1:8086"]).unwrap().stdout
             == "hello\nhello\n"
     });
+
     let elsewhere = format!("{}:8086", world.host(0).address());
     assert!(!world.host(1).run(["curl", "-sf", "-m", "1", &elsewhere]).unwrap().success());
     assert!(sh(world, 0, "skein port web 80").contains("0.0.0.0:8085"));
+
     assert_eq!(
         sh(world, 0, "skein inspect -f '{{.State.Status}} {{.Config.Image}}' web"),
         "running small:1\n"
     );
     assert!(sh(world, 1, "skein top web").contains("httpd -f -h /www"));
     assert!(sh(world, 0, "skein stats --no-stream web").contains("web "));
+
     sh(world, 0, "skein rm -f web");
 
     sh(world, 0, "skein run -d --name store -v things:/data small:1 sh -c 'echo kept > /data/a'");
     assert_eq!(sh(world, 0, "skein wait store"), "0\n");
+
     sh(world, 0, "skein rm store");
     assert_eq!(sh(world, 0, "skein run --rm -v things:/data small:1 cat /data/a"), "kept\n");
     assert!(sh(world, 0, "skein volume ls").contains("things"));
+
     sh(world, 0, "skein volume rm things");
 }
 
@@ -106,12 +118,15 @@ pub fn docker_s_words_and_output_pass_unchanged(world: &World) {
     assert_eq!(user.says(&format!("{short} 2>/dev/null; echo .")), "out.");
     assert_eq!(user.says("skein start -a My_job >/dev/null"), "err");
     assert_eq!(user.says("skein ps -a --format '{{.Names}}'"), "My_job");
+
     let line = r#"skein container run --rm -t --hostname a.b -e 'A=$$' small:1 sh -c 'echo $$ $A $0 $(hostname)' '$(A)'"#;
     assert_eq!(user.says(line), "1 $$ $(A) a.b");
     assert_eq!(user.says("echo one > /srv/one; skein run --rm -v /srv/one:/one small:1 cat /one"), "one");
+
     user.says("skein run -dit --node host2 --name Shell small:1");
     assert_eq!(user.says("skein exec -e A=b -w /tmp -u 5 Shell sh -c 'echo $A $PWD $(id -u)'"), "b /tmp 5");
     assert_eq!(user.says("skein inspect -f '{{.Name}} {{.Config.Cmd}}' Shell"), "/Shell [sh]");
+
     user.says("skein prune -f");
     assert_eq!(user.says("skein rm -f Shell My_job"), "Shell");
 }
@@ -122,12 +137,14 @@ pub fn docker_s_run_ends_with_the_reason_where_nothing_can_run(world: &World) {
     user.fails("skein run -d --restart always small:1 nope", 127, "nope");
     user.fails("skein run -d -p 5000:80 small:1", 125, "in use by skein's built-in registry");
     assert_eq!(user.says("skein ps -aq"), "");
+
     user.says("skein run -d --name first -p 80 small:1 httpd -f -h /www");
     let port = user
         .says(r#"skein inspect -f '{{(index (index .NetworkSettings.Ports "80/tcp") 0).HostPort}}' first"#);
     let second = format!("skein run -d --name second -p {port}:80 small:1 sleep 1000");
     user.fails(&second, 125, "belongs to first");
     user.says(&format!("skein kill first && {second}"));
+
     user.fails("skein start first", 1, "belongs to second");
     user.says("skein rm -f second && skein start first");
     world.until("the port is its own again", || user.ends(&format!("curl -s localhost:{port}")).1 == "hello");
@@ -138,6 +155,7 @@ pub fn docker_s_restarts_and_stops_come_to_an_end(world: &World) {
     let user = User::new(world, "ending");
     user.says("skein run -d --name tries --restart on-failure:2 small:1 false");
     assert_eq!(user.says("skein wait tries; skein inspect -f '{{.RestartCount}}' tries"), "1\n2");
+
     user.says("skein run -d --rm --name deaf --stop-timeout 1000 small:1 sleep 1000");
     user.says("skein restart -t 0 deaf");
     user.says("skein stop deaf & until skein get pod deaf -o json | grep -q /stopped; do :; done; skein kill deaf; wait");
@@ -150,6 +168,7 @@ pub fn docker_s_volumes_begin_with_the_images_files_and_prune_spares_claims(worl
         "skein run --rm -v My_site:/www -v /bin small:1 sh -c 'ls -ld /www; echo more >> /www/index.html'";
     assert!(user.says(line).starts_with("drwxr-xr-x"));
     assert_eq!(user.says("skein run --rm -v My_site:/www small:1 cat /www/index.html"), "hello\nmore");
+
     user.fails("skein run --rm --node host2 -v My_site:/www small:1", 125, "--node host1");
     let metadata = json!({"name": "claimed", "namespace": "filled"});
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
@@ -157,6 +176,7 @@ pub fn docker_s_volumes_begin_with_the_images_files_and_prune_spares_claims(worl
         0,
         &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}),
     );
+
     let mut resting = app("resting", 0);
     resting["metadata"]["namespace"] = json!("filled");
     resting["spec"]["template"]["spec"]["volumes"] =
@@ -165,6 +185,7 @@ pub fn docker_s_volumes_begin_with_the_images_files_and_prune_spares_claims(worl
     user.says("skein volume create wanted && skein volume create && skein volume prune -f");
     assert_eq!(user.says("skein volume ls -q"), "claimed\nMy_site\nwanted");
     assert_eq!(user.says("skein volume prune -af"), "Deleted Volumes:\nMy_site");
+
     user.fails("skein volume rm wanted", 1, "resting");
 }
 
@@ -172,6 +193,7 @@ pub fn docker_s_volumes_begin_with_the_images_files_and_prune_spares_claims(worl
 fn containers_outlast_their_agent_and_move_or_wait_when_their_machine_dies() {
     let world = &World::of(3, "containers");
     let user = User::new(world, "lasting");
+
     for (name, flags) in [
         ("moves", "--restart always --reschedule"),
         ("waits", "--restart always"),
@@ -182,15 +204,18 @@ fn containers_outlast_their_agent_and_move_or_wait_when_their_machine_dies() {
             "skein run -d --node host3 --name {name} {flags} small:1 sh -c 'echo x >> /count; sleep 1000'"
         ));
     }
+
     user.says("skein restart -t 0 moves && skein kill rests");
     let attached = "skein run --rm --node host3 --name seen small:1 sh -c 'echo begun; until test -e /end; do sleep 0.1; done; exit 5'";
     user.says(&format!("({attached}; echo code $?) > /srv/seen 2>&1 & touch /srv/seen"));
     world.until("its output is seen", || user.says("cat /srv/seen") == "begun");
+
     for host in [world.host(2), world.host(0)] {
         host.stop_agent(Signal::SIGTERM).unwrap();
         host.start_agent().unwrap();
         world.until("the agent is back", || user.ends("skein exec seen true").0 == 0);
     }
+
     user.ends("skein exec seen touch /end");
     world.until("run has ended", || user.says("cat /srv/seen").contains("code"));
     user.says("cat /srv/seen; grep -q 'code 5' /srv/seen");
@@ -203,6 +228,7 @@ fn containers_outlast_their_agent_and_move_or_wait_when_their_machine_dies() {
     world.host(2).start_agent().unwrap();
     world.until("the machine is back", || states() == "running running exited exited");
     world.until("it starts containers", || user.ends("skein start rests ends").0 == 0);
+
     let counts = "for name in moves waits rests ends; do skein exec $name cat /count | wc -l; done | xargs";
     world.until("those that stayed have their files", || user.ends(counts).1 == "1 2 2 2");
 }

@@ -44,6 +44,7 @@ fn broken_rollouts_keep_the_working_pods(world: &World) {
     world.until("both pods are available", || {
         world.get(0, "deployment", "web")["status"]["availableReplicas"] == 2
     });
+
     let working = world.pods(0, "web");
     for (image, expected) in [("localhost/none:1", &[2, 1][..]), ("localhost/none:2", &[2, 0, 1])] {
         let containers = json!([{"name": "c", "image": image, "imagePullPolicy": "Never"}]);
@@ -54,9 +55,11 @@ fn broken_rollouts_keep_the_working_pods(world: &World) {
         );
         world.until("the broken set has the only extra pod", || sizes(world) == expected);
     }
+
     merge(world, &path, &json!({"spec": {"replicas": 5}}));
     world.until("both sets grow", || sizes(world) == [4, 0, 2] && world.running(0, "web").len() == 4);
     assert!(working.iter().all(|name| world.phase(0, name) == "Running"));
+
     world.run(0, &["skein", "delete", "deployment/web"]);
 }
 
@@ -68,6 +71,7 @@ fn an_ownership_cycle_is_deleted(world: &World) {
         let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": owner["name"], "uid": owner["uid"], "blockOwnerDeletion": true});
         merge(world, &format!("{maps}/{name}"), &json!({"metadata": {"ownerReferences": [reference]}}));
     }
+
     world.api(0).delete(&format!("{maps}/a?propagationPolicy=Foreground")).unwrap();
     world.until("both are gone", || ["a", "b"].iter().all(|name| world.get(0, "configmap", name).is_null()));
 }
@@ -77,10 +81,12 @@ fn a_namespace_deletes_its_pods_first(world: &World) {
     let namespace = "/api/v1/namespaces/leaving";
     let maps = world.own_maps("leaving");
     api.post(&maps, &json!({"metadata": {"name": "settings"}})).unwrap();
+
     let mut held = pod("held", "sleep 600", "Never");
     held["metadata"]["finalizers"] = json!(["example.com/wait"]);
     api.post(&format!("{namespace}/pods"), &held).unwrap();
     api.delete(namespace).unwrap();
+
     world.until("the conditions name the finalizer", || {
         let conditions = api.get(namespace).unwrap()["status"]["conditions"].to_string();
         conditions.contains("NamespaceDeletionContentFailure") && conditions.contains("example.com/wait")
@@ -95,6 +101,7 @@ fn a_job_adopts_its_pod_again(world: &World) {
         json!({"metadata": {"labels": {"app": "work"}}, "spec": pod("", "sleep 600", "Never")["spec"]});
     world.apply(0, &json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "work"}, "spec": {"template": template}}));
     world.until("its pod runs", || world.running(0, "work").len() == 1);
+
     let pods = world.pods(0, "work");
     merge(world, &format!("{CORE}/pods/{}", pods[0]), &json!({"metadata": {"ownerReferences": null}}));
     world.until("it is adopted", || {
@@ -108,19 +115,24 @@ fn an_unready_stateful_set_does_not_shrink(world: &World) {
     let mut set = app("db", 2);
     set["kind"] = json!("StatefulSet");
     set["spec"]["serviceName"] = json!("db");
+
     let command = ["sh", "-c", "test ! -e /unready"];
     set["spec"]["template"]["spec"]["containers"][0]["readinessProbe"] = json!({"exec": {"command": command}, "periodSeconds": 1, "failureThreshold": 1, "timeoutSeconds": 10});
     world.apply(0, &set);
+
     let ready = || world.api(0).get(&path).unwrap()["status"]["readyReplicas"].as_i64().unwrap_or(0);
     let exec = |name: &str, line: &str| world.run(0, &["skein", "exec", name, "--", "sh", "-c", line]);
     world.until("both pods are ready", || ready() == 2);
+
     for name in ["db-0", "db-1"] {
         exec(name, ": > /unready");
     }
+
     world.until("neither is ready", || ready() == 0);
     merge(world, &path, &json!({"spec": {"replicas": 0}}));
     until_observed(world, &path);
     assert_eq!(world.running(0, "db").len(), 2);
+
     exec("db-0", "rm /unready");
     world.until("the set shrinks once the lower ordinal is ready", || world.pods(0, "db").is_empty());
 }

@@ -37,6 +37,7 @@ pub fn what_kubectl_creates_by_words_is_what_it_creates_of_a_document(world: &Wo
     let files = world.host(0).srv_path();
     std::fs::write(files.join("bytes"), b"a\xff\0b").unwrap();
     std::fs::write(files.join("settings"), "one=1\ntwo=\n").unwrap();
+
     // A dry run fails if the name is taken, and other cases share the cluster.
     let all: [&[&str]; 21] = [
         &[
@@ -67,6 +68,7 @@ pub fn what_kubectl_creates_by_words_is_what_it_creates_of_a_document(world: &Wo
         &["service", "loadbalancer", "dry-s", "--tcp=80"],
         &["service", "nodeport", "dry-s", "--tcp=80:8080"],
     ];
+
     for words in all {
         let line = [&["create"], words].concat();
         let (end, flags) = line
@@ -74,6 +76,7 @@ pub fn what_kubectl_creates_by_words_is_what_it_creates_of_a_document(world: &Wo
             .position(|word| *word == "--")
             .map_or((&[][..], &line[..]), |at| (&line[at..], &line[..at]));
         let create = |how: &[&str]| succeeds(world, &[flags, how, end].concat(), "");
+
         let document = create(&["--dry-run=client", "-o", "json"]);
         let of_document = succeeds(world, &[&["create", "-f", "-"], &DRY[..]].concat(), &document);
         assert_eq!(meant(&shown(&create(&DRY))), meant(&shown(&of_document)), "{words:?}");
@@ -89,28 +92,35 @@ pub fn what_nothing_acts_upon_is_kept_as_it_was_applied(world: &World) {
         said.contains(warning) && said.contains("networkpolicy.networking.k8s.io/rules created"),
         "{said}"
     );
+
     let read = || -> Value {
         serde_json::from_str(&succeeds(world, &["get", "-f", "-", "-o", "json"], file)).unwrap()
     };
     let first = read();
     assert_eq!(first["items"].as_array().unwrap().len(), 10);
+
     apply();
     assert_eq!(read(), first);
     assert_eq!(succeeds(world, &["diff", "-f", "-"], file), "");
+
     succeeds(world, &["delete", "-f", "-"], file);
 }
 
 pub fn kubectl_creates_exposes_runs_and_deletes(world: &World) {
     let made = |words: &[&str]| succeeds(world, words, "");
     assert_eq!(made(&["create", "namespace", "made"]), "namespace/made created\n");
+
     let within = |words: &[&str]| made(&[&["-n", "made"], words].concat());
     assert_eq!(within(&["create", "configmap", "c", "--from-literal=a=b"]), "configmap/c created\n");
     assert_eq!(within(&["get", "configmap", "c", "-o", "jsonpath={.data.a}"]), "b");
+
     let web = ["create", "deployment", "web", "--image=small:1", "--replicas=1", "--", "sleep", "1000"];
     assert_eq!(within(&web), "deployment.apps/web created\n");
     assert_eq!(within(&["expose", "deployment", "web", "--port=80"]), "service/web exposed\n");
+
     let said = within(&["autoscale", "deployment", "web", "--max=3", "--cpu-percent=80"]);
     assert!(said.contains("horizontalpodautoscaler.autoscaling/web autoscaled"), "{said}");
+
     let target = "jsonpath={.spec.metrics[0].resource.target.averageUtilization}";
     assert_eq!(within(&["get", "hpa", "web", "-o", target]), "80");
     assert_eq!(
@@ -118,12 +128,15 @@ pub fn kubectl_creates_exposes_runs_and_deletes(world: &World) {
         "pod/one created\n"
     );
     assert_eq!(within(&["create", "job", "j", "--image=small:1", "--", "true"]), "job.batch/j created\n");
+
     within(&["wait", "--for=condition=complete", "job/j", "--timeout=30s"]);
     within(&["rollout", "status", "deployment/web", "--timeout=30s"]);
     let (code, said) = kubectl(world, &["-n", "made", "create", "configmap", "c"], "");
     assert!(code == 1 && said.contains("configmaps \"c\" already exists"), "{said}");
+
     let (code, said) = kubectl(world, &["-n", "made", "create", "configmap", "C"], "");
     assert!(code == 1 && said.contains("ConfigMap \"C\" is invalid"), "{said}");
+
     for (words, why) in [
         (&["create", "token", "none"][..], "serviceaccounts \"none\" not found"),
         (&["create", "job", "k", "--from=cronjob/k"], "cronjobs.batch \"k\" not found"),
@@ -131,6 +144,7 @@ pub fn kubectl_creates_exposes_runs_and_deletes(world: &World) {
         let (code, said) = kubectl(world, words, "");
         assert!(code == 1 && said.contains(why), "{said}");
     }
+
     made(&["delete", "namespace", "made", "--wait=false"]);
 }
 
@@ -141,8 +155,10 @@ pub fn a_body_that_cannot_be_read_is_answered_with_why(world: &World) {
             ["curl", "-sS", "--unix-socket", "/run/skein/agent.sock", "-w", "%{http_code}", "-H", &media];
         typed(world, &[&socket[..], &["-d", "k8s", "http://skein/api/v1/namespaces"]].concat(), "").1
     };
+
     let broken = post("application/vnd.kubernetes.protobuf");
     assert!(broken.ends_with("400") && broken.contains("not valid protobuf: at byte 0"), "{broken}");
+
     let unknown = post("application/cbor");
     assert!(unknown.ends_with("415") && unknown.contains("application/vnd.kubernetes.protobuf"), "{unknown}");
 }
@@ -153,14 +169,17 @@ pub fn kubectl_auth_says_who_asks_and_what_is_allowed(world: &World) {
     let review: Value = serde_json::from_str(&said).unwrap();
     let groups = json!(["system:masters", "system:authenticated"]);
     assert_eq!((code, &review["status"]["userInfo"]["groups"]), (0, &groups), "{said}");
+
     for words in
         [&["create", "pods"][..], &["get", "pods", "--subresource=log"], &["*", "*"], &["get", "/version"]]
     {
         let (code, said) = auth(&[&["can-i"], words].concat());
         assert!(code == 0 && said.contains("yes"), "{words:?}: {said}");
     }
+
     let (code, said) = auth(&["can-i", "create", "componentstatuses"]);
     assert!(code == 1 && said.contains("no"), "{said}");
+
     let (code, said) = auth(&["can-i", "--list"]);
     assert!(code == 0 && said.contains("*.*"), "{said}");
 }

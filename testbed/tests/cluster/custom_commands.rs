@@ -15,6 +15,7 @@ fn widget_definition() -> Value {
         "size": size, "other": {"type": "integer"}, "color": {"type": "string"},
     }});
     let items = json!({"type": "array", "items": {"type": "integer"}});
+
     let version = |name: &str| {
         json!({
             "name": name, "served": true, "storage": name == "v1",
@@ -23,9 +24,11 @@ fn widget_definition() -> Value {
             "additionalPrinterColumns": [{"name": "Size", "type": "integer", "jsonPath": ".spec.size"}],
         })
     };
+
     let mut widgets = definition(GROUP, "v1", "Widget", "widgets");
     widgets["spec"]["versions"] = json!([version("v1beta1"), version("v1")]);
     widgets["spec"]["names"]["shortNames"] = json!(["wd"]);
+
     widgets
 }
 
@@ -35,18 +38,22 @@ pub fn commands_handle_custom_kinds(world: &World) {
     let mut definitions = vec![widget_definition()];
     objects[0]["spec"] = json!({"color": "red", "size": 2});
     objects[0]["items"] = json!([1]);
+
     for (kind, plural) in [("Service", "services"), ("Secret", "secrets"), ("Deployment", "deployments")] {
         let mut namesake = object("v1", kind);
         namesake["data"] = json!({"note": "visible"});
         objects.push(namesake);
         definitions.push(definition(GROUP, "v1", kind, plural));
     }
+
     for one in definitions[..3].iter_mut() {
         one["spec"]["names"]["categories"] = json!(["toys"]);
     }
+
     let mut large = definition(GROUP, "v1", "Large", "larges");
     large["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] =
         json!({"spec": {"type": "string", "description": "x".repeat(300_000)}});
+
     let conflict = [definition(GROUP, "v2", "Widget", "gadgets"), object("v2", "Widget")];
     let text = |documents: &[Value]| documents.iter().map(|one| format!("{one}\n")).collect::<String>();
     let files = [
@@ -54,5 +61,6 @@ pub fn commands_handle_custom_kinds(world: &World) {
         ("large.yaml", text(&[large])),
         ("conflict.yaml", text(&conflict)),
     ];
+
     type_lines(world, include_str!("custom_commands.txt"), "custom-commands", &files);
 }

@@ -42,11 +42,13 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
     world.api(0).post(DEFINITIONS, &definition("a.test", "v1", "Service", "services")).unwrap();
     let cut_off = world.api(follower).get(&collection("default", "services")).unwrap_err().to_string();
     assert!(cut_off.contains("no leader"), "{cut_off}");
+
     world.bed.heal().unwrap();
     world.until("the node is back", || world.api(follower).get(maps).is_ok());
 
     // Kinds that are named like built-in ones get none of their behavior.
     world.own_maps("team");
+
     for (host, (kind, plural)) in
         [("Deployment", "deployments"), ("Secret", "secrets"), ("Pod", "pods")].into_iter().enumerate()
     {
@@ -58,14 +60,17 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
             created
         );
     }
+
     let follower = world.follower();
     let api = world.api(follower);
     let services = collection("default", "services");
     let [owner, parent] = ["owner", "parent"].map(|name| api.post(&services, &named(name)).unwrap());
     assert_eq!(owner["spec"], named("")["spec"]);
+
     let child = api.post(&services, &owned_by("child", &owner)).unwrap();
     api.post(maps, &owned_by("grandchild", &child)).unwrap();
     api.post(&services, &owned_by("orphan", &parent)).unwrap();
+
     let held =
         api.post(&services, &json!({"metadata": {"name": "held", "finalizers": ["a.test/hold"]}})).unwrap();
     api.post(maps, &owned_by("of-held", &held)).unwrap();
@@ -76,12 +81,14 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
     world.until("another node leads", || {
         world.status(follower).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
     });
+
     let is_gone = |path: &str| api.get(path).is_err_and(|error| error.to_string().contains("not found"));
     sh(
         world,
         follower,
         "skein delete services.a.test owner && skein delete services.a.test parent --cascade=orphan",
     );
+
     world.until("dependents follow their owner", || is_gone(&format!("{maps}/grandchild")));
     let orphan = api.get(&format!("{services}/orphan")).unwrap();
     assert_eq!(
@@ -89,6 +96,7 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
         (&Value::Null, &json!("orphan"))
     );
     assert!(orphan["metadata"]["managedFields"].is_array(), "{orphan}");
+
     sh(world, follower, "skein delete namespace team");
     world.until("the namespace is gone", || is_gone("/api/v1/namespaces/team"));
     assert_eq!(api.get("/apis/a.test/v1/pods").unwrap()["items"], json!([]));
@@ -99,11 +107,13 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
     world.until("objects without finalizers are deleted", || is_gone(&format!("{services}/orphan")));
     assert!(api.post(&services, &named("late")).unwrap_err().to_string().contains("terminating"));
     assert!(api.get(&path).unwrap()["spec"]["versions"][0]["schema"].is_object());
+
     sh(
         world,
         follower,
         r#"skein patch crd services.a.test --type=merge -p '{"metadata":{"finalizers":null}}'"#,
     );
+
     world.until("the definition and the dependents are gone", || {
         is_gone(&path) && is_gone(&format!("{maps}/of-held"))
     });
@@ -115,6 +125,7 @@ fn custom_objects_are_served_everywhere_and_collected_after_a_leader_change() {
 fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresses() {
     let world = &World::of(1, "takeover");
     web(world, 1);
+
     let api = world.api(0);
     let issuers = "/apis/cert-manager.io/v1/clusterissuers";
     let acme = json!({"server": "https://127.0.0.1:1/dir", "privateKeySecretRef": {"name": "account"}, "solvers": [{"http01": {}}]});
@@ -125,12 +136,14 @@ fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresse
     let mut theirs = definition("cert-manager.io", "v1", "ClusterIssuer", "clusterissuers");
     let wrong_scope = api.post(DEFINITIONS, &theirs).unwrap_err().to_string();
     assert!(wrong_scope.contains("built-in kind"), "{wrong_scope}");
+
     theirs["spec"]["scope"] = json!("Cluster");
     let applied =
         world.host(0).command(["sh", "-c", "skein apply -f - 2>&1"]).stdin(theirs.to_string()).ok().unwrap();
     assert!(applied.contains("cert-manager must now renew"), "{applied}");
     assert_eq!(api.get(&format!("{issuers}/old")).unwrap(), before);
     assert_eq!(api.post(issuers, &vault).unwrap()["spec"], vault["spec"]);
+
     let resources = api.get("/apis/cert-manager.io/v1").unwrap();
     let names: Vec<&Value> =
         resources["resources"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
@@ -148,6 +161,7 @@ fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresse
 
     // The built-in client still serves Issuers, so its report on the later Ingress shows that it has seen both.
     world.apply(0, &ingress("web", json!({"cert-manager.io/cluster-issuer": "absent"}), tls()));
+
     world.apply(
         0,
         &ingress(
@@ -156,10 +170,12 @@ fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresse
             json!([{"hosts": ["later.test"], "secretName": "b"}]),
         ),
     );
+
     until_told(world, "Issuer missing not found");
 
     // Certificates go the same way, and the built-in Issuers then sign only for Ingresses.
     api.post(DEFINITIONS, &definition("cert-manager.io", "v1", "Certificate", "certificates")).unwrap();
+
     let base = "/apis/cert-manager.io/v1/namespaces/default";
     let spec = json!({"secretName": "c", "commonName": "c", "issuerRef": {"name": "missing"}});
     api.post(&format!("{base}/certificates"), &json!({"metadata": {"name": "c"}, "spec": spec})).unwrap();
@@ -168,6 +184,7 @@ fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresse
         &json!({"metadata": {"name": "missing"}, "spec": {"selfSigned": {}}}),
     )
     .unwrap();
+
     until_told(world, "Secret b has a new certificate");
     assert!(api.get("/api/v1/namespaces/default/secrets/c").is_err());
     assert!(!sh(world, 0, "skein events").contains("ClusterIssuer absent"));

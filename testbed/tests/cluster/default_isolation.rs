@@ -11,9 +11,11 @@ fn only_published_and_unrestricted_ports_are_reachable_from_outside() {
     let world = &World::of(1, "closed");
     let node = world.host(0).address();
     world.apply(0, &telling("web", "web", "host1"));
+
     let vip = format!("{}:80", service(world, "web", json!({})));
     let route = format!("ip route add 10.42.0.0/15 via {node}");
     assert!(world.bed.outside().run(route.split(' ')).unwrap().success());
+
     sh(world, 0, "skein annotate namespace kube-system skein.dev/allowed-sources=10.77.0.0/24");
     world.until("an allowed source is served", || world.http(&vip).is_some());
     let error = world.fails(
@@ -21,6 +23,7 @@ fn only_published_and_unrestricted_ports_are_reachable_from_outside() {
         &["sh", "-c", "skein annotate --overwrite namespace kube-system skein.dev/allowed-sources=lan"],
     );
     assert!(error.contains("must be an IPv4 address or a CIDR range"), "{error}");
+
     sh(world, 0, "skein annotate namespace kube-system skein.dev/allowed-sources-");
     world.until("the ClusterIP is closed", || world.http(&vip).is_none());
 
@@ -41,6 +44,7 @@ fn only_published_and_unrestricted_ports_are_reachable_from_outside() {
     let output =
         sh(world, 0, &format!("skein create namespace b; echo '{other}' | skein apply -n b -f - 2>&1"));
     assert!(output.contains("also used by Ingress default/web"), "{output}");
+
     for (namespace, text) in [
         ("default", "middlewares is not supported"),
         ("default", "used by Ingress b/web"),

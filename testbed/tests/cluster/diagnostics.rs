@@ -56,12 +56,14 @@ fn a_reused_name_has_the_logs_of_each_pod(world: &World, host: usize) {
         logged(world, host, "default", "db-0", word);
         delete(world, "default", "db-0", word);
     }
+
     let missing = world.host(0).run(["skein", "logs", "db-0"]).unwrap();
     assert_eq!(missing.code(), Some(1));
     assert!(missing.stderr.contains("not found") && missing.stderr.contains("'skein logs --deleted db-0'"));
     assert!(world.api(0).get("/api/v1/namespaces/default/pods/db-0/log").is_err());
     assert!(!world.fails(0, &["skein", "logs", "never"]).contains("--deleted"));
     assert!(world.fails(0, &["skein", "logs", "--deleted", "never"]).contains("no logs of a deleted pod"));
+
     restart(world, host, &[]);
     let list = sh(world, 0, "skein logs --deleted");
     let ids: Vec<&str> = list.lines().skip(1).map(|line| line.split_whitespace().nth(1).unwrap()).collect();
@@ -74,6 +76,7 @@ fn a_new_namespace_does_not_get_the_old_logs(world: &World, host: usize) {
     world.own_maps("team");
     logged(world, host, "team", "app", "private");
     delete(world, "team", "app", "private");
+
     let list = world.api(0).get("/skein/v1/deleted-pods/team").unwrap();
     let node = world.host(host).name();
     let uid = list["pods"][0]["uid"].as_str().unwrap();
@@ -82,10 +85,12 @@ fn a_new_namespace_does_not_get_the_old_logs(world: &World, host: usize) {
         world.api(0).get(&path).unwrap_err().to_string().contains("no log of this container was kept")
     };
     assert!(is_refused("default/app") && is_refused("team/other"));
+
     sh(world, 0, "skein delete namespace team");
     world.own_maps("team");
     assert!(is_refused("team/app"));
     assert_eq!(sh(world, 0, "skein logs --deleted -n team"), "");
+
     until_erased(world, host, "private");
 }
 
@@ -95,6 +100,7 @@ fn a_node_that_was_away_keeps_the_logs_of_replaced_pods(world: &World, host: usi
     world.until("it is dead", || attempt(world, 0, "skein cluster history").contains("NodeDied"));
     sh(world, 0, "skein delete pod away --force");
     assert!(world.fails(0, &["skein", "logs", "away"]).contains("unreachable node"));
+
     world.host(host).boot().unwrap();
     world.host(host).start_agent().unwrap();
     world.until("the logs are back", || attempt(world, 0, "skein logs --deleted away") == "farewell\n");
@@ -130,6 +136,7 @@ fn the_logs_of_deleted_pods_yield_to_disk_pressure_and_to_a_reset() {
     world.unite();
     logged(&world, 0, "default", "a", "yields");
     delete(&world, "default", "a", "yields");
+
     logged(&world, 0, "default", "b", "remains");
     sh(&world, 0, "fallocate -l 30m /var/lib/skein/pods/.filler");
     until_erased(&world, 0, "yields");
@@ -145,20 +152,24 @@ fn plant_secrets(world: &World) -> Vec<String> {
     sh(world, 0, "skein create secret generic s --from-literal=hunter2=hunter2");
     sh(world, 0, "skein create configmap c --from-literal=hunter2=hunter2");
     sh(world, 0, "skein create secret docker-registry r --docker-username=u --docker-password=hunter2");
+
     let fails = json!({"exec": {"command": ["sh", "-c", "echo hunter2; exit 1"]}});
     let with = |name: &str, line: &str, fields: Value| {
         let mut pod = pod(name, line, "Never");
         pod["metadata"]["annotations"] = json!({"password": "hunter2"});
         pod["metadata"]["labels"] = json!({"password": "hunter2"});
+
         let container = pod["spec"]["containers"][0].as_object_mut().unwrap();
         container.insert("env".into(), json!([{"name": "PASSWORD", "value": "hunter2"}]));
         container.extend(fields.as_object().unwrap().clone());
         world.apply(0, &pod);
     };
+
     with("probed", "sleep 999 # hunter2", json!({"readinessProbe": fails}));
     with("hooked", "sleep 999", json!({"lifecycle": {"postStart": fails}}));
     with("ended", "echo hunter2; exit 1", json!({"terminationMessagePolicy": "FallbackToLogsOnError"}));
     with("unstarted", "", json!({"command": ["hunter2"], "args": ["--password=hunter2"]}));
+
     let mut app = crate::world::app("web", 1);
     app["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["hunter2"]);
     world.apply(0, &app);
@@ -167,6 +178,7 @@ fn plant_secrets(world: &World) -> Vec<String> {
         ["Unhealthy", "FailedPostStartHook", "cannot run"].iter().all(|reason| events.contains(reason))
             && world.get(0, "pod", "ended")["status"].to_string().contains("hunter2")
     });
+
     let token = sh(world, 0, "skein create token default").trim().to_string();
     let join = world.join_words(0).pop().unwrap();
     ["hunter2", "aHVudGVyMg", "PRIVATE KEY", &token, join.rsplit('.').next().unwrap()]
@@ -181,11 +193,14 @@ fn bundle(world: &World, name: &str, secrets: &[String]) -> String {
         0,
         &format!("cd /srv && https_proxy=http://u:hunter2@localhost:1 skein doctor --bundle {name}.tar.gz"),
     );
+
     assert_eq!(sh(world, 0, &format!("stat -c %a /srv/{name}.tar.gz")), "600\n");
     sh(world, 0, &format!("cd /srv && rm -rf skein-bundle && tar xzf {name}.tar.gz"));
+
     for secret in secrets {
         assert_eq!(attempt(world, 0, &format!("grep -r -e '{secret}' /srv/skein-bundle")), "");
     }
+
     sh(world, 0, "cat /srv/skein-bundle/missing.txt")
 }
 
@@ -197,9 +212,11 @@ fn a_bundle_has_no_secrets_and_is_written_without_a_quorum_or_an_agent() {
         let line = format!("{proxy} exec skein agent --cgroup-parent {}", host.cgroup_parent());
         host.start_program_as_agent(vec!["/bin/sh".into(), "-c".into(), line], false).unwrap();
     }
+
     for host in 0..2 {
         world.until_told_nothing(host);
     }
+
     world.unite();
     let secrets = plant_secrets(&world);
     let has = |file: &str, text: &str| {
@@ -207,10 +224,12 @@ fn a_bundle_has_no_secrets_and_is_written_without_a_quorum_or_an_agent() {
         assert!(found.contains(text), "{file}: {found}");
     };
     assert_eq!(bundle(&world, "healthy", &secrets), "");
+
     has("doctor.txt", "host2");
     has("cluster/history.json", "LeaderElected");
     has("objects/events.json", "Successfully assigned");
     has("metrics/host2.txt", "skein_raft_is_leader");
+
     has("node/agent.log", "starting the controllers");
     has("node/nftables-skein.txt", "chain");
     assert!(
@@ -221,6 +240,7 @@ fn a_bundle_has_no_secrets_and_is_written_without_a_quorum_or_an_agent() {
     // The first node is the only voter, so the second has no quorum without it.
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
     assert!(bundle(&world, "stopped", &secrets).contains("cluster/status.json: cannot connect to the agent"));
+
     has("node/routes.txt", "10.42.");
     let listing = sh(&world, 1, "cd /srv && skein doctor --bundle b.tgz && tar xzOf b.tgz");
     assert!(listing.contains("\"name\": \"probed\"") && listing.contains("metrics/host1.txt: "), "{listing}");
@@ -233,10 +253,12 @@ fn the_history_records_a_quorum_loss() {
     let world = World::of(3, "no-quorum");
     (1..3).for_each(|host| _ = world.host(host).stop_agent(Signal::SIGKILL).unwrap());
     world.until("there is no leader", || world.status(0).is_some_and(|status| status["leader"].is_null()));
+
     // Each read waits 3 seconds for a leader, so the outage is longer than an election.
     for _ in 0..2 {
         drop(world.fails(0, &["skein", "get", "pods"]));
     }
+
     (1..3).for_each(|host| _ = world.host(host).start_agent().unwrap());
     world.until("it is recorded", || {
         let history = attempt(&world, 0, "skein cluster history");

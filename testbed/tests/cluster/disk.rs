@@ -26,10 +26,12 @@ pub fn with_small_disks(hosts: usize, name: &str) -> World {
         world.host(index).start_agent().unwrap();
         world.until_told_nothing(index);
     }
+
     world.run(0, &["skein", "init"]);
     for index in 1..hosts {
         world.join(0, index);
     }
+
     let voters = raft_store::autopilot::wanted_voters(hosts, None);
     world.until("the voters vote", || {
         (0..hosts).all(|index| {
@@ -38,6 +40,7 @@ pub fn with_small_disks(hosts: usize, name: &str) -> World {
             })
         })
     });
+
     world
 }
 
@@ -75,6 +78,7 @@ pub fn log(world: &World, index: usize) -> String {
 fn a_full_disk_refuses_writes_loses_nothing_and_goes_on_when_there_is_room() {
     let world = with_small_disks(1, "full");
     fill(&world, 0);
+
     let mut written = Vec::new();
     let refused = loop {
         let name = format!("m{}", written.len());
@@ -84,17 +88,22 @@ fn a_full_disk_refuses_writes_loses_nothing_and_goes_on_when_there_is_room() {
         }
         assert!(written.len() < 100, "the disk never fills");
     };
+
     assert!(refused.contains("disk is full"), "{refused}");
     assert!(!written.is_empty());
+
     let all = |world: &World| written.iter().all(|name| has(world, 0, name));
     assert!(all(&world), "reads go on, and all that was acknowledged is there");
+
     free(&world, 0);
     world.until("writes go on", || write(&world, 0, "between").is_ok() || has(&world, 0, "between"));
+
     for _ in 0..2 {
         fill(&world, 0);
         world.host(0).kill_agent(Signal::SIGKILL).unwrap();
         world.until("it starts on a full disk, and answers", || all(&world));
     }
+
     free(&world, 0);
     world.until("all that was acknowledged is there after a kill on a full disk", || all(&world));
     world.until("writes go on", || write(&world, 0, "after").is_ok() || has(&world, 0, "after"));
@@ -108,14 +117,17 @@ fn a_machine_whose_whole_disk_is_full_starts_again() {
     world.run(0, &["mkdir", "-p", data]);
     world.run(0, &["mount", "-t", "tmpfs", "-o", "size=96m,mode=700", "small", data]);
     world.host(0).start_agent().unwrap();
+
     world.until_told_nothing(0);
     world.run(0, &["skein", "init"]);
     write(&world, 0, "first").unwrap();
     world.run(0, &["sh", "-c", &format!("cat /dev/zero > {data}/filler 2>/dev/null; true")]);
+
     for _ in 0..2 {
         world.host(0).kill_agent(Signal::SIGKILL).unwrap();
         world.until("it starts on a full disk, and answers", || has(&world, 0, "first"));
     }
+
     world.run(0, &["rm", &format!("{data}/filler")]);
     world.until("writes go on", || write(&world, 0, "after").is_ok() || has(&world, 0, "after"));
 }
@@ -126,16 +138,20 @@ fn pods_go_elsewhere_while_a_disk_is_full_and_those_that_wait_there_begin_when_t
     let world = World::untouched(2, "pressure");
     world.run(1, &["mkdir", "-p", data]);
     world.run(1, &["mount", "-t", "tmpfs", "-o", "size=256m,mode=700", "small", data]);
+
     for index in 0..2 {
         world.host(index).start_agent().unwrap();
         world.until_told_nothing(index);
     }
+
     world.run(0, &["skein", "init"]);
     world.join(0, 1);
     world.load_image(0);
+
     let described = || world.run(0, &["skein", "describe", "node", "host2"]);
     let tainted = || described().contains("node.kubernetes.io/disk-pressure:NoSchedule");
     assert!(!tainted(), "{}", described());
+
     let filler = format!("{data}/filler");
     world.run(1, &["sh", "-c", &format!("cat /dev/zero > {filler} 2>/dev/null; true")]);
 
@@ -144,12 +160,14 @@ fn pods_go_elsewhere_while_a_disk_is_full_and_those_that_wait_there_begin_when_t
     bound["spec"]["nodeName"] = json!("host2");
     world.apply(0, &bound);
     world.apply(0, &app("web", 4));
+
     world.until("all pods of a deployment run elsewhere", || world.running(0, "web") == ["host1"; 4]);
     world.until("the one that waits is told why", || {
         world
             .run(0, &["skein", "describe", "pod", "bound"])
             .contains("host2 has too little disk space to start the pod")
     });
+
     assert_ne!(world.phase(0, "bound"), "Running");
 
     world.run(1, &["rm", &filler]);
@@ -170,36 +188,44 @@ fn refused(world: &World, index: usize, name: &str) -> String {
 fn two_full_disks_of_three_are_named_to_whoever_writes_and_writes_go_on_when_there_is_room() {
     let world = with_small_disks(3, "full2");
     let leading = leader(&world, 0).unwrap();
+
     let full: Vec<usize> = (0..3).filter(|index| *index != leading).collect();
     for index in full.iter() {
         fill(&world, *index);
     }
+
     let mut written = Vec::new();
     let mut told = String::new();
     while told.is_empty() {
         let name = format!("m{}", written.len());
         let began = testbed::clock::now();
+
         match write(&world, leading, &name) {
             Ok(()) => written.push(name),
             Err(why) => told = why,
         }
+
         assert!(began.elapsed() < LONGEST, "told after {:?}: {told}", began.elapsed());
         assert!(written.len() < 60, "the disks never fill");
     }
+
     let names: Vec<&str> = full.iter().map(|index| world.host(*index).name()).collect();
     let names_them =
         |text: &str| names.iter().all(|name| text.contains(name)) && text.contains("disk is full");
     assert!(names_them(&told), "{told}");
     assert!(told.contains("may or may not") || told.contains("Nothing was written"), "{told}");
+
     for index in 0..3 {
         let told = refused(&world, index, "later");
         assert!(names_them(&told) && told.contains("Nothing was written"), "{told}");
+
         let text = world.run(index, &["skein", "cluster", "status"]);
         let line = |name: &&str| {
             text.lines().any(|line| line.starts_with(*name) && line.contains("alive, disk full"))
         };
         assert!(names.iter().all(line) && names_them(&text), "{text}");
     }
+
     free(&world, full[0]);
     world.until("writes go on by themselves", || {
         (0..3).all(|index| {
@@ -207,6 +233,7 @@ fn two_full_disks_of_three_are_named_to_whoever_writes_and_writes_go_on_when_the
                 || has(&world, index, &format!("after{index}"))
         })
     });
+
     assert!(!has(&world, leading, "later"), "what was called not written is not there");
     free(&world, full[1]);
     world.until("all that was acknowledged is at every agent", || {
@@ -219,6 +246,7 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
     let world = with_small_disks(3, "full3");
     let full = world.follower();
     fill(&world, full);
+
     let mut written: Vec<String> = Vec::new();
     let mut write_on = |world: &World, by: usize, count: usize| {
         for _ in 0..count {
@@ -228,8 +256,10 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
         }
         written.clone()
     };
+
     // More than its segment and its reserve take.
     write_on(&world, 0, 26);
+
     let asked = (full + 1) % 3;
     let says = |what: &str| {
         let text = world.run(asked, &["skein", "cluster", "status"]);
@@ -238,6 +268,7 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
     world.until("everybody is told of the full disk", || says("alive, disk full"));
     free(&world, full);
     world.until("and that there is room again", || !says("disk full"));
+
     let last = write_on(&world, 0, 1).pop().unwrap();
     world.until("it has caught up", || {
         world.api(full).get(&format!("{MAPS}/{last}?resourceVersion=0")).is_ok()
@@ -245,6 +276,7 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
 
     let old = leader(&world, 0).unwrap();
     fill(&world, old);
+
     let witness = (0..3).find(|index| *index != old).unwrap();
     let mut count = 0;
     while leader(&world, witness) == Some(old) {
@@ -252,8 +284,10 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
         assert!(count < 60, "host{} never hands over", old + 1);
         write_on(&world, witness, 1);
     }
+
     let all = write_on(&world, witness, 2);
     assert!(log(&world, old).contains("transferring leadership"));
+
     free(&world, old);
     world.until("all that was acknowledged is at every agent", || {
         (0..3).all(|index| all.iter().all(|name| has(&world, index, name)))
@@ -264,6 +298,7 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
 fn an_init_that_fails_for_want_of_room_can_be_tried_again() {
     let world = World::untouched(1, "small");
     world.run(0, &["mkdir", "-p", STORE]);
+
     // Enough for a log, and not for its reserve.
     world.run(0, &["mount", "-t", "tmpfs", "-o", "size=12m,mode=700", "small", STORE]);
     world.host(0).start_agent().unwrap();
@@ -273,7 +308,9 @@ fn an_init_that_fails_for_want_of_room_can_be_tried_again() {
         refused.contains("cannot create the cluster's initial objects") && refused.contains("disk is full"),
         "{refused}"
     );
+
     world.run(0, &["mount", "-o", "remount,size=64m", STORE]);
+
     world.until("it can be told again", || {
         let output = world.host(0).run(["skein", "init"]).unwrap();
         assert!(
@@ -281,8 +318,10 @@ fn an_init_that_fails_for_want_of_room_can_be_tried_again() {
             "nothing of the first try is in the way: {}",
             output.stderr
         );
+
         output.success()
     });
+
     write(&world, 0, "after").unwrap();
 }
 
@@ -294,9 +333,11 @@ fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and
     let lost = world.host(voter).name();
     let recover = ["skein", "cluster", "recover", "--lost", lost];
     world.host(voter).kill(Kind::Silent).unwrap();
+
     // Enough for the old store, which has a reserve.
     fill(&world, other);
     world.run(other, &["truncate", "-s", "-4M", &format!("{STORE}/filler")]);
+
     let really: Vec<&str> = recover.into_iter().chain(["--yes"]).collect();
     world.until("it is refused for want of room", || {
         world.fails(other, &really).contains("free up space there")
@@ -306,16 +347,19 @@ fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and
     // As if the room had gone after that.
     world.host(other).stop_agent(Signal::SIGTERM).unwrap();
     fill(&world, other);
+
     let order =
         Order::Lead { epoch: 1 << 32, lost: vec![lost.into()], last: (1, 1), commit: 1, at: "now".into() };
     order::save(&world.host(other).data_path(), &order).unwrap();
     world.host(other).start_agent().unwrap();
+
     let shown = || world.host(other).run(recover).unwrap().stdout;
     world.until("it runs on and says why", || {
         let text = shown();
         text.contains("could not start the recovery") && text.contains("No space left on device")
     });
     assert!(!world.run(other, &["ls", STORE]).contains("epoch"), "what was half made is gone");
+
     free(&world, other);
     world.run(other, &really);
     world.until("a new epoch", || {
@@ -345,12 +389,14 @@ fn a_store_of_another_cluster_is_refused_by_name() {
         world.run(index, &["skein", "init"]);
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
     }
+
     let aside = store_of(&world, 0).with_file_name("aside");
     fs::rename(store_of(&world, 0), &aside).unwrap();
     copy(&store_of(&world, 1), &store_of(&world, 0));
     world.host(0).start_agent().unwrap();
     world.until("the operator is told", || log(&world, 0).contains("belongs to cluster"));
     assert!(world.fails(0, &["skein", "get", "nodes"]).contains("agent"));
+
     fs::remove_dir_all(store_of(&world, 0)).unwrap();
     fs::rename(&aside, store_of(&world, 0)).unwrap();
     world.until("its own store is taken", || {
@@ -368,20 +414,25 @@ fn crc32c(bytes: &[u8]) -> u32 {
 #[test]
 fn a_store_of_a_newer_version_is_refused_and_left_as_it_is() {
     const FIELDS: usize = 116; // docs/formats/raft-store.md, "Segment"
+
     let world = World::bare(1, "newer");
     world.run(0, &["skein", "init"]);
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
+
     let logs = fs::read_dir(store_of(&world, 0).join("log")).unwrap().flatten();
     let segment =
         logs.map(|entry| entry.path()).filter(|path| path.to_string_lossy().contains("/log-")).max().unwrap();
     let mut bytes = fs::read(&segment).unwrap();
     assert_eq!(crc32c(&bytes[..FIELDS]).to_le_bytes(), bytes[FIELDS..FIELDS + 4]);
+
     let newer = u32::from_le_bytes(bytes[8..12].try_into().unwrap()) + 1;
     bytes[8..12].copy_from_slice(&newer.to_le_bytes());
+
     let checksum = crc32c(&bytes[..FIELDS]);
     bytes[FIELDS..FIELDS + 4].copy_from_slice(&checksum.to_le_bytes());
     fs::write(&segment, &bytes).unwrap();
     world.host(0).start_agent().unwrap();
+
     let said = format!(
         "has format version {newer}, which this binary does not support; run the skein version that wrote it"
     );
@@ -397,21 +448,25 @@ fn one_disk_in_two_machines_is_detected_and_both_are_refused() {
         world.host(index).start_agent().unwrap();
         world.until_told_nothing(index);
     }
+
     world.run(0, &["skein", "init"]);
     world.join(0, 1);
     world.join(0, 2);
     world.until("three vote", || {
         world.status(0).is_some_and(|status| status["voters"].as_array().map_or(0, Vec::len) == 3)
     });
+
     let doubled = world.follower();
     let name = world.host(doubled).name().to_owned();
     world.host(doubled).kill(Kind::Silent).unwrap();
     copy(&world.host(doubled).data_path().join("member"), &world.host(3).data_path().join("member"));
     copy(&store_of(&world, doubled), &store_of(&world, 3));
     world.host(doubled).boot().unwrap();
+
     for index in [doubled, 3] {
         world.host(index).start_agent().unwrap();
     }
+
     // One may be stopped first because the other has acknowledged what it lacks (docs/decisions/0104).
     let told = format!("two machines are running as node {name}: ");
     let refused = |index: usize| {
@@ -419,25 +474,31 @@ fn one_disk_in_two_machines_is_detected_and_both_are_refused() {
         text.contains(&told) || text.contains("its log ends at")
     };
     world.until("both are refused", || refused(doubled) && refused(3));
+
     let texts = [doubled, 3].map(|index| log(&world, index));
     let text = texts.iter().find(|text| text.contains(&told)).expect("somebody is told of two machines");
     let address = world.host(doubled).address();
     assert!(text.contains("host4 (10.77.0.14)") && text.contains(&format!("{name} ({address})")), "{text}");
+
     world.until("the others go on without either", || {
         write(&world, 0, "after").is_ok() || has(&world, 0, "after")
     });
+
     // The way back that was told.
     for index in [doubled, 3] {
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
     }
+
     world.until("the member is removed", || {
         world.host(0).run(["skein", "node", "rm", &name]).is_ok_and(|output| output.success())
     });
+
     for index in [doubled, 3] {
         world.run(index, &["skein", "node", "reset", "--yes"]);
         world.host(index).start_agent().unwrap();
         world.until_told_nothing(index);
         world.join(0, index);
     }
+
     world.until("both are members of their own", || has(&world, doubled, "after") && has(&world, 3, "after"));
 }

@@ -28,6 +28,7 @@ fn translate(world: &World) {
            chain outwards {{ type nat hook postrouting priority srcnat; {outwards} }}
          }}'"
     );
+
     world.bed.outside().run(["sh", "-ec", &script]).unwrap().ok().unwrap();
     world.bed.partition(&[&["host1"], &["host2"], &["host3"]]).unwrap();
 }
@@ -57,21 +58,26 @@ fn nodes_behind_nat_use_their_advertised_addresses() {
     assert!(
         world.fails(0, &["skein", "init", "--advertise-address", "0.0.0.0"]).contains("cannot be advertised")
     );
+
     world.run(0, &["skein", "init", "--advertise-address", &public(0)]);
     let join = world.join_words(0);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     assert_eq!(join[2], format!("{}:7443", public(0)));
+
     let advertising = |address| [&join[..], &["--advertise-address", address]].concat();
     let second = public(1);
     let third = public(2);
+
     for wrong in [join.clone(), advertising("203.0.113.99")] {
         let refusal = world.fails(1, &wrong);
         assert!(refusal.contains(&format!("use --advertise-address {second}")), "{refusal}");
     }
+
     world.run(1, &advertising(&second));
     restart(&world, 2, &["--advertise-address", &third]);
     world.until_told_nothing(2);
     assert!(world.fails(2, &advertising(&second)).contains("the agent was started with"));
+
     world.run(2, &join);
     until_three_voters(&world);
     world.load_image(0);
@@ -81,10 +87,12 @@ fn nodes_behind_nat_use_their_advertised_addresses() {
         node["status"]["addresses"][0] == json!({"type": "InternalIP", "address": local})
             && node["status"]["addresses"][1] == json!({"type": "ExternalIP", "address": public(index)})
     };
+
     world.until("the Nodes list both addresses", || {
         (0..3).all(|index| has_addresses(index, &world.host(index).address().to_string()))
     });
     assert!(world.run(1, &["skein", "kubeconfig"]).contains(&format!("https://{second}:6443")));
+
     let url = format!("https://{second}:6443/healthz");
     world.run(0, &["curl", "-sS", "--cacert", "/var/lib/skein/member/ca.crt", &url]);
 
@@ -94,16 +102,20 @@ fn nodes_behind_nat_use_their_advertised_addresses() {
     on_host["spec"]["nodeName"] = json!("host2");
     on_host["spec"]["hostNetwork"] = json!(true);
     world.apply(0, &on_host);
+
     let mut services =
         ["web", "on-host"].map(|app| format!("{}:80", expose(&world, app, "ClusterIP"))).to_vec();
     services.push("10.43.0.1:443".into());
+
     let until_served = || {
         for (from, service) in (0..3).flat_map(|from| services.iter().map(move |service| (from, service))) {
             world.until(&format!("node {from} reaches {service}"), || connects(&world, from, service, 12));
         }
     };
+
     until_served();
     assert_eq!(world.get(0, "pod", "on-host")["status"]["hostIP"], "10.77.0.12");
+
     world.until("doctor finds nothing", || world.host(0).run(["skein", "doctor"]).unwrap().success());
 
     // A wrong flag is reported and changes nothing.
@@ -120,6 +132,7 @@ fn nodes_behind_nat_use_their_advertised_addresses() {
     until_ready(&world, 0, 1, "Unknown");
     world.host(1).boot().unwrap();
     world.run(1, &["sh", "-ec", "ip -4 addr flush dev eth0; ip addr add 10.77.0.22/24 dev eth0; ip route add default via 10.77.0.100"]);
+
     let rules = format!(
         "nft insert rule nat inwards ip daddr {second} dnat to 10.77.0.22; nft add rule nat outwards ip saddr 10.77.0.22 snat to {second}"
     );
@@ -135,14 +148,17 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
     let world = World::bare(3, "distant");
     let _distance = Distance::between_hosts(&world.bed).unwrap();
     assert!(world.fails(0, &["skein", "init", "--timeout-factor", "7"]).contains("use 1 to 6"));
+
     world.run(0, &["skein", "init", "--timeout-factor", "2"]);
     let join = world.join_words(0);
     let joined = world.host(1).run(join).unwrap().stderr;
     assert!(joined.contains("run 'skein cluster timeout-factor 4'"), "{joined}");
+
     let saved =
         |index: usize| std::fs::read_to_string(world.host(index).data_path().join("member/timeout-factor"));
     assert_eq!(saved(1).unwrap(), "2");
     assert!(world.fails(1, &["skein", "cluster", "timeout-factor", "0"]).contains("use 1 to 6"));
+
     world.run(1, &["skein", "cluster", "timeout-factor", "6"]);
     world.join(0, 2);
     until_three_voters(&world);
@@ -156,9 +172,11 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
     let count = |text| (0..3).map(|index| logged(&world, index, text)).sum::<usize>();
     let term = world.status(0).unwrap()["term"].clone();
     let suspicions = count("suspected nodes changed");
+
     for round in 0..45 {
         drop(write(round % 3).unwrap());
     }
+
     assert_eq!(count("suspected nodes changed"), suspicions);
 
     // At factor 1, this outage would cause an election and a death.
@@ -171,15 +189,18 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
         .unwrap();
     std::thread::sleep(Duration::from_millis(1_400));
     world.bed.heal().unwrap();
+
     for index in 0..3 {
         drop(write(index).unwrap());
     }
+
     assert_eq!(world.status(0).unwrap()["term"], term);
     assert_eq!(count("a majority of the voters had no response"), 0);
 
     // A real failure is still detected, and a node that restarts without a quorum knows the factor.
     world.host(leader).kill(Kind::Silent).unwrap();
     until_ready(&world, others[0], leader, "Unknown");
+
     let changes = logged(&world, others[0], "the timeout factor changed");
     restart(&world, others[0], &[]);
     world.until("writes succeed", || write(others[0]).is_ok());
@@ -190,16 +211,20 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
 fn the_timeout_factor_can_be_raised_after_the_links_have_become_slow() {
     let world = World::bare(3, "slowed");
     world.run(0, &["skein", "init"]);
+
     for index in 1..3 {
         world.join(0, index);
     }
+
     until_three_voters(&world);
     let distance = Distance::between_hosts(&world.bed).unwrap();
+
     // One round trip now takes longer than a read waits before its first retry.
     distance.set_delay(Duration::from_millis(100));
     world.until("the factor is stored", || {
         world.host(1).run(["skein", "cluster", "timeout-factor", "5"]).unwrap().success()
     });
+
     // The status shows a node's own state, which the change has yet to reach over the slow link.
     world.until("another node has it", || {
         world.run(2, &["skein", "cluster", "status"]).contains("Timeouts:  factor 5")

@@ -36,12 +36,14 @@ impl Checks<'_> {
         // An answer to HEAD has no body.
         let code = if method == "HEAD" { wanted.1.into() } else { answer.code() };
         let found = (answer.status, code.as_str());
+
         let text = String::from_utf8_lossy(&answer.body);
         let text: String = text.chars().take(200).collect();
         self.holds(
             &format!("{method} {target} {headers:?}: {found:?} {text}, not {wanted:?}"),
             found == wanted,
         );
+
         answer
     }
 
@@ -51,10 +53,12 @@ impl Checks<'_> {
         let put = self.ask("PUT", &target, &of_type(kind), text.as_bytes(), (201, ""));
         let digest = Digest::of(text.as_bytes());
         self.holds(&format!("{target}: {put:?}"), put.header("docker-content-digest") == digest.to_string());
+
         let got = self.ask("GET", put.header("location"), "", b"", (200, ""));
         self.holds(&format!("{target} is given out as it came, with its type"), {
             got.body == text.as_bytes() && got.header("content-type") == kind
         });
+
         digest
     }
 
@@ -84,13 +88,16 @@ fn artifact(kind: &str, layer: &[u8]) -> Value {
 fn who_asks_and_for_what(checks: &Checks, stranger: &Client) {
     let ping = checks.ask("GET", "/v2/", "", b"", (200, ""));
     checks.is("the API's version", ping.header("docker-distribution-api-version"), "registry/2.0");
+
     let refused = stranger.get("/v2/");
     checks.is("a stranger", (refused.status, refused.code()).1.as_str(), "UNAUTHORIZED");
     checks.is("how to log in", refused.header("www-authenticate"), "Basic realm=\"skein\"");
+
     let url = "https://10.77.0.12:5000/v2/spec/none/manifests/1";
     let curl = ["curl", "-skI", "--http2", "-u", "spec:secret", "-w", "%{http_version} %{http_code}", url];
     let said = checks.client.world.run(0, &curl);
     checks.holds(&format!("over HTTP/2: {said}"), said.ends_with("\n2 404"));
+
     let sha512 = format!("sha512:{}", "0".repeat(128));
     for (method, target, wanted) in [
         ("GET", "/v2/spec/UPPER/manifests/1", (400, "NAME_INVALID")),
@@ -135,13 +142,16 @@ fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
                 && head.header("docker-content-digest") == digest.to_string()
         });
     };
+
     for bytes in [b"at once".as_slice(), b"", b"{}"] {
         checks.client.push_blob("spec/a", bytes);
         is_there(bytes);
     }
+
     let finish = |upload: &str, digest: &Digest| {
         format!("{upload}{}digest={digest}", if upload.contains('?') { '&' } else { '?' })
     };
+
     for bytes in [b"in two".as_slice(), b"", &vec![7; 3 * MIB]] {
         let put = finish(&checks.begin("spec/a"), &Digest::of(bytes));
         let done = checks.ask("PUT", &put, "", bytes, (201, ""));
@@ -155,17 +165,22 @@ fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
     let upload = checks.begin("spec/a");
     let first = checks.ask("PATCH", &upload, &from(0, 3), &bytes[..4], (202, ""));
     checks.is("bytes so far", first.header("range"), "0-3");
+
     for headers in [from(5, 9), from(0, 3), "content-range: 4\r\n".into()] {
         let gap = checks.ask("PATCH", &upload, &headers, &bytes[5..], (416, "BLOB_UPLOAD_INVALID"));
         checks.is("where to go on", gap.header("range"), "0-3");
         checks.holds("and at what", gap.header("location") == upload);
     }
+
     let status = checks.ask("GET", &upload, "", b"", (204, ""));
     checks.is("its state", status.header("range"), "0-3");
+
     let wrong = from(4, 7);
     checks.ask("PATCH", &upload, &wrong, &bytes[4..6], (400, "SIZE_INVALID"));
+
     let second = checks.ask("PATCH", status.header("location"), &from(4, 5), &bytes[4..6], (202, ""));
     checks.is("bytes so far", second.header("range"), "0-5");
+
     let put = finish(second.header("location"), &digest);
     checks.ask("PUT", &put, &from(7, 9), &bytes[7..], (416, "BLOB_UPLOAD_INVALID"));
     checks.ask("PUT", &put, &from(6, 9), &bytes[6..], (201, ""));
@@ -178,8 +193,10 @@ fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
 
     let other = finish(&checks.begin("spec/a"), &Digest::of(b"other"));
     checks.ask("PUT", &other, "", b"bytes", (400, "DIGEST_INVALID"));
+
     let post = format!("/v2/spec/a/blobs/uploads/?digest={}", Digest::of(b"other"));
     checks.ask("POST", &post, "", b"bytes", (400, "DIGEST_INVALID"));
+
     let cancelled = checks.begin("spec/a");
     checks.ask("PUT", &cancelled, "", b"bytes", (400, "DIGEST_INVALID"));
     checks.ask("DELETE", &cancelled, "", b"", (204, ""));
@@ -203,13 +220,16 @@ fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
 fn blobs_are_had_of_other_repositories(checks: &Checks, eve: &Client) {
     let digest = checks.client.push_blob("spec/a", b"shared");
     let mount = format!("/v2/spec/b/blobs/uploads/?mount={digest}");
+
     for from in ["&from=spec%2Fa", ""] {
         let mounted = checks.ask("POST", &format!("{mount}{from}"), "", b"", (201, ""));
         checks.holds("where it is", mounted.header("location") == format!("/v2/spec/b/blobs/{digest}"));
         checks.ask("DELETE", mounted.header("location"), "", b"", (202, ""));
     }
+
     let missing = checks.ask("POST", &format!("{mount}&from=spec/c"), "", b"", (202, ""));
     checks.ask("DELETE", missing.header("location"), "", b"", (204, ""));
+
     for from in ["&from=spec/a", ""] {
         let hers = eve.ask("POST", &format!("/v2/eva/b/blobs/uploads/?mount={digest}{from}"), "", b"");
         checks.holds("nobody has it of a repository that he may not read", hers.status == 202);
@@ -221,10 +241,12 @@ fn manifests_need_their_blobs_and_are_named(checks: &Checks) {
     let push = |bytes: &[u8]| checks.client.push_blob("spec/a", bytes);
     push(b"{}");
     push(b"layer");
+
     let manifest = artifact("text/x", b"layer");
     let digest = checks.put("spec/a", "one", MANIFEST, &manifest);
     let digest = digest.to_string();
     checks.put("spec/a", &digest, MANIFEST, &manifest);
+
     let head = checks.ask("HEAD", "/v2/spec/a/manifests/one", "", b"", (200, ""));
     let length = manifest.to_string().len().to_string();
     checks.holds("its length and digest", {
@@ -239,14 +261,17 @@ fn manifests_need_their_blobs_and_are_named(checks: &Checks) {
     checks.holds("which blob is missing", {
         refused.json()["errors"][0]["detail"]["digest"] == json!(Digest::of(b"lacking"))
     });
+
     put("two", b"{}", (400, "MANIFEST_INVALID"));
     put("two", b"no document", (400, "MANIFEST_INVALID"));
     put(&digest, format!("{manifest} ").as_bytes(), (400, "DIGEST_INVALID"));
+
     let mut long = manifest.clone();
     long["annotations"] = json!({"long": "A".repeat(4 * MIB - 1000)});
     checks.put("spec/a", "long", MANIFEST, &long);
     long["annotations"] = json!({"long": "A".repeat(4 * MIB)});
     put("longer", long.to_string().as_bytes(), (413, "MANIFEST_INVALID"));
+
     let mut no_layers = manifest;
     no_layers["layers"] = json!([]);
     no_layers["unknown"] = json!({"field": [1, 2]});
@@ -264,14 +289,17 @@ fn manifests_need_their_blobs_and_are_named(checks: &Checks) {
             MANIFEST,
             &artifact("text/x", platform.as_bytes()),
         );
+
         of(&digest, platform)
     });
+
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": parts});
     let inner = checks.put("spec/a", "index", INDEX, &index);
     let nested = json!({"schemaVersion": 2, "manifests": [
         {"mediaType": INDEX, "digest": inner, "size": index.to_string().len()}]});
     checks.put("spec/a", "nested", INDEX, &nested);
     checks.put("spec/a", "nothing", INDEX, &json!({"schemaVersion": 2, "manifests": []}));
+
     for part in &parts {
         let target = format!("/v2/spec/a/manifests/{}", part["digest"].as_str().unwrap());
         checks.ask("GET", &target, "", b"", (200, ""));
@@ -285,6 +313,7 @@ fn tags_are_listed_page_by_page(checks: &Checks) {
         let next = got.header("link").trim_start_matches('<').trim_end_matches(">; rel=\"next\"").to_string();
         (got.json()["tags"].clone(), next)
     };
+
     let list = "/v2/spec/a/tags/list";
     let found = |target: &str, wanted: &[&str], more: bool| {
         let (found, next) = tags(target);
@@ -292,6 +321,7 @@ fn tags_are_listed_page_by_page(checks: &Checks) {
             .holds(&format!("{target}: {found} {next:?}"), found == json!(wanted) && next.is_empty() != more);
         next
     };
+
     found(list, &all, false);
     let next = found(&format!("{list}?n=4"), &all[..4], true);
     found(&next, &all[4..], false);
@@ -305,6 +335,7 @@ fn tags_are_listed_page_by_page(checks: &Checks) {
 fn what_is_about_a_manifest_is_found(checks: &Checks) {
     let subject = artifact("text/x", b"layer").to_string();
     let digest = Digest::of(subject.as_bytes());
+
     let target = format!("/v2/spec/a/referrers/{digest}");
     let listed = |query: &str| {
         let got = checks.ask("GET", &format!("{target}{query}"), "", b"", (200, ""));
@@ -312,31 +343,40 @@ fn what_is_about_a_manifest_is_found(checks: &Checks) {
         let applied = got.header("oci-filters-applied").to_string();
         (got.json()["manifests"].as_array().cloned().unwrap_or_default(), applied)
     };
+
     checks.holds("nothing is about it yet", listed("").0.is_empty());
+
     let about = |kind: &str, subject: &[u8]| {
         let mut manifest = artifact(kind, b"layer");
         manifest["subject"] = descriptor(MANIFEST, subject);
         manifest["annotations"] = json!({"of": kind});
+
         let text = manifest.to_string();
         let digest = Digest::of(manifest.to_string().as_bytes());
         let at = format!("/v2/spec/a/manifests/{digest}");
         let put = checks.ask("PUT", &at, &of_type(MANIFEST), text.as_bytes(), (201, ""));
         let said = put.header("oci-subject") == Digest::of(subject).to_string();
         checks.holds("the subject is understood", said);
+
         let mut descriptor = descriptor(MANIFEST, text.as_bytes());
         descriptor["artifactType"] = json!(kind);
         descriptor["annotations"] = json!({"of": kind});
+
         descriptor
     };
+
     let signature = about("text/signature", subject.as_bytes());
     let bill = about("text/bill", subject.as_bytes());
     about("text/early", b"a manifest that comes later");
+
     let (both, _) = listed("");
     checks.holds(&format!("both: {both:?}"), both.len() == 2 && both.contains(&bill));
+
     let (some, applied) = listed("?artifactType=text%2Fsignature");
     checks.holds(&format!("{some:?}"), some == [signature]);
     checks.is("the filter", applied.as_str(), "artifactType");
     checks.holds("none of that type", listed("?artifactType=text/none").0.is_empty());
+
     // An index may bring them along: they stay what they are.
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [bill]});
     checks.put("spec/a", "bill", INDEX, &index);
@@ -349,6 +389,7 @@ fn what_is_deleted_is_gone(checks: &Checks) {
     let layer = Digest::of(b"layer");
     let at = |what: &str| format!("/v2/spec/a/{what}");
     let by_digest = at(&format!("manifests/{digest}"));
+
     checks.ask("DELETE", &at("manifests/one"), "", b"", (202, ""));
     checks.ask("GET", &at("manifests/one"), "", b"", (404, "MANIFEST_UNKNOWN"));
     checks.ask("GET", &by_digest, "", b"", (200, ""));
@@ -362,9 +403,11 @@ fn what_is_deleted_is_gone(checks: &Checks) {
 fn what_no_machine_has_is_pushed_again(checks: &Checks, world: &World) {
     let layer = checks.client.push_blob("spec/a", b"lost");
     checks.put("spec/a", "lost", MANIFEST, &artifact("text/x", b"lost"));
+
     for host in world.bed.hosts() {
         let _ = std::fs::remove_file(host.data_path().join("blobs/sha256").join(layer.hex()));
     }
+
     checks.ask("HEAD", &format!("/v2/spec/a/blobs/{layer}"), "", b"", (404, "BLOB_UNKNOWN"));
     let mount = format!("/v2/spec/b/blobs/uploads/?mount={layer}&from=spec/a");
     let upload = checks.ask("POST", &mount, "", b"", (202, ""));
@@ -387,18 +430,21 @@ pub fn the_registry_keeps_to_its_specification(world: &World) {
     for user in ["spec", "eva"] {
         world.run(0, &["sh", "-c", &format!("echo secret | skein user add {user} --password-stdin")]);
     }
+
     let checks = Checks { client: Client::new(world, 1, "spec:secret"), wrong: RefCell::default() };
     who_asks_and_for_what(&checks, &Client::new(world, 1, ""));
     blobs_come_at_once_and_in_chunks(&checks);
     blobs_are_had_of_other_repositories(&checks, &Client::new(world, 1, "eva:secret"));
     manifests_need_their_blobs_and_are_named(&checks);
     tags_are_listed_page_by_page(&checks);
+
     what_is_about_a_manifest_is_found(&checks);
     what_is_deleted_is_gone(&checks);
     what_no_machine_has_is_pushed_again(&checks, world);
     emptied(world, "spec");
     checks.ask("GET", "/v2/spec/a/tags/list", "", b"", (404, "NAME_UNKNOWN"));
     world.run(0, &["skein", "user", "rm", "spec", "eva"]);
+
     let wrong = checks.wrong.take();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

@@ -57,6 +57,7 @@ pub fn a_container_is_run_through_the_socket_of_its_node(world: &World) {
 
 pub fn errors_have_dockers_form(world: &World) {
     sh(world, 0, "head -c 4000000 /dev/zero > /tmp/engine-large");
+
     for (request, code, words) in [
         ("POST /containers/create -d '{'", 400, "invalid JSON"),
         ("POST /containers/create -d '[]'", 400, "JSON object"),
@@ -79,5 +80,6 @@ pub fn errors_have_dockers_form(world: &World) {
         let message = serde_json::from_str::<Value>(&body).unwrap()["message"].as_str().unwrap().to_string();
         assert!(found == code && message.contains(words), "{request}: {found} {message}");
     }
+
     assert_eq!(sh(world, 0, "stat -c %a /run/skein/docker.sock; test ! -e /run/docker.sock"), "600\n");
 }

@@ -187,17 +187,21 @@ fn each_deletion_needs_its_permission_and_is_audited(world: &World) {
     world.api(0).post("/apis/rbac.authorization.k8s.io/v1/clusterroles", &role).unwrap();
     sh(world, 0, "skein user add ann --no-password && skein kubeconfig --user ann >/srv/ann");
     sh(world, 0, "skein create clusterrolebinding ann --clusterrole ann --user ann");
+
     for name in ["mine", "theirs"] {
         sh(world, 0, &format!("skein volume create {name} && skein network create {name}"));
     }
+
     sh(world, 0, "skein create --name theirs small:1");
 
     let ann = "skein --kubeconfig /srv/ann";
     assert_eq!(sh(world, 0, &format!("{ann} network prune -f")), "mine\n");
     assert_eq!(sh(world, 0, &format!("! {ann} volume prune -af")), "Deleted Volumes:\nmine\n");
+
     for line in ["volume rm theirs", "network rm theirs", "prune -f", "image prune -af"] {
         assert_refused(world, &format!("{ann} {line}"), "cannot delete");
     }
+
     for line in ["volume create new", "network create new"] {
         assert_refused(world, &format!("{ann} {line}"), "cannot create");
     }
@@ -211,6 +215,7 @@ fn each_deletion_needs_its_permission_and_is_audited(world: &World) {
                 && entry["responseStatus"]["code"] == 200
         })
     });
+
     sh(world, 0, "skein rm theirs && skein volume rm theirs && skein network rm theirs");
 }
 

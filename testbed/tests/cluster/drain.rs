@@ -112,6 +112,7 @@ fn push(client: &Client, name: &str, layer: &[u8]) -> bool {
             .ask("POST", &format!("/v2/jane/app/blobs/uploads/?digest={}", Digest::of(blob)), "", blob)
             .status
     };
+
     upload(b"{}") == 201
         && upload(layer) == 201
         && put_manifest(client, name, MANIFEST, &artifact(layer)) == 201
@@ -121,6 +122,7 @@ fn push(client: &Client, name: &str, layer: &[u8]) -> bool {
 fn assert_pullable(client: &Client, layer: &[u8]) {
     let manifest = client.get(&format!("/v2/jane/app/manifests/{}", Digest::of(&artifact(layer))));
     assert_eq!((manifest.status, manifest.body), (200, artifact(layer)));
+
     for blob in [b"{}", layer] {
         let pulled = client.get(&format!("/v2/jane/app/blobs/{}", Digest::of(blob)));
         assert!(pulled.status == 200 && pulled.body == blob, "status {}", pulled.status);
@@ -144,18 +146,22 @@ fn refuse_blobs(world: &World, host: usize, refuses: bool) {
 fn retiring_two_of_three_nodes_keeps_every_acknowledged_image() {
     let world = &World::of(3, "retire");
     add_user(world);
+
     let clients = [0, 1, 2].map(|host| Client::new(world, host, "jane:secret"));
 
     // With host1 cordoned, all of these are on the two nodes that are retired.
     succeeds(world, 0, "cordon host1");
     load(world, 1, "loaded");
     assert!(push(&clients[1], "moved", b"untagged") && push(&clients[2], "moved", b"tagged"));
+
     let child = artifact(b"below an index");
     assert!(push(&clients[2], &Digest::of(&child).to_string(), b"below an index"));
+
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [descriptor(MANIFEST, &child)]});
     assert_eq!(put_manifest(&clients[1], "index", INDEX, index.to_string().as_bytes()), 201);
     assert_eq!(holders(world, "loaded:1"), ["host2", "host3"]);
     assert!(!has_blob(world, 0, b"tagged"), "a cordoned node takes no copy");
+
     succeeds(world, 0, "uncordon host1");
 
     let is_drained = AtomicBool::new(false);
@@ -169,20 +175,24 @@ fn retiring_two_of_three_nodes_keeps_every_acknowledged_image() {
                     push(client, &format!("t{}", number % 3), layer.as_bytes())
                 });
                 layers.push(layer);
+
                 if is_last {
                     break;
                 }
             }
         });
+
         let outputs = ["host2", "host3"].map(|name| skein(world, 0, &format!("node drain {name}")));
         is_drained.store(true, Ordering::Relaxed);
         assert!(outputs.iter().all(|(success, _)| *success), "{outputs:?}");
     });
+
     assert!(
         layers.iter().all(|layer| has_blob(world, 0, layer.as_bytes())),
         "the drain waited for the copies"
     );
     assert!(push(&clients[1], "late", b"late") && !has_blob(world, 2, b"late"));
+
     layers.push("late".into());
 
     wait_for_single_voter(world);
@@ -190,9 +200,11 @@ fn retiring_two_of_three_nodes_keeps_every_acknowledged_image() {
         let output = reset(world, host) + &succeeds(world, 0, &format!("node rm host{} --force", host + 1));
         assert!(!output.contains("last copy") && !output.contains("could not"), "{output}");
     }
+
     for layer in layers.iter() {
         assert_pullable(&clients[0], layer.as_bytes());
     }
+
     assert_eq!(clients[0].get("/v2/jane/app/manifests/index").json(), index);
     succeeds(world, 0, "save loaded:1 -o /srv/saved.tar");
     assert!(world.get_list(0, "images").iter().all(|image| image["status"]["holders"] == json!(["host1"])));
@@ -251,6 +263,7 @@ fn a_drain_reports_failed_copies_and_survives_the_death_of_its_target() {
 fn start_database(world: &World) {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     world.apply(0, &json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": spec}));
+
     let mut database = pod("database", "exec sleep 7654", "Always");
     database["spec"]["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
     database["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
@@ -276,6 +289,7 @@ fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost(
     succeeds(world, 0, "cordon host1");
     load(world, 1, "only");
     assert!(push(&Client::new(world, 1, "jane:secret"), "only", b"only"));
+
     start_database(world);
     let affected = ["has the last copy", "library/only:1", "jane/app:only", "default/data (pvc-"];
     let output = fails(world, 1, "node reset");
@@ -296,10 +310,12 @@ fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost(
         (vec!["host2".into()], json!([]))
     );
     assert_says(&fails(world, 1, "node reset"), &affected);
+
     for flag in ["--run /run/other", "--data /srv/other"] {
         let output = fails(world, 1, &format!("node reset --yes {flag}"));
         assert_says(&output, &["nothing was removed", "--data /var/lib/skein --run /run/skein"]);
     }
+
     assert!(database_runs(world));
     let output = succeeds(world, 1, "node reset --yes");
     assert_says(&output, &affected);
@@ -310,11 +326,14 @@ fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost(
     assert!(holders(world, "only:1").is_empty() && holders(world, SMALL) == ["host1"]);
     assert_says(&fails(world, 0, "doctor"), &["FAULT images", "2 images are lost"]);
     assert_says(&fails(world, 0, "node confirm-dead host2"), &["still responds"]);
+
     world.host(1).kill(Kind::Silent).unwrap();
     wait_for_state(world, 1, "dead");
+
     for _ in 0..2 {
         succeeds(world, 0, "node confirm-dead host2");
     }
+
     assert_eq!(
         world.get(0, "node", "host2")["spec"]["taints"].to_string().matches("confirmed-dead").count(),
         1
@@ -328,8 +347,10 @@ fn reset_stops_containers_and_names_the_data_that_the_cluster_then_reports_lost(
         404,
         "so clients push it again"
     );
+
     assert!(push(&client, "only", b"only"));
     assert_pullable(&client, b"only");
+
     load(world, 0, "only");
     assert_eq!(image_health(world)["lost"], json!([]));
 }

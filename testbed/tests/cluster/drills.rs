@@ -47,6 +47,7 @@ fn until_healthy(world: &World) {
         for node in 0..3 {
             until_state(world, witness, node, "alive");
         }
+
         world.until("every drill has ended", || {
             let history = sh(world, witness, "skein cluster history");
             history.matches("DrillStarted").count() == history.matches("DrillEnded").count()
@@ -87,6 +88,7 @@ impl Bystanders {
             let server = listener.accept().unwrap().0;
             (listener, client, server)
         };
+
         Bystanders(OTHER_PORTS.map(connect).into())
     }
 
@@ -108,24 +110,30 @@ fn serve_everything(world: &World) -> (usize, Bystanders) {
     let ports = |node_port| json!([{"port": 80, "targetPort": 8080, "nodePort": node_port}]);
     service(world, "web", json!({"type": "LoadBalancer", "ports": ports(30080)}));
     service(world, "empty", json!({"type": "NodePort", "ports": ports(30081)}));
+
     let holder = || (0..3).find(|host| sh(world, *host, "ip -o address").contains(BALANCER));
     world.until("the address has a holder", || holder().is_some());
+
     let victim = holder().unwrap();
     let bystanders = Bystanders::on(world, victim);
     let mut web = pod("web", "httpd -f -p 8080 -h /www", "Always");
     web["metadata"]["labels"] = json!({"app": "web"});
     web["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "hostPort": 8081}]);
+
     let mut direct = pod("direct", "httpd -f -p 8082 -h /www", "Always");
     direct["spec"]["hostNetwork"] = json!(true);
+
     for mut pod in [web, direct] {
         pod["spec"]["nodeName"] = json!(world.host(victim).name());
         world.apply(0, &pod);
     }
+
     world.apply(0, &ingress("web", json!({}), json!([])));
     for port in [80, 30080, 8081, 8082] {
         let address = format!("{}:{port}", world.host(victim).address());
         world.until(&address, || world.http(&address).is_some());
     }
+
     (victim, bystanders)
 }
 
@@ -138,9 +146,11 @@ fn an_isolation_blocks_only_skein_protects_the_quorum_and_ends_without_an_agent(
     let third = (victim + 2) % 3;
     let isolate = format!("isolate {node} --for 10m --yes");
     world.until("drills are disabled", || refusal(world, witness, &isolate).contains("skein chaos enable"));
+
     chaos(world, witness, "enable");
     assert!(refusal(world, witness, "isolate host9 --yes").contains("not a node of this cluster"));
     assert!(refusal(world, witness, &format!("isolate {node} --for 61m")).contains("from 1s to 1h"));
+
     let unconfirmed = refusal(world, witness, &format!("isolate {node}"));
     assert!(
         unconfirmed.contains("Its pods (2) keep running") && unconfirmed.contains("--yes"),
@@ -156,35 +166,44 @@ fn an_isolation_blocks_only_skein_protects_the_quorum_and_ends_without_an_agent(
     world.until("the quorum is protected", || {
         refusal(world, witness, &isolate).contains("would lose its quorum")
     });
+
     let mut established =
         world.bed.outside().connect((world.host(victim).address(), 30080).into(), SILENCE).unwrap();
     assert!(is_claimed(world) && reaches_pod(witness));
     assert!(chaos(world, witness, &format!("{isolate} --force")).contains("LOSES ITS QUORUM"));
+
     world.until("the API is silent", || !responds(world, victim, 6443));
     assert_eq!(SKEIN_PORTS.map(|port| responds(world, victim, port)), [false; 7]);
+
     established.set_read_timeout(Some(SILENCE)).unwrap();
     established.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
     assert_eq!(established.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
     assert!(!is_claimed(world) && !reaches_pod(witness) && reaches_pod(victim));
+
     bystanders.assert_unaffected(world, victim);
     assert_eq!(
         world.host(victim).within(|| netfabric::suspected_firewall(netfabric::Hook::Input)).unwrap(),
         None
     );
+
     for host in [witness, victim] {
         assert_eq!(drills(world, host), [format!("isolate {node}")]);
     }
+
     assert!(chaos(world, witness, "stop").contains(&format!("Stopped the isolate drill on {node}")));
     assert_eq!(SKEIN_PORTS.map(|port| responds(world, victim, port)), [true; 7]);
+
     world.host(third).start_agent().unwrap();
     until_healthy(world);
     assert!(!has_rules(world, victim));
+
     let audit = sh(world, witness, "grep skein.dev/drill /var/lib/skein/audit/audit.log");
     for entry in
         ["\"enable\"".into(), format!("\"isolate {node} --for 600s --force\""), format!("\"stop {node}\"")]
     {
         assert!(audit.contains(&entry), "{entry}: {audit}");
     }
+
     assert!(sh(world, 0, "skein events").contains("isolate for 600s, by root"));
 
     // Each of two concurrent drills would be safe alone.
@@ -195,22 +214,27 @@ fn an_isolation_blocks_only_skein_protects_the_quorum_and_ends_without_an_agent(
                 world.api(host).post("/skein/v1/drills", &request).map_err(|error| error.to_string())
             })
         };
+
         [victim, third].map(start).map(|thread| thread.join().unwrap())
     });
+
     let refused: Vec<&String> = admitted.iter().filter_map(|result| result.as_ref().err()).collect();
     assert!(matches!(refused[..], [why] if why.contains("would lose its quorum")), "{admitted:?}");
+
     chaos(world, witness, "stop");
     until_healthy(world);
 
     // Only the kernel is left to end this one.
     let before = uptime();
     chaos(world, victim, &format!("isolate {node} --for 8s --yes"));
+
     let started = uptime();
     world.host(victim).stop_agent(Signal::SIGKILL).unwrap();
     until_state(world, witness, victim, "dead");
     world.until("the isolation ends", || responds(world, victim, 6443));
     assert!((before + 8.0..started + 10.0).contains(&uptime()), "{before} {started} {}", uptime());
     assert!(has_rules(world, victim) && responds(world, victim, 8081));
+
     world.host(victim).start_agent().unwrap();
     until_healthy(world);
     assert!(!has_rules(world, victim));
@@ -221,10 +245,13 @@ fn an_isolation_blocks_only_skein_protects_the_quorum_and_ends_without_an_agent(
     world.host(victim).start_agent().unwrap();
     world.until("the agent has started", || world.status(victim).is_some());
     assert!(!responds(world, victim, 6443));
+
     world.host(victim).stop_agent(Signal::SIGKILL).unwrap();
     assert_eq!(drills(world, victim), [format!("isolate {node}")]);
+
     chaos(world, victim, "stop");
     assert!(responds(world, victim, 6443) && !has_rules(world, victim));
+
     world.host(victim).start_agent().unwrap();
     until_healthy(world);
 
@@ -232,6 +259,7 @@ fn an_isolation_blocks_only_skein_protects_the_quorum_and_ends_without_an_agent(
     world.host(victim).stop_agent(Signal::SIGKILL).unwrap();
     sh(world, victim, "skein node reset --yes");
     assert!(!has_rules(world, victim));
+
     bystanders.assert_unaffected(world, victim);
 }
 
@@ -239,11 +267,13 @@ fn an_isolation_blocks_only_skein_protects_the_quorum_and_ends_without_an_agent(
 fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
     let world = &World::of(3, "kill");
     world.until("drills are enabled", || world.host(0).run(["skein", "chaos", "enable"]).unwrap().success());
+
     let leader = world.status(0).unwrap()["leader"].clone();
     let victim = (0..3).find(|host| leader == world.host(*host).name()).unwrap();
     let node = world.host(victim).name();
     let witness = (victim + 1) % 3;
     let bystanders = Bystanders::on(world, victim);
+
     let beat = "trap 'echo TERM >/srv/term' TERM; while :; do read now _ </proc/uptime; echo $now >>/srv/beats; sleep 0.1; done";
     let mut db = workload("StatefulSet", "db", node, beat);
     let toleration = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 120});
@@ -251,6 +281,7 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
     world.apply(0, &db);
     world.apply(0, &workload("Deployment", "web", node, "sleep 1000"));
     world.until("the pods run", || ["db", "web"].iter().all(|app| world.running(0, app) == [node]));
+
     let last_beat = || {
         file(world, victim, "beats").lines().rev().find_map(|line| line.parse::<f64>().ok()).unwrap_or(0.0)
     };
@@ -262,6 +293,7 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
     let before = uptime();
     let effects = chaos(world, victim, &format!("kill {node} --for 8s --yes"));
     assert!(effects.contains("fenced pods (1)") && effects.contains("It is the leader"), "{effects}");
+
     let started = uptime();
     until_state(world, witness, victim, "dead");
     assert_eq!(drills(world, witness), [format!("kill {node}")]);
@@ -269,6 +301,7 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
         sh(world, victim, "cat /proc/[0-9]*/comm 2>/dev/null | grep -c 'skein-shim\\|sleep'; true"),
         "0\n"
     );
+
     // The service manager restarts the agent, which must keep waiting.
     world.host(victim).kill_agent(Signal::SIGKILL).unwrap();
     bystanders.assert_unaffected(world, victim);
@@ -277,6 +310,7 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
         !is_stopped()
     });
     assert!((before + 8.0..started + 16.0).contains(&uptime()), "{before} {started} {}", uptime());
+
     until_healthy(world);
     world.until("the fenced pod restarts, and the other one has moved", || {
         let web = world.running(witness, "web");
@@ -287,6 +321,7 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
     chaos(world, witness, &format!("stop-agent {node} --for 4s --yes"));
     until_state(world, witness, victim, "agent-away");
     assert!(world.fails(victim, &["skein", "get", "pods"]).contains("a drill has stopped the agent"));
+
     let stopped = uptime();
     world.until("its pods keep running", || last_beat() > stopped);
     until_healthy(world);
@@ -298,8 +333,10 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
         assert!(refusal(world, witness, &format!("isolate {node} --yes")).contains("is in a drill"));
         assert_eq!(drills(world, from), [format!("{kind} {node}")]);
         assert!(chaos(world, from, &format!("stop {node}")).contains("Stopped"));
+
         until_healthy(world);
     }
+
     bystanders.assert_unaffected(world, victim);
 
     chaos(world, witness, &format!("kill {node} --for 10m --yes"));
@@ -308,6 +345,7 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
     world.host(victim).start_agent().unwrap();
     until_healthy(world);
     assert_eq!(drills(world, witness), [""; 0]);
+
     chaos(world, witness, "disable");
     assert!(refusal(world, victim, "kill host1 --yes").contains("disabled"));
 }

@@ -33,6 +33,7 @@ fn start_stream(world: &World) {
         world.apply(0, &pod);
         world.until("the pod runs", || world.phase(0, name) == "Running");
     };
+
     start("sink", "host1", "touch /got; sleep 1000000 | nc -l -p 9000 >>/got");
     let sink = world.get(0, "pod", "sink")["status"]["podIP"].as_str().unwrap().to_owned();
     start("source", "host2", &format!("while printf %030000d 0; do sleep 0.2; done | nc {sink} 9000"));
@@ -47,6 +48,7 @@ fn stream_flows(world: &World) {
             .parse::<u64>()
             .unwrap()
     };
+
     let before = received();
     world.until("the stream flows", || received() > before + 100_000);
 }
@@ -56,6 +58,7 @@ fn has_mtu(world: &World, mtu: &str) {
     for name in ["sink", "source", "apart"] {
         assert!(sh(world, 0, &format!("skein exec {name} -- ip link show eth0")).contains(mtu), "{name}");
     }
+
     for host in 0..2 {
         let links = sh(world, host, "ip -o link | grep ': sk[px]'");
         assert!(links.lines().count() > 2 && links.lines().all(|link| link.contains(mtu)), "{links}");
@@ -68,17 +71,21 @@ fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_c
     for host in 0..3 {
         start_agent(world, host);
     }
+
     for host in 0..3 {
         world.until_told_nothing(host);
     }
+
     fails(world, 0, "skein init --encrypt", &[NO_MODULE]);
     sh(world, 0, "skein init");
+
     sh(
         world,
         1,
         "nft 'add table ip watch; add chain ip watch out { type filter hook postrouting priority 200; }
         add rule ip watch out ip daddr 10.42.0.0/16 oifname eth0 counter'",
     );
+
     world.join(0, 1);
     world.load_image(0);
     sh(
@@ -86,10 +93,12 @@ fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_c
         0,
         "skein network create other && skein run -d --network other --name apart small:1 sleep 1000000",
     );
+
     start_stream(world);
     stream_flows(world);
     has_mtu(world, "mtu 1450");
     assert!(sh(world, 1, "nft list table ip watch").contains("packets 0"), "nothing bypassed the overlay");
+
     fails(world, 0, "skein cluster encryption rotate", &["encryption is off"]);
     fails(world, 0, "skein cluster encryption on --port 4788", &["cannot use port 4788"]);
 
@@ -100,10 +109,12 @@ fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_c
         "skein cluster encryption on",
         &[&format!("host1: {NO_MODULE}"), "host2: has not responded"],
     );
+
     stream_flows(world);
     start_agent(world, 1);
     world.until("host2 reports its error", || encryption(world)["waitsFor"][1]["hasFailed"] == true);
     assert_eq!(encryption(world)["phase"], 1);
+
     has_mtu(world, "mtu 1390");
     stream_flows(world);
     fails(world, 2, &world.join_words(0).join(" "), &["the cluster encrypts pod traffic", NO_MODULE]);
@@ -120,10 +131,12 @@ fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_c
 
     // A node that restarts without a quorum, and has confirmed a newer setting than its store holds.
     (0..2).for_each(|host| _ = world.host(host).stop_agent(Signal::SIGKILL).unwrap());
+
     let to = json!({"id": 3, "firstPort": 7444, "isSecond": false});
     let saved = json!({"setting": {"serial": 5, "phase": "only", "to": to}, "keys": {"3": "11".repeat(32)}});
     sh(world, 1, &format!("echo '{saved}' >/var/lib/skein/member/encryption.json"));
     start_agent(world, 1);
+
     world.until("host2 sends to the tunnel", || {
         let entries = sh(world, 1, "bridge fdb | grep ' dst ' || true");
         entries.contains("dst 247.114.0.0") && !entries.contains("dst 10.")
@@ -131,6 +144,7 @@ fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_c
     fails(world, 1, "ip route get 247.114.0.0", &["No route to host"]);
     fails(world, 0, "timeout 1 busybox nc 10.42.1.1 6443", &[]);
     assert!(!sh(world, 1, "nft list counter inet skein clear_text").contains("packets 0"));
+
     start_agent(world, 0);
     world.until("host1 serves", || world.status(0).is_some());
     stream_flows(world);

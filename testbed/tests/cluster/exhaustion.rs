@@ -20,6 +20,7 @@ fn writer(name: &str) -> Value {
     container["resources"] = json!({"limits": {"ephemeral-storage": "1Mi"}});
     container["volumeMounts"] = json!([{"name": "scratch", "mountPath": "/scratch"}]);
     pod["spec"]["volumes"] = json!([{"name": "scratch", "emptyDir": {}}]);
+
     pod
 }
 
@@ -58,6 +59,7 @@ fn raise_file_limit() {
 fn status_at_a_full_registry(world: &World) -> String {
     let client = Client::new(world, 0, "");
     world.until("the registry listens", || client.try_ask("GET", "/v2/", "", b"").is_ok());
+
     let mut held = Vec::new();
     // In batches, so that the handshakes overlap.
     for _ in 0..=REGISTRY_SLOTS / 64 {
@@ -66,9 +68,11 @@ fn status_at_a_full_registry(world: &World) -> String {
         batch.retain_mut(|stream| stream.conn.complete_io(&mut stream.sock).is_ok());
         held.append(&mut batch);
     }
+
     assert!(held.len() >= REGISTRY_SLOTS, "one address may use every free slot, but got {}", held.len());
     let curl =
         ["curl", "-sk", "-m", "5", "-o", "/dev/null", "-w", "%{http_code}", "https://127.0.0.1:5000/v2/"];
+
     world.host(0).run(curl).unwrap().stdout
 }
 
@@ -79,32 +83,41 @@ fn pods_are_held_to_their_storage_and_process_limits() {
         let mut pod = pod(name, &format!("{line}; sleep 600"), "Always");
         pod["metadata"]["labels"] = json!({"test": "limits"});
         pod["spec"]["terminationGracePeriodSeconds"] = json!(1);
+
         let container = &mut pod["spec"]["containers"][0];
         container["resources"] = json!({"limits": {"ephemeral-storage": "1Mi", "memory": "64Mi"}});
         container["volumeMounts"] = json!([{"name": "scratch", "mountPath": "/scratch"}]);
         pod["spec"]["volumes"] = json!([{"name": "scratch", "emptyDir": {}}]);
+
         pod
     };
+
     let fill = |path: &str| format!("dd if=/dev/zero of={path} bs=1M count=3");
     let mut exempt = limited("exempt", &fill("/big"));
     exempt["metadata"]["annotations"] = json!({"skein.dev/storage-eviction": "false", "note": "a\u{1b}[2Jb"});
+
     for pod in [exempt, limited("layer", &fill("/big")), limited("volume", &fill("/scratch/big"))] {
         world.apply(0, &pod);
     }
+
     let image = pod("p", "", "Never")["spec"]["containers"][0]["image"].as_str().unwrap().to_string();
     let forks = "for i in $(seq 30); do sleep 1 & done";
     let refused = world.fails(0, &["skein", "run", "--rm", "--pids-limit", "10", &image, "sh", "-c", forks]);
     assert!(refused.contains("can't fork"), "{refused}");
+
     for (name, cause) in [("layer", "Container "), ("volume", "The pod uses")] {
         world.until("the writer is evicted", || world.get(0, "pod", name)["status"]["reason"] == "Evicted");
         let status = &world.get(0, "pod", name)["status"];
         assert!(status["message"].as_str().unwrap().starts_with(cause), "{status}");
     }
+
     let read = "cd /sys/fs/cgroup; test -d memory && f=memory/memory.limit_in_bytes || f=memory.max; \
                 (echo 99999999 > $f) 2>/dev/null; cat $f";
     assert_eq!(world.run(0, &["skein", "exec", "exempt", "--", "sh", "-c", read]).trim(), "67108864");
+
     let described = world.run(0, &["skein", "describe", "pods", "-l", "test=limits"]);
     assert!(described.contains("note=a\\x1b[2Jb") && !described.contains('\u{1b}'), "{described}");
+
     let deleted = world.run(0, &["skein", "delete", "pods", "-l", "test=limits", "--wait=false"]);
     assert_eq!(deleted.lines().count(), 3, "{deleted}");
 }
@@ -118,31 +131,38 @@ fn a_full_disk_evicts_the_writer_and_a_container_above_its_limit_keeps_its_files
     world.host(0).start_agent().unwrap();
     world.until_told_nothing(0);
     world.unite();
+
     let sleeper = |name: &str| {
         let mut pod = pod(name, "sleep 600", "Always");
         pod["spec"]["terminationGracePeriodSeconds"] = json!(1);
         pod
     };
+
     let mut container = sleeper("container");
     container["metadata"]["annotations"] = json!({"skein.dev/container": "true"});
     container["spec"]["containers"][0]["resources"] = json!({"limits": {"ephemeral-storage": "1Mi"}});
+
     for pod in [sleeper("quiet"), sleeper("writer"), container] {
         world.apply(0, &pod);
     }
+
     world.until("all run", || {
         ["quiet", "writer", "container"].iter().all(|name| world.phase(0, name) == "Running")
     });
+
     for (name, count) in [("container", "count=2"), ("writer", "count=57")] {
         world.run(
             0,
             &["skein", "exec", name, "--", "sh", "-c", &format!("dd if=/dev/zero of=/big bs=1M {count}")],
         );
     }
+
     world.until("the container is stopped", || {
         world.get(0, "pod", "container")["status"]["containerStatuses"][0]["state"]["terminated"].is_object()
     });
     world.until("the writer is evicted", || world.get(0, "pod", "writer")["status"]["reason"] == "Evicted");
     assert_eq!(world.phase(0, "quiet"), "Running");
+
     world.run(0, &["skein", "start", "container"]);
     world.run(0, &["skein", "exec", "container", "--", "sh", "-c", "test -s /big"]);
 }
@@ -153,13 +173,16 @@ fn a_pod_of_version_0_1_0_stays_exempt_after_a_restart_and_a_reboot() {
     let host = world.host(0);
     world.apply(0, &writer("old"));
     assert_eq!(pid_limit(world, "old"), default_pid_limit(world));
+
     let record = host.data_path().join(format!("pods/{}/pod.json", uid(world, "old")));
     // The pod's cgroup, with its limit, goes with the node. What remains is the record that 0.1.0 would have left.
     host.kill(Kind::Silent).unwrap();
+
     let mut spec: Value = serde_json::from_str(&std::fs::read_to_string(&record).unwrap()).unwrap();
     for field in ["has_limits", "pids_limit"] {
         spec.as_object_mut().unwrap().remove(field).unwrap();
     }
+
     std::fs::write(&record, spec.to_string()).unwrap();
     let boot = || {
         host.boot().unwrap();
@@ -167,13 +190,16 @@ fn a_pod_of_version_0_1_0_stays_exempt_after_a_restart_and_a_reboot() {
     };
     boot();
     assert_eq!(pid_limit(world, "old"), "max");
+
     // The second reboot reads the record that this version has written.
     host.kill(Kind::Silent).unwrap();
     boot();
     exec(world, "old", "touch /scratch/fill /exit");
+
     // A restarted container has a new writable layer.
     exec(world, "old", "test ! -e /exit && test -e /full");
     assert_eq!(pid_limit(world, "old"), "max");
+
     // By the time that a later pod is evicted, this one has been checked too.
     world.apply(0, &writer("new"));
     exec(world, "new", "touch /scratch/fill");
@@ -195,15 +221,18 @@ fn silent_connections_block_no_other_client_and_the_agents_flags_lift_the_limits
     world.until("the node stops reporting its disk", || {
         world.get(0, "node", "host1").is_object() && storage().is_null()
     });
+
     // An `emptyDir` limit still applies. Its eviction shows that the earlier pod has been checked too.
     let mut later = pod("later", "dd if=/dev/zero of=/scratch/big bs=1M count=3; sleep 600", "Always");
     later["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "scratch", "mountPath": "/scratch"}]);
     later["spec"]["volumes"] = json!([{"name": "scratch", "emptyDir": {"sizeLimit": "1Mi"}}]);
     world.apply(0, &writer("free"));
     assert_eq!(pid_limit(world, "free"), "max");
+
     exec(world, "free", "touch /scratch/fill; test -e /full");
     world.apply(0, &later);
     assert_eq!(status_at_a_full_registry(world), "000", "no connection is closed to make room");
+
     world.until("the later pod is evicted", || world.get(0, "pod", "later")["status"]["reason"] == "Evicted");
     assert_eq!(world.phase(0, "free"), "Running");
 }

@@ -41,9 +41,11 @@ fn serving_with(hosts: usize, name: &str, deployment: &Value) -> World {
     world.apply(0, deployment);
     world.apply(0, &service());
     world.until("the web servers run", || world.running(0, "web").len() == hosts);
+
     for host in 0..hosts {
         world.until("the node port answers", || answers(&world, host));
     }
+
     world
 }
 
@@ -51,15 +53,18 @@ fn serving_with(hosts: usize, name: &str, deployment: &Value) -> World {
 fn a_machine_without_nft_is_told_what_to_install_and_joins_once_it_has_it() {
     let world = World::bare(2, "no-nft");
     world.run(0, &["skein", "init"]);
+
     let nft = world.run(1, &["sh", "-c", "command -v nft"]);
     let (nft, away) = (nft.trim(), format!("{}.away", nft.trim()));
     world.run(1, &["mv", nft, &away]);
+
     let join = world.join_words(0);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     for words in [vec!["skein", "init"], join.clone()] {
         let text = world.fails(1, &words);
         assert!(text.contains("cannot run nft") && text.contains("apt-get install nftables"), "{text}");
     }
+
     assert_eq!(members(&world, 0), 1, "nobody has joined");
     world.run(1, &["mv", &away, nft]);
     world.run(1, &join);
@@ -75,12 +80,14 @@ fn a_kernel_without_nf_tables_is_named_and_one_that_has_it_is_taken() {
     let words = lacking.iter().chain(&agent).map(|word| (*word).to_owned()).collect();
     world.host(0).start_program_as_agent(words, false).unwrap();
     world.until_told_nothing(0);
+
     let text = world.fails(0, &["skein", "init"]);
     assert!(
         text.contains("this kernel does not support skein's nftables rules") && text.contains("nf_tables"),
         "{text}"
     );
     assert!(text.contains("Protocol not supported"), "the kernel's own words: {text}");
+
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     world.host(0).start_agent().unwrap();
     world.until_told_nothing(0);
@@ -92,15 +99,19 @@ fn a_kernel_without_nf_tables_is_named_and_one_that_has_it_is_taken() {
 fn a_kernel_without_vxlan_is_named_and_one_that_has_it_is_taken() {
     let world = World::untouched(2, "no-vxlan");
     world.host(0).start_agent().unwrap();
+
     let parent = world.host(1).cgroup_parent();
     let words =
         ["/usr/local/bin/testbed", "without-vxlan", "--", "skein", "agent", "--cgroup-parent", &parent];
     world.host(1).start_program_as_agent(words.map(str::to_owned).to_vec(), false).unwrap();
+
     for index in 0..2 {
         world.until_told_nothing(index);
     }
+
     world.run(0, &["skein", "init"]);
     let join = world.join_words(0);
+
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     for words in [vec!["skein", "init"], join.clone()] {
         let text = world.fails(1, &words);
@@ -110,6 +121,7 @@ fn a_kernel_without_vxlan_is_named_and_one_that_has_it_is_taken() {
         );
         assert!(text.contains("Operation not supported"), "the kernel's own words: {text}");
     }
+
     assert_eq!(members(&world, 0), 1, "nobody has joined");
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
     world.host(1).start_agent().unwrap();
@@ -131,9 +143,11 @@ fn blocked(world: &World, node: &str) -> Option<(String, String)> {
 fn a_foreign_firewall_is_a_condition_of_the_node_until_its_line_is_taken() {
     let world = serving(2, "firewall");
     assert_eq!(blocked(&world, "host2"), None, "nothing is in the way yet");
+
     let chain =
         "table inet theirs { chain forwarding { type filter hook forward priority 0; policy drop; }; }";
     world.host(1).command(["nft", "-f", "-"]).stdin(format!("{chain}\n")).ok().unwrap();
+
     let is = |wanted: &str| blocked(&world, "host2").is_some_and(|(status, _)| status == wanted);
     world.until("the node says that it is blocked", || is("True"));
     let described = world.run(0, &["skein", "describe", "node", "host2"]);
@@ -142,10 +156,12 @@ fn a_foreign_firewall_is_a_condition_of_the_node_until_its_line_is_taken() {
         "{described}"
     );
     assert!(world.run(0, &["skein", "cluster", "status"]).contains("a firewall on host2"));
+
     let (_, message) = blocked(&world, "host2").unwrap();
     let line = message.split_once("with: ").unwrap_or_else(|| panic!("no line that helps: {message}")).1;
     assert_eq!(blocked(&world, "host1"), None, "the other node is not concerned");
     assert!(!answers(&world, 1), "nothing passes through the node");
+
     // One of the two web servers is behind the firewall.
     world.until("the cluster avoids the node", || {
         world.run(0, &["skein", "get", "nodes"]).contains("NotReady,NetworkBlocked")
@@ -153,6 +169,7 @@ fn a_foreign_firewall_is_a_condition_of_the_node_until_its_line_is_taken() {
     });
     world.run(1, &["sh", "-c", line]);
     world.until("the condition is taken back", || is("False"));
+
     for _ in 0..10 {
         assert!(answers(&world, 0) && answers(&world, 1), "the line lets everything through");
     }
@@ -167,6 +184,7 @@ fn presence(world: &World, index: usize) -> BTreeSet<String> {
          ps -eo comm= | grep -vxE 'ps|sh|grep'; cut -d' ' -f5 /proc/self/mountinfo; \
          find /sys/fs/cgroup -type d -path '*{parent}/*'; find /var/lib/skein /run -mindepth 1 | grep -vx /run/skein"
     );
+
     world.run(index, &["sh", "-c", &look]).lines().map(str::to_owned).collect()
 }
 
@@ -177,20 +195,24 @@ fn reset_removes_every_trace_and_nothing_else_and_the_machine_can_join_again() {
                    ip route add 10.98.0.0/16 via 10.77.0.100; mkdir /var/lib/skein/theirs; \
                    nft add table ip theirs; nft add chain ip theirs c '{ type filter hook output priority 0; }'";
     world.run(1, &["sh", "-ec", foreign]);
+
     let before = presence(&world, 1);
     for index in 0..2 {
         world.host(index).start_agent().unwrap();
         world.until_told_nothing(index);
     }
+
     world.run(0, &["skein", "init"]);
     world.join(0, 1);
     world.until("both are members", || members(&world, 1) == 2);
     world.load_image(0);
+
     let mut stays = pod("p", "httpd -f -p 8080 -h /www", "Always");
     stays["metadata"]["labels"] = json!({"app": "web"});
     stays["spec"]["nodeName"] = json!("host2");
     stays["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
     stays["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+
     world.apply(0, &stays);
     world.apply(0, &service());
     world.until("the pod runs and answers", || world.phase(0, "p") == "Running" && answers(&world, 1));
@@ -199,14 +221,17 @@ fn reset_removes_every_trace_and_nothing_else_and_the_machine_can_join_again() {
     let parent = world.host(1).cgroup_parent();
     let reset = ["skein", "node", "reset", "--cgroup-parent", &parent];
     assert!(world.fails(1, &reset).contains("add --yes"));
+
     let reset = [&reset[..], &["--yes"]].concat();
     assert!(world.fails(1, &reset).contains("stop the agent first"));
     assert!(answers(&world, 1), "a refused reset has done nothing");
+
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
     world.run(1, &reset);
     let after = presence(&world, 1);
     assert_eq!(after.difference(&before).collect::<Vec<_>>(), [] as [&String; 0], "left of ours");
     assert_eq!(before.difference(&after).collect::<Vec<_>>(), [] as [&String; 0], "gone of others");
+
     let left = world.run(
         1,
         &["sh", "-c", &format!("find /sys/fs/cgroup -type d -path '*{parent}'; ls -d /run/skein || true")],
@@ -221,6 +246,7 @@ fn reset_removes_every_trace_and_nothing_else_and_the_machine_can_join_again() {
     world.run(0, &["skein", "delete", "pod", "p"]);
     world.host(1).start_agent().unwrap();
     world.until_told_nothing(1);
+
     world.join(0, 1);
     world.until("both are members again", || members(&world, 1) == 2);
     world.until("the old pod is gone", || world.get(0, "pod", "p").is_null());
@@ -238,6 +264,7 @@ fn probed(version: u32) -> Value {
         "name": "c", "image": "small:1", "command": ["sh", "-c", line], "env": [{"name": "V", "value": version.to_string()}],
         "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1},
     }]});
+
     app
 }
 
@@ -257,9 +284,11 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
     // No pod without a grace period may precede these: it would stop before all nodes have dropped it from their rules.
     let world = serving_with(3, "agentless", &probed(0));
     world.until("all are ready", || updated(&world));
+
     let over = AtomicBool::new(false);
     let asked = AtomicUsize::new(0);
     let lost = Mutex::new(Vec::new());
+
     let step = Mutex::new(String::new());
     let begin = |name: String| *step.lock() = name;
     testbed::clock::threads(|scope| {
@@ -267,6 +296,7 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
             let world = &world;
             let over = &over;
             let asked = &asked;
+
             let lost = &lost;
             let step = &step;
             scope.spawn(move || {
@@ -280,33 +310,42 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
                 }
             });
         }
+
         for signal in [Signal::SIGTERM, Signal::SIGKILL] {
             begin(format!("stopping the agents with {signal}"));
             for host in world.bed.hosts() {
                 host.stop_agent(signal).unwrap();
             }
+
             let begun = asked.load(Ordering::Relaxed);
             world.until("requests go on", || asked.load(Ordering::Relaxed) > begun + 300);
             begin(format!("starting the agents after {signal}"));
+
             for host in world.bed.hosts() {
                 host.start_agent().unwrap();
             }
+
             world.until("a leader again", || {
                 world.status(0).is_some_and(|status| status["leader"].is_string())
             });
+
             let begun = asked.load(Ordering::Relaxed);
             world.until("requests go on", || asked.load(Ordering::Relaxed) > begun + 100);
         }
+
         begin("rolling update".into());
         update(&world, 1);
+
         for _ in 0..6 {
             let pods = world.pods(0, "web");
             begin(format!("deleting {}", pods[0]));
             world.run(0, &["skein", "delete", "pod", &pods[0]]);
             world.until("another pod is ready", || updated(&world));
         }
+
         over.store(true, Ordering::Relaxed);
     });
+
     let lost = lost.into_inner().unwrap();
     assert!(lost.is_empty(), "of {} requests, these failed: {lost:#?}", asked.into_inner());
 }
@@ -325,21 +364,26 @@ fn carried(world: &World, host: usize) -> Vec<String> {
 fn an_agent_killed_amid_updates_comes_to_the_same_network_as_one_that_starts_from_nothing() {
     let world = serving(2, "amid");
     let slots = || world.run(1, &["nft", "-s", "list", "map", "inet", "skein", "vip_slots"]);
+
     for round in 0..4 {
         let before = slots();
         let replicas = if round % 2 == 0 { "6" } else { "1" };
         world.run(0, &["skein", "scale", "deployment/web", "--replicas", replicas]);
         world.until("the change has begun to arrive", || slots() != before);
+
         let agent = world.host(1).agent_pid().unwrap();
         world.host(1).kill_agent(Signal::SIGKILL).unwrap();
         world.host(1).agent_after(agent, std::time::Duration::from_secs(5)).unwrap();
     }
+
     world.run(0, &["skein", "scale", "deployment/web", "--replicas", "3"]);
     world.until("three web servers run", || {
         world.pods(0, "web").len() == 3 && world.running(0, "web").len() == 3
     });
+
     let endpoints = || slots().matches(" . 8080").count();
     world.until("the rules lead to three", || endpoints() == 3 && answers(&world, 1));
+
     // What the pods that went leave behind goes a little later.
     let mut grown = carried(&world, 1);
     let mut looks = 0;
@@ -349,15 +393,18 @@ fn an_agent_killed_amid_updates_comes_to_the_same_network_as_one_that_starts_fro
         grown = now;
         looks == 20
     });
+
     world.run(1, &["nft", "delete", "table", "inet", "skein"]);
     world.until("the table is back", || {
         world.host(1).run(["nft", "list", "table", "inet", "skein"]).unwrap().success()
     });
+
     let anew = carried(&world, 1);
     let only = |one: &[String], other: &[String]| -> Vec<String> {
         one.iter().filter(|line| !other.contains(line)).cloned().collect()
     };
     assert_eq!((only(&grown, &anew), only(&anew, &grown), grown.len()), (vec![], vec![], anew.len()));
+
     for _ in 0..10 {
         assert!(answers(&world, 1));
     }

@@ -27,10 +27,12 @@ fn on_ext4(hosts: usize, name: &str) -> World {
         world.host(index).start_agent().unwrap();
         world.until_told_nothing(index);
     }
+
     world.run(0, &["skein", "init"]);
     for index in 1..hosts {
         world.join(0, index);
     }
+
     until_all_vote(&world);
     world
 }
@@ -75,8 +77,10 @@ fn until_all_vote(world: &World) {
 /// host has noticed; the others start no agent anew.
 fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Vec<String> {
     const MORE: usize = 100;
+
     let others: Vec<usize> = (0..world.bed.hosts().len()).filter(|index| *index != failing).collect();
     let stop = AtomicBool::new(false);
+
     let acknowledged = Mutex::new(Vec::new());
     let write_on = |by: usize| {
         for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
@@ -86,6 +90,7 @@ fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Ve
             }
         }
     };
+
     let until_more = |what: &str| {
         let before = acknowledged.lock().len();
         world.until(what, || acknowledged.lock().len() >= before + MORE);
@@ -93,10 +98,12 @@ fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Ve
     let starts =
         || -> Vec<u64> { others.iter().map(|index| world.host(*index).agent().unwrap().starts).collect() };
     let before = starts();
+
     testbed::clock::threads(|scope| {
         for by in others.iter() {
             drop(scope.spawn(|| write_on(*by)));
         }
+
         // Writers are told to stop whatever happens, or a failed test would never end.
         let seen = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             until_more("writes succeed");
@@ -105,9 +112,11 @@ fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Ve
             until_more("the others go on");
             assert_eq!(starts(), before, "nobody else's agent has ended");
         }));
+
         stop.store(true, Ordering::Relaxed);
         seen.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
+
     acknowledged.into_inner().unwrap()
 }
 
@@ -129,6 +138,7 @@ fn a_disk_that_fails_to_sync_ends_the_agent_and_nothing_is_answered() {
     world.run(0, &["skein", "init"]);
     write(&world, 0, "before").unwrap();
     kill(&world, 0);
+
     let parent = world.host(0).cgroup_parent();
     let words =
         ["/usr/local/bin/testbed", "without-sync", "--", "skein", "agent", "--cgroup-parent", &parent];
@@ -137,9 +147,11 @@ fn a_disk_that_fails_to_sync_ends_the_agent_and_nothing_is_answered() {
         .start_program_as_agent(words.iter().map(|word| (*word).to_owned()).collect(), false)
         .unwrap();
     world.until("it has ended by itself", || world.host(0).agent_pid().unwrap().is_none());
+
     let text = log(&world, 0);
     assert!(text.contains("Input/output error") && text.contains("sync"), "{text}");
     assert!(write(&world, 0, "meanwhile").is_err());
+
     world.host(0).start_agent().unwrap();
     world.until("with a good disk all is there", || has(&world, 0, "before"));
     assert!(!has(&world, 0, "meanwhile"));
@@ -149,24 +161,29 @@ fn a_disk_that_fails_to_sync_ends_the_agent_and_nothing_is_answered() {
 fn a_voter_whose_syncs_begin_to_fail_ends_alone_and_comes_back_with_all_that_was_acknowledged() {
     let world = World::bare(3, "eio3");
     world.run(0, &["skein", "init"]);
+
     for index in 1..3 {
         world.join(0, index);
     }
+
     until_all_vote(&world);
     let failing = world.follower();
     kill(&world, failing);
+
     let parent = world.host(failing).cgroup_parent();
     let bad_disk = ["/usr/local/bin/testbed", "without-sync", "--once", "/srv/bad-disk", "--"];
     let agent = ["skein", "agent", "--cgroup-parent", &parent];
     let words = bad_disk.iter().chain(&agent).map(|word| (*word).to_owned()).collect();
     world.host(failing).start_program_as_agent(words, false).unwrap();
     world.until("it votes again", || votes(&world, failing));
+
     let written = written_meanwhile(&world, failing, || {
         fs::write(world.host(failing).srv_path().join("bad-disk"), "").unwrap();
         world.until("it has ended by itself", || world.host(failing).agent_pid().unwrap().is_none());
     });
     let text = log(&world, failing);
     assert!(text.contains("Input/output error") && text.contains("sync"), "{text}");
+
     world.host(failing).start_agent().unwrap();
     until_all_have(&world, &written);
     world.until("it votes again", || votes(&world, failing));
@@ -187,28 +204,34 @@ fn a_length_that_fails_to_sync_ends_the_agent_and_what_was_acknowledged_is_there
 /// Fills the log's first segment, of 8 MiB, on a disk that can no longer sync this.
 fn ends_with_a_segment(of: &str, what: &str) {
     const LONG: usize = 900 << 10;
+
     let world = World::bare(1, of);
     world.run(0, &["skein", "init"]);
     kill(&world, 0);
+
     let parent = world.host(0).cgroup_parent();
     let words = ["/usr/local/bin/testbed", "without-sync", "--of", of, "--once", "/srv/bad-disk", "--"]
         .iter()
         .chain(&["skein", "agent", "--cgroup-parent", &parent])
         .map(|word| (*word).to_owned())
         .collect();
+
     world.host(0).start_program_as_agent(words, false).unwrap();
     world.until("it leads", || crate::disk::leader(&world, 0).is_some());
     fs::write(world.host(0).srv_path().join("bad-disk"), "").unwrap();
+
     let body = |number| json!({"metadata": {"name": format!("m{number}")}, "data": {"v": "x".repeat(LONG)}});
     let written: Vec<String> = (0..20)
         .take_while(|number| world.api(0).post(MAPS, &body(*number)).is_ok())
         .map(|number| format!("m{number}"))
         .collect();
     assert!((1..20).contains(&written.len()), "{written:?}");
+
     world.until("it has ended by itself", || world.host(0).agent_pid().unwrap().is_none());
     let text = log(&world, 0);
     assert!(text.contains(&format!("the store's log failed: {what}")), "{text}");
     assert!(text.contains("Input/output error"), "{text}");
+
     world.host(0).start_agent().unwrap();
     until_all_have(&world, &written);
 }
@@ -217,10 +240,13 @@ fn ends_with_a_segment(of: &str, what: &str) {
 fn a_leader_whose_disk_becomes_slow_hands_over_and_stays_a_voter() {
     let world = World::bare(3, "slow");
     world.run(0, &["skein", "init"]);
+
     for index in 1..3 {
         world.join(0, index);
     }
+
     until_all_vote(&world);
+
     // Each has a disk that may become slow; the leader's does.
     for index in 0..3 {
         kill(&world, index);
@@ -231,12 +257,14 @@ fn a_leader_whose_disk_becomes_slow_hands_over_and_stays_a_voter() {
         let words = slow.iter().chain(&agent).map(|word| (*word).to_owned()).collect();
         world.host(index).start_program_as_agent(words, false).unwrap();
     }
+
     until_all_vote(&world);
     let slow = crate::disk::leader(&world, 0).unwrap();
     let written = written_meanwhile(&world, slow, || {
         fs::write(world.host(slow).srv_path().join("slow"), "").unwrap();
         world.until("another one leads", || crate::disk::leader(&world, slow).is_some_and(|one| one != slow));
     });
+
     world.until("it votes on", || votes(&world, slow));
     fs::remove_file(world.host(slow).srv_path().join("slow")).unwrap();
     until_all_have(&world, &written);
@@ -248,6 +276,7 @@ fn a_read_only_disk_is_named_and_the_store_is_whole_when_it_is_writable_again() 
     write(&world, 0, "before").unwrap();
     kill(&world, 0);
     world.run(0, &["mount", "-o", "remount,ro", STORE]);
+
     world.host(0).start_agent().unwrap();
     world.until("the operator is told", || log(&world, 0).contains("Read-only file system"));
     world.run(0, &["mount", "-o", "remount,rw", STORE]);
@@ -268,6 +297,7 @@ fn a_disk_that_turns_read_only_under_a_leader_ends_it_alone_and_says_so() {
         log(&world, failing).contains("the store has failed"),
         "while it ran, not only at the next start"
     );
+
     mend(&world, failing);
     until_all_have(&world, &written);
     world.until("it votes again", || votes(&world, failing));
@@ -278,14 +308,17 @@ fn a_disk_that_is_gone_is_no_damage_of_the_store() {
     let world = on_ext4(3, "gone");
     let failing = world.follower();
     let before = fs::read(world.host(failing).data_path().join("member/identity.json")).unwrap();
+
     let written = written_meanwhile(&world, failing, || {
         testbed::lacking::pull_out(&store(&world, failing)).unwrap();
         world.until("the operator is told", || log(&world, failing).contains("Input/output error"));
         // It starts again and again, and cannot read.
         world.until("reading fails", || world.host(failing).agent().unwrap().starts > 2);
     });
+
     let text = log(&world, failing);
     assert!(!text.contains("is corrupted"), "an unreadable disk says nothing of what is on it:\n{text}");
+
     mend(&world, failing);
     until_all_have(&world, &written);
     world.until("it votes again", || votes(&world, failing));

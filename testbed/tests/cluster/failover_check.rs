@@ -28,6 +28,7 @@ fn ready(world: &World, except: &str) -> BTreeMap<String, u64> {
             *counts.entry(name.to_string()).or_default() += 1;
         }
     }
+
     counts
 }
 
@@ -42,11 +43,14 @@ fn workloads(node: &str) -> Vec<Value> {
         workload["spec"]["template"]["spec"]["affinity"] = json!({"nodeAffinity": preferred});
         workload
     };
+
     let mut stored = single("StatefulSet", "stored");
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     stored["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
+
     let mut ported = app("ported", 3);
     ported["spec"]["template"]["spec"]["containers"][0]["ports"][0]["hostPort"] = json!(8099);
+
     let mut bare = pod("bare", "sleep 999", "Always");
     bare["spec"]["nodeName"] = json!(node);
     vec![single("Deployment", "single"), single("StatefulSet", "fenced"), stored, ported, bare]
@@ -57,6 +61,7 @@ fn the_prediction_matches_a_real_failure() {
     let world = World::of(3, "forecast");
     let victim = world.follower();
     let node = world.host(victim).name();
+
     world.apply(0, &app("web", 3));
     world.until("nothing is at risk", || {
         ready(&world, "").get("web") == Some(&3) && check(&world, &[]).0 == Some(0)
@@ -67,26 +72,32 @@ fn the_prediction_matches_a_real_failure() {
     for workload in workloads(node).iter() {
         world.apply(0, workload);
     }
+
     world.run(0, &["skein", "run", "-d", "--name", "kept", "--node", node, "small:1", "sleep", "999"]);
     world.until("all pods are ready", || ready(&world, "").values().sum::<u64>() == 11);
+
     let (code, text) = check(&world, &[]);
     println!("{text}");
     assert!(code == Some(3) && text.contains("Container default/kept stops and does not return"), "{text}");
     assert!(text.contains("StatefulSet default/fenced stops and is restarted after about 13 s"), "{text}");
     assert_eq!(check(&world, &["--fail-on", "quorum"]).0, Some(0));
+
     let predicted = forecast(&world, node);
     assert_eq!(predicted["risks"], json!(["outage", "capacity", "data", "interruption"]));
     assert!(predicted["volumes"][0].as_str().unwrap().starts_with("default/data-stored-0"));
+
     let mut expected = ready(&world, "");
     for workload in predicted["workloads"].as_array().unwrap() {
         expected.insert(workload["name"].as_str().unwrap().into(), workload["recovered"].as_u64().unwrap());
     }
+
     expected.retain(|_, count| *count > 0);
 
     let killed = testbed::clock::now();
     world.host(victim).kill(Kind::Silent).unwrap();
     world.until("the cluster is as predicted", || ready(&world, node) == expected);
     assert!(killed.elapsed().as_secs() >= 12, "the fenced pod waits for its lease");
+
     let pods = world.get_list(0, "pods");
     let waiting = pods.iter().filter(|pod| pod["spec"]["nodeName"].is_null());
     let reasons: Vec<&Value> = waiting.map(|pod| &pod["status"]["conditions"][0]["message"]).collect();

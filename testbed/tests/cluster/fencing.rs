@@ -37,6 +37,7 @@ pub fn last_beat(world: &World, index: usize, name: &str) -> f64 {
 fn cluster(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize) {
     let world = World::of(3, name);
     let victim = world.follower();
+
     let node = world.host(victim).name().to_string();
     for workload in workloads(&node) {
         let name = workload["metadata"]["name"].as_str().unwrap();
@@ -45,6 +46,7 @@ fn cluster(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize)
             world.running(0, name) == [node.clone()] && last_beat(&world, victim, name) > 0.0
         });
     }
+
     (world, victim)
 }
 
@@ -66,10 +68,12 @@ fn a_partitioned_pod_is_frozen_before_its_replacement_starts_and_never_runs_agai
     let (world, victim) =
         cluster("fenced", |node| vec![beating("StatefulSet", "db", node), beating("Job", "work", node)]);
     let old = uid(&world, "db-0");
+
     // The guard alone has to act: the agent is frozen too.
     let agent = world.host(victim).agent_pid().unwrap().unwrap().to_string();
     isolate(&world, victim);
     world.run(victim, &["kill", "-STOP", &agent]);
+
     let starts = ["db", "work"].map(|name| first_beat_elsewhere(&world, victim, name));
     world.run(victim, &["kill", "-CONT", &agent]);
     world.bed.heal().unwrap();
@@ -77,11 +81,13 @@ fn a_partitioned_pod_is_frozen_before_its_replacement_starts_and_never_runs_agai
         let left = "ls /run/skein/pods; cat /proc/[0-9]*/comm 2>/dev/null | grep skein-guard; true";
         world.run(victim, &["sh", "-c", left]).is_empty()
     });
+
     for (name, start) in ["db", "work"].into_iter().zip(starts) {
         let end = last_beat(&world, victim, name);
         assert!(end < start, "{name} ran until {end}, and its replacement from {start}");
         assert_eq!(file(&world, victim, &format!("{name}.term")), "", "it was killed while frozen");
     }
+
     assert_ne!(uid(&world, "db-0"), old);
     assert_eq!(world.get(0, "job", "work")["status"]["failed"], 1);
 }
@@ -94,10 +100,12 @@ fn a_fenced_pod_pauses_during_quorum_loss_and_keeps_running_without_its_link_to_
         set["spec"]["template"]["spec"]["containers"][0]["livenessProbe"] = probe;
         vec![set]
     });
+
     let before = uid(&world, "db-0");
     let node = world.host(victim).name();
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     world.bed.partition(&[&[node], &[&leader]]).unwrap();
+
     let cut = uptime();
     world.until("it outlives its lease", || last_beat(&world, victim, "db") > cut + BEYOND_LEASE);
 
@@ -106,6 +114,7 @@ fn a_fenced_pod_pauses_during_quorum_loss_and_keeps_running_without_its_link_to_
         uptime() - last_beat(&world, victim, "db") > 6.0
     });
     world.bed.heal().unwrap();
+
     let healed = uptime();
     world.until("it runs again", || last_beat(&world, victim, "db") > healed + 3.0);
     world.until("an event says so", || {

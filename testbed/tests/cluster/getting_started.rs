@@ -29,14 +29,17 @@ fn steps() -> Vec<Step> {
                 steps.last_mut().unwrap().output.push(line);
                 continue;
             };
+
             let mut command = command.to_owned();
             if command.ends_with("<<'EOF'") {
                 let document: Vec<&str> = lines.by_ref().take_while(|line| *line != "EOF").collect();
                 command = format!("{command}\n{}\nEOF", document.join("\n"));
             }
+
             steps.push(Step { host, command, output: Vec::new() });
         }
     }
+
     steps
 }
 
@@ -61,6 +64,7 @@ impl Step {
             }
             words
         };
+
         let mut actual: Vec<_> = output.lines().map(comparable).collect();
         self.output.iter().filter(|line| **line != "...").all(|line| {
             let expected = comparable(line);
@@ -72,19 +76,24 @@ impl Step {
     fn run(&self, world: &World, token: &str) -> String {
         let program = self.command.split(' ').next().unwrap();
         assert!(["skein", "curl", "mkdir", "cat"].contains(&program), "unexpected command: {}", self.command);
+
         let script = format!("cd /srv; exec 2>&1; {}", self.command.replace("TOKEN", token));
         let is_query = QUERIES.iter().any(|query| self.command.starts_with(query));
         let mut text = String::new();
         world.until(&self.command, || {
             let output = world.host(self.host).run(["sh", "-c", &script]).unwrap();
             let passed = output.success() && self.matches(&output.stdout);
+
             if output.stdout != text || text.is_empty() {
                 println!("host{}# {}\n{}", self.host + 1, self.command, output.stdout);
             }
+
             text = output.stdout;
             assert!(passed || is_query, "the command failed, or its output is not {:#?}", self.output);
+
             passed
         });
+
         text
     }
 }
@@ -107,6 +116,7 @@ fn the_commands_of_the_guide_work_and_print_what_it_shows() {
                     .status(0)
                     .is_some_and(|status| status["voters"].as_array().is_some_and(|all| all.len() == 3))
             });
+
             assert!(world.running(0, "hello").contains(&world.host(step.host).name().to_owned()));
             world.host(step.host).kill(Kind::Silent).unwrap();
             world.until("the pod of the dead node is replaced", || {
@@ -115,15 +125,18 @@ fn the_commands_of_the_guide_work_and_print_what_it_shows() {
             });
             continue;
         }
+
         if step.command.contains("busybox") && !loaded {
             load_busybox(&world);
             loaded = true;
         }
+
         let output = step.run(&world, &token);
         if step.command == "skein init" {
             token =
                 output.split_whitespace().skip_while(|word| *word != "--token").nth(1).unwrap().to_owned();
         }
     }
+
     assert!(!world.host(2).is_up(), "the guide did not get as far as killing a node");
 }

@@ -47,6 +47,7 @@ fn replicas_return_to_a_node_without_losing_a_request() {
     assert!(
         world.fails(0, &["skein", "cluster", "rebalancing", "--after", "0s"]).contains("between 1s and 24h")
     );
+
     world.apply(0, &web(6));
     let spec =
         json!({"type": "NodePort", "selector": {"app": "web"}, "ports": [{"port": 8080, "nodePort": 30080}]});
@@ -61,6 +62,7 @@ fn replicas_return_to_a_node_without_losing_a_request() {
     });
     world.host(index).boot().unwrap();
     world.host(index).start_agent().unwrap();
+
     let planned = || serde_json::from_str::<Value>(&skein(&world, 0, "rebalance --dry-run -o json")).unwrap();
     world.until("two moves are planned", || planned()["moves"].as_array().unwrap().len() == 2);
     assert_eq!((planned()["moves"][0]["to"].as_str(), on_node(&world, &name)), (Some(name.as_str()), 0));
@@ -72,12 +74,14 @@ fn replicas_return_to_a_node_without_losing_a_request() {
             let paced = answers.inspect(|_| std::thread::sleep(std::time::Duration::from_millis(10)));
             paced.take_while(|_| !stop.load(Ordering::Relaxed)).collect::<Vec<_>>()
         });
+
         let stop = Stop(&stop);
         skein(&world, 0, "cluster rebalancing on --after 2s");
         world.until("two replicas have moved", || {
             on_node(&world, &name) == 2 && world.pods(0, "web").len() == 6
         });
         drop(stop);
+
         let answers = client.join().unwrap();
         let failed: Vec<_> = answers
             .iter()
@@ -89,12 +93,15 @@ fn replicas_return_to_a_node_without_losing_a_request() {
     // On request, while the leader's agent is killed.
     skein(&world, 0, "cluster rebalancing off");
     skein(&world, 0, &format!("cordon {name}"));
+
     for pod in world.get_list(0, "pods").iter().filter(|pod| pod["spec"]["nodeName"] == name.as_str()) {
         skein(&world, 0, &format!("delete pod {}", pod["metadata"]["name"].as_str().unwrap()));
     }
+
     skein(&world, 0, "rollout status web");
     skein(&world, 0, &format!("uncordon {name}"));
     world.until("two moves are planned again", || planned()["moves"].as_array().unwrap().len() == 2);
+
     let leader = world.status(0).unwrap()["leader"].clone();
     let leader = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
     std::thread::scope(|scope| {
@@ -105,6 +112,7 @@ fn replicas_return_to_a_node_without_losing_a_request() {
         let printed = command.join().unwrap();
         assert!(printed.contains("default: Moved web-"), "{printed}");
     });
+
     world.until("they have moved", || on_node(&world, &name) == 2 && world.pods(0, "web").len() == 6);
 }
 
@@ -118,9 +126,11 @@ fn a_failed_rollout_is_rolled_back_even_if_the_leader_dies() {
         world.host(index).run(["sh", "-c", &line]).unwrap()
     };
     assert!(apply(&web(2)).success());
+
     let mut broken = web(2);
     broken["spec"]["progressDeadlineSeconds"] = json!(6);
     broken["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["sleep", "1000"]);
+
     let leader = world.status(0).unwrap()["leader"].clone();
     let leader = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
     let outcome = std::thread::scope(|scope| {
@@ -131,11 +141,13 @@ fn a_failed_rollout_is_rolled_back_even_if_the_leader_dies() {
         world.host(leader).start_agent().unwrap();
         outcome
     });
+
     assert!(
         !outcome.success() && outcome.stderr.contains("deployment.apps/web was rolled back"),
         "{}",
         outcome.stderr
     );
+
     assert!(outcome.stderr.contains("it made no progress for 6 s"), "{}", outcome.stderr);
     let template = world.get(index, "deployment", "web")["spec"]["template"].clone();
     assert_eq!(template["spec"]["containers"][0]["command"][0], "sh");

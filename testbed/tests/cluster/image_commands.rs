@@ -72,6 +72,7 @@ fn for_two_platforms(archive: &[u8]) -> (Vec<u8>, String) {
     let at = files.iter().position(|(path, _)| path == "index.json").unwrap();
     let index: Value = serde_json::from_slice(&files.remove(at).1).unwrap();
     let own = &index["manifests"][0];
+
     let hex =
         |bytes: &[u8]| Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let path = |hex: &str| format!("blobs/sha256/{hex}");
@@ -79,14 +80,17 @@ fn for_two_platforms(archive: &[u8]) -> (Vec<u8>, String) {
     let mut other: Value =
         serde_json::from_slice(&files.iter().find(|(path, _)| *path == own_path).unwrap().1).unwrap();
     other["annotations"] = json!({"for": "s390x"});
+
     let entry = |digest: &str, size: usize, architecture: &str| {
         let platform = json!({"os": "linux", "architecture": architecture});
         json!({"mediaType": own["mediaType"], "digest": digest, "size": size, "platform": platform})
     };
     let other = other.to_string().into_bytes();
     let here = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+
     let own_size = usize::try_from(own["size"].as_u64().unwrap()).unwrap();
     let kind = "application/vnd.oci.image.index.v1+json";
+
     let both = [
         entry(own["digest"].as_str().unwrap(), own_size, here),
         entry(&format!("sha256:{}", hex(&other)), other.len(), "s390x"),
@@ -94,9 +98,11 @@ fn for_two_platforms(archive: &[u8]) -> (Vec<u8>, String) {
     let both = json!({"schemaVersion": 2, "mediaType": kind, "manifests": both}).to_string().into_bytes();
     let digest = format!("sha256:{}", hex(&both));
     let top = json!({"mediaType": kind, "digest": digest, "size": both.len()});
+
     files.push((path(&hex(&other)), other));
     files.push((path(&hex(&both)), both));
     files.push(("index.json".into(), json!({"schemaVersion": 2, "manifests": [top]}).to_string().into()));
+
     (packed(&files), digest)
 }
 
@@ -104,6 +110,7 @@ fn a_push_from_the_built_in_registry_includes_all_platforms(world: &World, name:
     let (archive, digest) = for_two_platforms(&image_with("www/two", b"two\n", "two:1"));
     std::fs::write(world.host(0).srv_path().join("two.tar"), archive).unwrap();
     skein(world, 0, "echo secret | skein user add verbs --password-stdin; skein registry trust");
+
     let own = "registry.skein:5000/verbs/two:1";
     let copy = "skopeo --insecure-policy copy --all --preserve-digests --dest-creds verbs:secret oci-archive:/srv/two.tar";
     skein(world, 0, &format!("{copy} docker://{own}"));
@@ -111,12 +118,15 @@ fn a_push_from_the_built_in_registry_includes_all_platforms(world: &World, name:
         skein(world, 0, "echo secret | skein login -u verbs --password-stdin registry.skein:5000"),
         "Login Succeeded\n"
     );
+
     let pushed =
         skein(world, 0, &format!("skein tag {own} {name}/verbs/two:1; skein push {name}/verbs/two:1"));
     assert!(pushed.contains(&format!("\n1: digest: {digest} size: ")), "{pushed}");
+
     let raw =
         format!("skopeo inspect --raw --tls-verify=false --creds user:secret docker://{name}/verbs/two:1");
     assert!(skein(world, 0, &raw).contains("s390x"));
+
     skein(world, 0, &format!("skein rmi {own} {name}/verbs/two:1; skein user rm verbs"));
 }
 
@@ -128,12 +138,14 @@ fn a_mirror_login_applies_to_the_mirrored_registry(world: &World, mirror: &str) 
     for host in 0..world.bed.hosts().len() {
         skein(world, host, &format!("mkdir -p {folder}; echo '{text}' > {folder}/hosts.toml"));
     }
+
     let image = "mirrored.invalid/verbs/app:1";
     refuses(
         world,
         &format!("DOCKER_CONFIG=/srv/none skein pull {image}"),
         &format!("its mirror was tried first: registry {mirror} requires authentication for verbs/app"),
     );
+
     skein(world, 0, &format!("skein pull {image}; skein rmi {image}"));
 }
 
@@ -144,8 +156,10 @@ fn mistyped_image_names_are_explained(world: &World) {
         "skein tag built:1 other:1",
         "use that name, or run 'skein tag localhost/built:1 built:1'",
     );
+
     refuses(world, "skein pull built:1", "but there is localhost/built:1 (podman adds");
     skein(world, 0, "skein rmi localhost/built:1");
+
     let words = "registry is registry.skein:5000, not registry.skein: include the port";
     refuses(world, "skein pull registry.skein/jane/app", words);
     refuses(world, "echo secret | skein login registry.skein -u jane --password-stdin", words);
@@ -159,16 +173,20 @@ fn archives_are_interchangeable_with_other_tools(world: &World, app: &str, diges
         let loaded = skein(world, 0, &format!("skein load -i /srv/{to}.tar"));
         assert_eq!(loaded, format!("Loaded image: verbs-{to}:1\n"));
     }
+
     let mut runs = pod("verbs", "cat /www/verbs", "Never");
     runs["spec"]["containers"][0]["image"] = json!("verbs-old:1");
     world.apply(0, &runs);
     world.until("an image of docker's archive runs", || world.phase(0, "verbs") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "verbs"]), "verbs\n");
+
     world.run(0, &["skein", "delete", "pod", "verbs"]);
+
     // By ID, from another node, without a name.
     let id = &digest["sha256:".len()..][..12];
     let said = skein(world, 2, &format!("skein save {id} | skein load --name by-id:1"));
     assert_eq!(said, "Loaded image: by-id:1\n");
+
     refuses(world, "skein save nothing:1 >/srv/none.tar", "nothing:1");
 }
 
@@ -177,15 +195,19 @@ fn images_can_be_inspected(world: &World, app: &str, digest: &str) {
         serde_json::from_str(&skein(world, 0, &format!("skein image inspect {app}"))).unwrap();
     let image = &inspected[0];
     assert_eq!((&image["Id"], &image["Os"]), (&json!(digest), &json!("linux")));
+
     let tags: Vec<&str> = image["RepoTags"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
     assert!(tags.contains(&app) && tags.contains(&"by-id:1"), "{tags:?}");
+
     let id = &digest["sha256:".len()..][..12];
     assert_eq!(skein(world, 0, &format!("skein image inspect -f '{{{{.Id}}}}' {id}")), format!("{digest}\n"));
     assert!(skein(world, 0, &format!("skein history {app}")).contains(id));
+
     refuses(world, &format!("skein rmi {id}"), "has several names");
     skein(world, 0, &format!("skein tag {id} registry.skein:5000/verbs:1"));
     let own = skein(world, 0, "skein push registry.skein:5000/verbs:1");
     assert!(own.contains(&format!("1: digest: {digest} size: ")), "{own}");
+
     let gone = skein(world, 0, &format!("skein rmi -f {id}"));
     assert!(gone.ends_with(&format!("Deleted: {digest}\n")), "{gone}");
 }

@@ -55,10 +55,13 @@ fn an_image_is_removed_by_name_and_its_pods_report_it(world: &World) {
     let listed = || world.run(1, &["skein", "image", "ls"]);
     assert!(listed().contains("docker.io/library/gone:1"), "{}", listed());
     assert_eq!(world.run(1, &["skein", "image", "rm", "gone:1"]), "image/gone:1 removed\n");
+
     let left = world.run(0, &["skein", "image", "ls"]);
     assert!(!left.contains("gone:1") && left.contains("docker.io/library/small:1"), "{left}");
+
     let said = world.fails(0, &["skein", "image", "rm", "gone:1"]);
     assert!(said.starts_with("error: ") && said.contains("\"gone:1\" not found"), "{said}");
+
     let mut orphan = pod("orphan", "true", "Never");
     orphan["spec"]["containers"][0]["image"] = json!("gone:1");
     world.apply(0, &orphan);
@@ -72,17 +75,21 @@ fn an_image_is_removed_by_name_and_its_pods_report_it(world: &World) {
 fn a_load_that_cannot_be_replicated_is_not_acknowledged(world: &World) {
     archive(world, 0, "second");
     let staging = "/var/lib/skein/staging";
+
     for index in [1, 2] {
         world.run(index, &["mount", "-t", "tmpfs", "-o", "ro", "none", staging]);
     }
+
     let said = world.fails(0, &["skein", "image", "load", "/srv/second.tar"]);
     let words =
         "docker.io/library/second:1 is on this node only: the image could not be copied to a second node";
     assert!(said.contains(words) && said.contains("load it again"), "{said}");
     assert_eq!(record(world, 0, "second"), None, "nothing is recorded");
+
     for index in [1, 2] {
         world.run(index, &["umount", staging]);
     }
+
     load(world, 0, "second");
     assert_eq!(holders(world, 0, "second").len(), 2);
 }
@@ -90,6 +97,7 @@ fn a_load_that_cannot_be_replicated_is_not_acknowledged(world: &World) {
 fn a_holder_with_a_corrupt_blob_is_skipped(world: &World) {
     let kept = holders(world, 0, "second");
     assert_eq!((kept.len(), kept[0]), (2, 0), "the first is asked first");
+
     let other = (0..3).find(|index| !kept.contains(index)).unwrap();
     let good = layer(world, 0, kept[1], "second");
     let bad = layer(world, 0, 0, "second");
@@ -98,8 +106,10 @@ fn a_holder_with_a_corrupt_blob_is_skipped(world: &World) {
     bytes[whole.len() / 2] ^= 1;
     std::fs::write(&bad, &bytes).unwrap();
     reader(world, 0, "second", other);
+
     let fetched = std::fs::read(layer(world, 0, other, "second")).unwrap();
     assert!(fetched == whole && fetched == std::fs::read(good).unwrap(), "the second holder's bytes");
+
     let mut there = pod("repaired", "true", "Never");
     there["spec"]["containers"][0]["image"] = json!("second:1");
     there["spec"]["nodeName"] = json!("host1");
@@ -114,8 +124,10 @@ fn a_dead_holder_is_skipped(world: &World) {
     load(world, first, "third");
     let kept = holders(world, 0, "third");
     assert_eq!((kept.len(), kept[0]), (2, first));
+
     let other = (0..3).find(|index| !kept.contains(index)).unwrap();
     assert!(!layer(world, 0, other, "third").exists());
+
     world.host(first).kill(Kind::Silent).unwrap();
     reader(world, 0, "third", other);
 }
@@ -135,6 +147,7 @@ fn a_load_is_replicated_when_the_only_other_node_returns() {
     archive(&world, 0, "second");
     archive(&world, 0, "third");
     world.host(1).kill(Kind::Silent).unwrap();
+
     // Until then, it is a candidate for a replica.
     world.until("it is dead", || {
         let members = world.status(0).unwrap_or_default()["members"].clone();
@@ -142,13 +155,16 @@ fn a_load_is_replicated_when_the_only_other_node_returns() {
     });
     load(&world, 0, "second");
     assert_eq!(holders(&world, 0, "second"), [0], "it is the only one alive");
+
     world.host(1).boot().unwrap();
     world.host(1).start_agent().unwrap();
     world.until("both keep it", || holders(&world, 0, "second") == [0, 1]);
     let copy = std::fs::read(layer(&world, 0, 1, "second")).unwrap();
     assert!(copy == std::fs::read(layer(&world, 0, 0, "second")).unwrap());
+
     load(&world, 0, "third");
     assert_eq!(holders(&world, 0, "third"), [0, 1]);
+
     // The image now survives the loss of either node.
     reader(&world, 0, "third", 1);
 }

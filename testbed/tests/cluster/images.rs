@@ -25,6 +25,7 @@ pub fn files(archive: &[u8]) -> Vec<(String, Vec<u8>)> {
         entry.read_to_end(&mut bytes).unwrap();
         (entry.path().unwrap().to_str().unwrap().to_string(), bytes)
     });
+
     entries.collect()
 }
 
@@ -63,6 +64,7 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
     let in_layer = good.windows(64).position(|window| window == &largest.1[512 * 20..512 * 20 + 64]).unwrap();
     let mut flipped = good.to_vec();
     flipped[in_layer] ^= 1;
+
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     let other = format!("sha256:{}", "0".repeat(64));
     let wrong_digest = changed(good, "index.json", |bytes| {
@@ -70,8 +72,10 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
         index["manifests"][0]["digest"] = json!(other);
         Some(index.to_string().into_bytes())
     });
+
     let mut escape = tar::Builder::new(Vec::new());
     add(&mut escape, "../../etc/evil", b"x");
+
     let docker = packed(&[
         (
             "manifest.json".into(),
@@ -80,6 +84,7 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
         ("c.json".into(), b"{}".to_vec()),
         ("l/layer.tar".into(), largest.1.clone()),
     ]);
+
     vec![
         ("empty", Vec::new(), "the archive is empty"),
         ("cut in the first header", good[..100].to_vec(), "corrupted or truncated"),
@@ -109,9 +114,11 @@ fn bad_archives_are_refused_with_the_reason_and_the_store_keeps_what_it_had() {
         (world.get_list(0, "images"), world.run(0, &["sh", "-c", line]))
     };
     let before = held();
+
     // Blobs that the store does not have: what it has need not come again.
     let fresh = image_with("www/other", b"other\n", "other:1");
     let file = world.host(0).srv_path().join("bad.tar");
+
     for (what, bytes, words) in bad_archives(&fresh) {
         std::fs::write(&file, bytes).unwrap();
         let said = world.fails(0, &["skein", "image", "load", "/srv/bad.tar"]);
@@ -119,27 +126,34 @@ fn bad_archives_are_refused_with_the_reason_and_the_store_keeps_what_it_had() {
         assert_eq!(said.trim().lines().count(), 1, "{what}: {said}");
         assert_eq!(held(), before, "{what}");
     }
+
     std::fs::write(&file, &fresh).unwrap();
     world.run(0, &["skein", "image", "load", "/srv/bad.tar"]);
+
     let mut other = pod("o", "cat /www/other", "Never");
     other["spec"]["containers"][0]["image"] = json!("other:1");
     world.apply(0, &other);
     world.until("the whole archive is an image that runs", || world.phase(0, "o") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "o"]), "other\n");
+
     prune_leaves_what_is_used(&world);
 }
 
 fn prune_leaves_what_is_used(world: &World) {
     let prune = |line: &str| world.run(0, &["sh", "-c", line]);
     world.run(0, &["skein", "tag", "other:1", "unused:1"]);
+
     let digest = world.run(0, &["skein", "image", "inspect", "-f", "{{.Id}}", "other:1"]);
     world.run(0, &["skein", "tag", "other:1", &format!("dangling@{}", digest.trim())]);
     let asked = prune("echo n | skein image prune -a");
     assert!(asked.contains("[y/N]") && !asked.contains("Untagged"), "{asked}");
+
     let said = prune("echo y | skein image prune");
     assert!(said.contains("Untagged: dangling@sha256:") && !said.contains("unused:1"), "{said}");
+
     let said = prune("skein image prune -a -f");
     assert!(said.contains("Untagged: unused:1") && said.contains("Total reclaimed space: "), "{said}");
+
     let left = prune("skein images --format '{{.Repository}}'");
     assert!(left.contains("other") && !left.contains("unused"), "{left}");
 }
@@ -148,6 +162,7 @@ pub fn layers_that_lead_out_of_their_image_are_named_and_write_nothing(world: &W
     let archive = image_with("../../../../../../srv/evil", b"x", "evil:1");
     std::fs::write(world.host(0).srv_path().join("evil.tar"), archive).unwrap();
     world.run(0, &["skein", "image", "load", "/srv/evil.tar"]);
+
     let mut evil = pod("e", "true", "Never");
     evil["spec"]["containers"][0]["image"] = json!("evil:1");
     world.apply(0, &evil);
@@ -155,6 +170,7 @@ pub fn layers_that_lead_out_of_their_image_are_named_and_write_nothing(world: &W
         world.run(0, &["skein", "describe", "pod", "e"]).contains("srv/evil")
     });
     assert!(!world.host(0).srv_path().join("evil").exists(), "nothing was written");
+
     world.apply(0, &pod("g", "true", "Never"));
     world.until("other images run", || world.phase(0, "g") == "Succeeded");
 }
@@ -166,6 +182,7 @@ pub fn a_missing_image_is_a_reason_that_kubernetes_users_know_and_its_arrival_st
     world.until("the pod waits for its image", || {
         world.run(0, &["skein", "get", "pod", "late"]).contains("ImagePullBackOff")
     });
+
     let text = world.run(0, &["skein", "describe", "pod", "late"]);
     for words in [
         "ImagePullBackOff",
@@ -174,6 +191,7 @@ pub fn a_missing_image_is_a_reason_that_kubernetes_users_know_and_its_arrival_st
     ] {
         assert!(text.contains(words), "{words}: {text}");
     }
+
     assert!(world.run(0, &["skein", "events"]).contains("image late:1 is not in this cluster"));
     world.run(0, &["skein", "image", "load", "--name", "late:1", "/srv/small.tar"]);
     world.until("the pod has run", || world.phase(0, "late") == "Succeeded");
@@ -185,6 +203,7 @@ pub fn registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use
     let name = format!("{}:{port}", world.host(1).address());
     let mut scheme = "http";
     let mut tls = String::new();
+
     let mut auth = String::new();
     let mut ca = String::new();
     if is_private {
@@ -196,11 +215,13 @@ pub fn registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use
         auth = format!("auth: {{htpasswd: {{realm: 'ours, of course', path: /srv/users-{port}}}}}\n");
         ca = format!("ca = '/srv/{port}.crt'\n");
     }
+
     let config = format!(
         "version: 0.1\nstorage: {{filesystem: {{rootdirectory: /srv/registry}}}}\nhttp: {{addr: '{name}'{tls}}}\n{auth}"
     );
     let file = format!("registry-{port}.yml");
     std::fs::write(world.host(1).srv_path().join(&file), config).unwrap();
+
     let served = world.host(1).spawn(["docker-registry", "serve", &format!("/srv/{file}")]).unwrap();
     for host in 0..world.bed.hosts().len() {
         let text = format!("server = '{scheme}://{name}'\n{ca}");
@@ -209,9 +230,11 @@ pub fn registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use
         let line = format!("mkdir -p {folder} && mv /srv/{port}.toml {folder}/hosts.toml");
         world.run(host, &["sh", "-c", &line]);
     }
+
     world.until("the registry answers", || {
         world.host(1).run(["curl", "-sk", &format!("{scheme}://{name}/v2/")]).unwrap().success()
     });
+
     (served, name)
 }
 
@@ -222,6 +245,7 @@ fn certify(world: &World, port: u16) {
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/{port}.key -out /srv/{port}.crt -days 9 -subj /CN=ours -addext {name}"
     );
     world.run(1, &line.split(' ').collect::<Vec<_>>());
+
     let file = format!("{port}.crt");
     let certificate = std::fs::read(world.host(1).srv_path().join(&file)).unwrap();
     for host in (0..world.bed.hosts().len()).filter(|host| *host != 1) {
@@ -233,6 +257,7 @@ fn dockers_words_pull_tag_list_and_remove(world: &World, app: &str) {
     let says = |words: &[&str]| world.run(0, &[&["skein"], words].concat());
     assert!(says(&["pull", app]).contains(&format!("Status: Image is up to date for {app}")));
     assert!(world.fails(0, &["skein", "pull", &format!("{app}9")]).contains("has no team/app:19"));
+
     says(&["tag", app, "mine:2"]);
     let is_listed =
         || says(&["images"]).lines().any(|line| line.starts_with("mine ") && line.contains(" 2 "));
@@ -249,6 +274,7 @@ fn spoil_top_layer(world: &World, image: &str) {
     let digest = manifest["layers"].as_array().unwrap().last().unwrap()["digest"].as_str().unwrap();
     let path =
         world.run(1, &["find", "/srv/registry", "-path", &format!("*/{}/data", &digest["sha256:".len()..])]);
+
     let file = world.host(1).srv_path().join(path.trim().trim_start_matches("/srv/"));
     let mut bytes = std::fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
@@ -259,6 +285,7 @@ fn spoil_top_layer(world: &World, image: &str) {
 pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     let (open_one, open) = registry(world, 5004, false);
     let (_closed_one, closed) = registry(world, 5003, true);
+
     let push = |text: &str, to: &str| {
         let archive = image_with("www/pulled", text.as_bytes(), "pulled:1");
         std::fs::write(world.host(1).srv_path().join("pulled.tar"), archive).unwrap();
@@ -266,6 +293,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
             ["--dest-tls-verify=false", "oci-archive:/srv/pulled.tar", &format!("docker://{open}/{to}")];
         world.run(1, &[&["skopeo", "--insecure-policy", "copy"], &from[..]].concat());
     };
+
     push("pulled\n", "team/app:1");
 
     let run = |name: &str, image: &str, policy: &str, secret: &str| {
@@ -275,6 +303,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
         pod["spec"]["imagePullSecrets"] = json!([{"name": secret}]);
         world.apply(0, &pod);
     };
+
     let says = |pod: &str, words: &str| {
         world.until(words, || world.run(0, &["skein", "describe", "pod", pod]).contains(words));
     };
@@ -285,6 +314,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     let app = format!("{open}/team/app:1");
     run("of-never", &app, "Never", "none");
     says("of-never", "ErrImageNeverPull");
+
     run("of-nobody", &format!("{closed}/team/app:1"), "IfNotPresent", "none");
     says("of-nobody", "add a pull secret to its imagePullSecrets");
     says("of-nobody", "Cannot use the image pull secret none: it does not exist");
@@ -297,6 +327,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     for host in 0..world.bed.hosts().len() {
         drop(world.run(host, &["sh", "-c", &line]));
     }
+
     run("of-nowhere", "registry.invalid/app:1", "IfNotPresent", "none");
     says("of-nowhere", "cannot resolve registry host registry.invalid");
 
@@ -304,6 +335,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     prints("of-all", "pulled\n");
     says("of-all", "Successfully pulled image");
     push("moved\n", "team/app:1");
+
     run("of-old", &app, "IfNotPresent", "none");
     prints("of-old", "pulled\n");
     run("of-new", &app, "Always", "none");
@@ -318,20 +350,24 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
             "type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": auths},
         }),
     );
+
     run("of-a-user", &format!("{closed}/team/app:1"), "IfNotPresent", "mine");
     prints("of-a-user", "moved\n");
     push("account\n", "team/app:3");
+
     let account = json!({
         "apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "puller"},
         "imagePullSecrets": [{"name": "mine"}],
     });
     world.apply(0, &account);
+
     let mut of_account = pod("of-account", "cat /www/pulled", "Never");
     of_account["spec"]["containers"][0]["image"] = json!(format!("{closed}/team/app:3"));
     of_account["spec"]["serviceAccountName"] = json!("puller");
     world.apply(0, &of_account);
     prints("of-account", "account\n");
     push("spoilt\n", "team/app:4");
+
     spoil_top_layer(world, &format!("{open}/team/app:4"));
     run("of-a-liar", &format!("{open}/team/app:4"), "IfNotPresent", "none");
     says("of-a-liar", &format!("cannot store the image from registry {open}: blob sha256:"));
@@ -339,6 +375,7 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     run("of-silence", &app, "Always", "none");
     prints("of-silence", "moved\n");
     says("of-silence", "which may be outdated: registry");
+
     for pod in [
         "never", "nobody", "no-tag", "nowhere", "all", "old", "new", "a-user", "account", "a-liar", "silence",
     ] {
@@ -355,10 +392,12 @@ fn whoever_starts_the_agent_a_containers_user_reads_its_files() {
     host.start_program_as_agent(["sh", "-c", &line].map(String::from).to_vec(), true).unwrap();
     world.until_told_nothing(0);
     world.unite();
+
     // A folder that no entry of the layer names.
     std::fs::write(host.srv_path().join("deep.tar"), image_with("opt/deep/file", b"text\n", "deep:1"))
         .unwrap();
     world.run(0, &["skein", "load", "/srv/deep.tar"]);
+
     let mut reader = pod("reader", "cat /opt/deep/file && pwd", "Never");
     reader["spec"]["securityContext"] = json!({"runAsUser": 101});
     reader["spec"]["containers"][0]["image"] = json!("deep:1");

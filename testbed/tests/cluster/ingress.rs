@@ -71,6 +71,7 @@ fn failures_while(world: &World, act: impl FnOnce() + Send) -> Vec<String> {
             failures.extend(said.lines().filter(|line| *line != "hello").map(String::from));
         }
     });
+
     failures
 }
 
@@ -80,12 +81,15 @@ fn an_ingress_is_served_through_changes_and_deaths() {
     let addresses =
         || sh(world, 0, "skein get ingress web -o jsonpath='{.status.loadBalancer.ingress[*].ip}'");
     assert!(!sh(world, 0, "ss -ltn").contains(":80 "));
+
     let other = world.host(2).spawn(["busybox", "httpd", "-f", "-p", "80", "-h", "/srv"]).unwrap();
     world.until("another program has the port", || sh(world, 2, "ss -ltn").contains(":80 "));
     world.apply(0, &ingress("web", json!({}), tls()));
+
     for text in ["Port 80 on host3", "Service web not found", "Secret web-tls not found"] {
         until_told(world, text);
     }
+
     assert_eq!(addresses(), "10.77.0.11 10.77.0.12");
     drop(other);
     world.until("it is free", || addresses().ends_with(".13"));
@@ -95,11 +99,13 @@ fn an_ingress_is_served_through_changes_and_deaths() {
         "skein annotate ingress web nginx.ingress.kubernetes.io/limit-rps=5 nginx.ingress.kubernetes.io/proxy-body-size=much 2>&1",
     );
     assert!(said.contains("limit-rps has no effect") && said.contains("The Ingress returns 503"), "{said}");
+
     sh(
         world,
         0,
         "skein annotate --overwrite ingress web nginx.ingress.kubernetes.io/proxy-body-size=1k; head -c 3M /dev/zero > /srv/big",
     );
+
     web(world, 3);
     sh(world, 0, &format!("skein address-pool add {ADDRESS}"));
     world.until("it has the pool's address", || {
@@ -116,6 +122,7 @@ fn an_ingress_is_served_through_changes_and_deaths() {
                     "skein create secret tls web-tls --cert /srv/{name}.crt --key /srv/{name}.key --dry-run=client -o json | skein apply -f -"
                 ),
             );
+
             let flags =
                 format!("-i --cacert {}/{name}.crt https://web.test", world.host(0).srv_path().display());
             world.until("it is shown", || curl(world, ADDRESS, &flags).starts_with("HTTP/2 200"));
@@ -123,6 +130,7 @@ fn an_ingress_is_served_through_changes_and_deaths() {
             sh(world, 0, "skein rollout restart deployment/web && skein rollout status deployment/web");
         }
     });
+
     assert_eq!(failures, [""; 0]);
 
     let said = curl(
@@ -131,18 +139,23 @@ fn an_ingress_is_served_through_changes_and_deaths() {
         &format!("-k --data-binary @{}/big https://web.test", world.host(0).srv_path().display()),
     );
     assert!(said.starts_with("413 "), "{said}");
+
     let holder = |asked| {
         (0..3)
             .find(|host| sh(world, asked, "skein address-pool ls").contains(world.host(*host).name()))
             .unwrap()
     };
+
     let first = holder(0);
     let log = sh(world, first, "grep ' 200 ' /var/lib/skein/access.log");
     assert!(log.starts_with("10.77.0.100 ") && log.contains(" default/web 10.42."), "{log}");
+
     world.host(first).stop_agent(Signal::SIGKILL).unwrap();
     assert_eq!(curl(world, ADDRESS, "-kL web.test"), "hello\n", "a request waits for the address to move");
+
     world.bed.outside().run(["ip", "neigh", "flush", "all"]).unwrap();
     assert_eq!(curl(world, ADDRESS, "-kL web.test"), "hello\n", "only the new holder answers ARP");
+
     world.host(first).start_agent().unwrap();
     world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
 
@@ -153,6 +166,7 @@ fn an_ingress_is_served_through_changes_and_deaths() {
         world.until("it is dead", || sh(world, second, "skein node ls").contains("dead"));
     });
     assert_eq!(failures, [""; 0]);
+
     sh(world, second, "skein delete ingress --all");
     world.until("the ports are given back", || !sh(world, second, "ss -ltn").contains(":80 "));
 }
@@ -161,21 +175,27 @@ fn an_ingress_is_served_through_changes_and_deaths() {
 fn trusted_proxies_take_effect_at_once_and_survive_the_agent() {
     let world = &World::of(1, "trusted-proxies");
     web(world, 1);
+
     let denied = json!({"nginx.ingress.kubernetes.io/denylist-source-range": "192.0.2.1"});
     world.apply(0, &ingress("web", denied, tls()));
+
     let get = |flags: &str| curl(world, "10.77.0.11", flags);
     let offloaded = "-H 'X-Forwarded-Proto: https' -H 'X-Forwarded-For: 192.0.2.2' web.test";
     world.until("the headers are not trusted", || get(offloaded).starts_with("308 "));
+
     let annotate = "skein annotate --overwrite namespace kube-system";
     let error = world.fails(0, &["sh", "-c", &format!("{annotate} skein.dev/use-forwarded-headers=true")]);
     assert!(error.contains("list the addresses of your load balancers"), "{error}");
+
     sh(
         world,
         0,
         &format!("{annotate} skein.dev/use-forwarded-headers=true skein.dev/proxy-real-ip-cidr=10.77.0.100"),
     );
+
     world.until("they are trusted", || get(offloaded) == "hello\n");
     assert!(get("-H 'X-Forwarded-For: 192.0.2.1' web.test").starts_with("403 "));
+
     world.until("the client is logged", || {
         sh(world, 0, "cat /var/lib/skein/access.log").contains("\n192.0.2.2 - - ")
     });
@@ -183,6 +203,7 @@ fn trusted_proxies_take_effect_at_once_and_survive_the_agent() {
     sh(world, 0, &format!("{annotate} skein.dev/use-forwarded-headers- skein.dev/use-proxy-protocol=true"));
     world.until("the header precedes TLS", || get("--haproxy-protocol -k https://web.test") == "hello\n");
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
+
     world.until("the next agent reads the header", || {
         let limit = std::time::Duration::from_secs(2);
         let stream = world.bed.outside().connect(([10, 77, 0, 11], 80).into(), limit);
@@ -193,9 +214,11 @@ fn trusted_proxies_take_effect_at_once_and_survive_the_agent() {
             )?;
             stream.read_to_string(&mut response)
         });
+
         assert!(!response.contains(" 400 "), "the port opened before the settings applied");
         response.contains(" 403 ")
     });
+
     world.until("a missing header is logged", || {
         assert!(get("web.test").starts_with("curl: "));
         world.bed.logs("host1").unwrap().contains("10.77.0.100, because it sent no PROXY protocol header")

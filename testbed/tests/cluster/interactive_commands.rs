@@ -27,25 +27,30 @@ pub fn cp_port_forward_and_attach_reach_a_pod_on_another_node(world: &World) {
             document["spec"]["containers"][0]["stdinOnce"] = json!(true);
         },
     );
+
     let script = "set -e; cd $(mktemp -d); mkdir -p a/b; echo one > a/b/c; ln -s c a/b/link; head -c 300000 /dev/urandom > big
         skein cp a reached:/tmp/new; skein cp big reached:/tmp; skein cp reached:/tmp/big back; cmp big back
         skein cp reached:/tmp/new . 2>&1; cat new/b/c; skein exec reached readlink /tmp/new/b/link
         ! skein cp reached:/none there";
     let said = world.run(0, &["sh", "-c", script]);
     assert!(said.contains("one\nc\n") && said.contains("link: not a regular file"), "{said}");
+
     let forward = world.host(0).spawn(["skein", "port-forward", "pod/reached", ":8080"]).unwrap();
     world.until("it listens", || forward.stdout().contains(" -> 8080\n"));
+
     let said = forward.stdout();
     let address = said.trim_start_matches("Forwarding from ").split(' ').next().unwrap();
     for _ in 0..3 {
         assert!(world.run(0, &["curl", "-s", &format!("http://{address}/")]).contains("hello"));
     }
+
     forward.signal(Signal::SIGINT).unwrap();
     let left = world.host(0).spawn(["skein", "exec", "-t", "reached", "--", "sleep", "4321"]).unwrap();
     let is_there = || world.run(0, &["skein", "exec", "reached", "ps"]).contains("sleep 4321");
     world.until("it runs", is_there);
     left.signal(Signal::SIGKILL).unwrap();
     world.until("its terminal is hung up", || !is_there());
+
     let attach = world.host(0).command(["skein", "attach", "-i", "reached"]).stdin("two\n").run().unwrap();
     assert_eq!((attach.stdout.as_str(), attach.end), ("got two\n", End::Code(7)), "{}", attach.stderr);
     assert!(world.fails(0, &["skein", "attach", "reached"]).contains("not running"));
@@ -57,18 +62,21 @@ pub fn a_node_port_reaches_host_network_pods_from_every_node(world: &World) {
         document["metadata"]["labels"] = json!({"app": "on-host"});
         document["spec"]["hostNetwork"] = json!(true);
     });
+
     world.apply(
         0,
         &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "on-host"}, "spec": {
             "type": "NodePort", "selector": {"app": "on-host"}, "ports": [{"port": 80, "targetPort": 8765, "nodePort": 30765}],
         }}),
     );
+
     for (kind, name) in [("pods", "http:on-host:8765"), ("services", "on-host"), ("services", "on-host:80")] {
         let path = format!("/api/v1/namespaces/default/{kind}/{name}/proxy/");
         world.until("it answers by way of the API", || {
             kubectl(world, &["get", "--raw", &path], "").1.contains("hello")
         });
     }
+
     for host in 0..3 {
         let address = format!("{}:30765", world.host(host).address());
         world.until("it answers", || world.http(&address).is_some_and(|text| text.contains("hello")));
@@ -80,7 +88,9 @@ pub fn kubectl_attaches_to_the_pod_that_it_runs_and_explains_every_type(world: &
     let words = ["run", "once", "-i", "--rm", "--image=small:1", "--restart=Never", "--", "sh", "-c", line];
     let (code, said) = kubectl(world, &words, "three\n");
     assert!(code == 4 && said.contains("got three") && !said.contains("couldn't attach"), "{code}: {said}");
+
     place(world, "bare", "exec sleep 1000", |_| {});
+
     let words = [
         "debug",
         "bare",
@@ -93,8 +103,10 @@ pub fn kubectl_attaches_to_the_pod_that_it_runs_and_explains_every_type(world: &
         "-c",
         "read line; ps; echo got $line",
     ];
+
     let (code, said) = kubectl(world, &words, "four\n");
     assert!(code == 0 && said.contains("sleep 1000") && said.contains("got four"), "{code}: {said}");
+
     let (code, said) = kubectl(world, &["explain", "deployment.spec.template.spec", "--recursive"], "");
     assert!(code == 0 && said.contains("containerPort\t<integer> -required-"), "{said}");
 }

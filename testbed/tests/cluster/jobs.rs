@@ -53,6 +53,7 @@ fn start(world: &World, node: &str, jobs: &[(&str, Value)]) {
     for (name, spec) in jobs {
         world.apply(0, &job(name, POLITE, node, spec.clone()));
     }
+
     for (name, _) in jobs {
         world.until("the Job runs on the preferred node", || world.running(0, name) == [node]);
         world.until("its program handles SIGTERM", || {
@@ -90,8 +91,10 @@ fn finished_pods_are_deleted(world: &World) {
                 world.api(0).delete(&format!("{PODS}/{name}{force}")).unwrap();
             }
         }
+
         has_condition(world, "short", "Complete") && world.pods(0, "short").is_empty()
     });
+
     assert_eq!((counts(world, "short"), deleted.len()), ([4, 0, 0], 4));
 }
 
@@ -102,6 +105,7 @@ fn a_node_is_drained(world: &World, node: &str) {
         node,
         &[("plain", json!({})), ("waits", waits.clone()), ("ignores", ignoring_disruptions())],
     );
+
     // A pod that never starts reaches no final phase, and must not hold up the drain.
     let mut stuck = job("stuck", POLITE, node, waits);
     stuck["spec"]["template"]["spec"]["containers"][0]["envFrom"] =
@@ -112,9 +116,11 @@ fn a_node_is_drained(world: &World, node: &str) {
         pod["spec"]["nodeName"] == node && pod["status"]["containerStatuses"].is_array()
     });
     world.run(0, &["skein", "drain", node]);
+
     for (name, failed) in [("plain", 1), ("waits", 1), ("ignores", 0)] {
         until_replaced(world, name, node, failed);
     }
+
     assert_eq!(counts(world, "stuck"), [0, 1, 1]);
     world.run(0, &["skein", "delete", "job/plain", "job/waits", "job/ignores", "job/stuck"]);
     world.until("the pods of deleted Jobs are gone", || world.get_list(0, "pods").is_empty());
@@ -128,6 +134,7 @@ fn a_node_is_killed(world: &World, index: usize) {
         node,
         &[("again", json!({})), ("once", json!({"backoffLimit": 0})), ("free", ignoring_disruptions())],
     );
+
     world.host(index).kill(Kind::Silent).unwrap();
     until_replaced(world, "again", node, 1);
     until_replaced(world, "free", node, 0);

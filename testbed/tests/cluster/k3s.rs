@@ -46,6 +46,7 @@ fn resolver<'a>(world: &'a World, name: &str, host: usize) -> impl Fn(&str) -> S
     client["spec"]["nodeName"] = json!(world.host(host).name());
     world.apply(0, &client);
     world.until("the client runs", || world.phase(0, name) == "Running");
+
     let uid = world.get(0, "pod", name)["metadata"]["uid"].as_str().unwrap().to_string();
     move |query| {
         sh(
@@ -60,6 +61,7 @@ fn resolver<'a>(world: &'a World, name: &str, host: usize) -> impl Fn(&str) -> S
 fn patch_as(world: &World, user: &str, resource: &str, path: &str, patch: &Value) -> String {
     let base = "/apis/rbac.authorization.k8s.io/v1";
     let metadata = json!({"name": user});
+
     let rule = json!({"verbs": ["patch"], "apiGroups": ["*"], "resources": [resource]});
     let binding = json!({"metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": user}, "subjects": [{"kind": "User", "name": user}]});
     world
@@ -67,10 +69,12 @@ fn patch_as(world: &World, user: &str, resource: &str, path: &str, patch: &Value
         .post(&format!("{base}/clusterroles"), &json!({"metadata": metadata, "rules": [rule]}))
         .unwrap();
     world.api(0).post(&format!("{base}/clusterrolebindings"), &binding).unwrap();
+
     let line = format!(
         "curl -s --unix-socket /run/skein/agent.sock -X PATCH -H 'Impersonate-User: {user}' \
          -H 'Content-Type: application/merge-patch+json' -d @- http://localhost{path}"
     );
+
     world.host(0).command(["sh", "-c", &line]).stdin(patch.to_string()).ok().unwrap()
 }
 
@@ -85,6 +89,7 @@ pub fn dns_has_nodes_custom_records_and_forwarders(world: &World) {
 
     let server = "dnsmasq -k -C /dev/null -x /srv/corp.pid -u root -g root -p 5300 -R -h -T 300 -A /corp.test/192.0.2.9";
     let _server = world.host(2).spawn(server.split(' ')).unwrap();
+
     let records = "nas.home.test=192.0.2.5,*.apps.test=192.0.2.6,own.corp.test=192.0.2.7,api.test=kubernetes.default.svc.cluster.local";
     sh(
         world,
@@ -93,9 +98,11 @@ pub fn dns_has_nodes_custom_records_and_forwarders(world: &World) {
             "{SETTINGS} 'skein.dev/dns-records={records}' skein.dev/dns-forwarders=corp.test=10.77.0.13:5300"
         ),
     );
+
     world.until("the domain is forwarded", || {
         dig("a.b.corp.test") == "192.0.2.9\n" && dig("own.corp.test") == "192.0.2.7\n"
     });
+
     for (query, expected) in [
         ("NAS.home.test", "192.0.2.5\n"),
         ("+tcp shop.apps.test", "192.0.2.6\n"),
@@ -105,6 +112,7 @@ pub fn dns_has_nodes_custom_records_and_forwarders(world: &World) {
     ] {
         assert_eq!(dig(query), expected, "{query}");
     }
+
     for query in ["example.com.apps.test", "notcorp.test"] {
         assert!(!dig(query).contains("192.0.2."), "{query}");
     }
@@ -112,6 +120,7 @@ pub fn dns_has_nodes_custom_records_and_forwarders(world: &World) {
     let removal = json!({"metadata": {"annotations": {"skein.dev/dns-records": null}}});
     let said = patch_as(world, "dns-user", "namespaces", "/api/v1/namespaces/kube-system", &removal);
     assert!(said.contains("only an administrator"), "{said}");
+
     for (arguments, expected) in [
         ("skein.dev/dns-records=nas.home.test", "NAME=ADDRESS"),
         ("skein.dev/dns-forwarders=corp.test=10.43.0.10", "would loop"),
@@ -119,8 +128,10 @@ pub fn dns_has_nodes_custom_records_and_forwarders(world: &World) {
         let error = world.fails(0, &["sh", "-c", &format!("{SETTINGS} {arguments}")]);
         assert!(error.contains(expected), "{error}");
     }
+
     let said = sh(world, 0, "skein create configmap -n kube-system coredns-custom --dry-run=server 2>&1");
     assert!(said.contains("skein.dev/dns-records"), "{said}");
+
     sh(world, 0, &format!("{SETTINGS} skein.dev/dns-records- skein.dev/dns-forwarders-"));
     world.until("the names are gone, also from the cache", || {
         !dig("nas.home.test a.b.corp.test").contains("192.0.2.")
@@ -139,20 +150,24 @@ pub fn a_ca_issuer_signs_with_an_existing_key_and_explains_failures(world: &Worl
     assert!(
         apply(world, &certificate("signing", "db", issuer.clone(), spec)).contains("ECDSA P-256 key instead")
     );
+
     until("Issuer own not found");
     world.apply(0, &cert_manager("Issuer", "signing", "own", json!({"ca": {"secretName": "own"}})));
     until("Secret own is not in namespace signing");
+
     // cert-manager writes keys in this format by default.
     let create = "cd /srv && openssl genrsa -traditional -out own.key 2048 && openssl req -x509 -key own.key -subj /O=own/CN=own -out own.crt";
     sh(world, 0, &format!("{create} && skein create secret tls -n signing own --cert own.crt --key own.key"));
     sh(world, 0, "skein wait -n signing --for=condition=Ready issuer/own certificate/db");
     assert_eq!(save(world, 0, "-n signing db", "ca.crt", "db-ca.crt"), sh(world, 0, "cat /srv/own.crt"));
+
     save(world, 0, "-n signing db", "tls.crt", "db.crt");
     sh(
         world,
         0,
         "openssl verify -CAfile /srv/own.crt -purpose sslclient -verify_hostname db.test -verify_ip 192.0.2.1 /srv/db.crt",
     );
+
     sh(world, 0, "skein delete -n signing secret db");
     world.until("it is issued again", || sh(world, 0, "skein get -n signing secrets -l a=b").contains("db"));
 
@@ -160,6 +175,7 @@ pub fn a_ca_issuer_signs_with_an_existing_key_and_explains_failures(world: &Worl
         .apply(0, &certificate("signing", "own", issuer.clone(), json!({"isCA": true, "commonName": "own"})));
     until("circular");
     assert_eq!(save(world, 0, "-n signing own", "tls.crt", "kept.crt"), sh(world, 0, "cat /srv/own.crt"));
+
     let mut second = certificate("signing", "db", issuer, json!({"commonName": "second"}));
     second["metadata"]["name"] = json!("second");
     world.apply(0, &second);
@@ -171,28 +187,34 @@ pub fn a_ca_issuer_signs_with_an_existing_key_and_explains_failures(world: &Worl
 fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
     let world = &World::of(3, "k3s");
     web(world, 3);
+
     let survivor = world.follower();
     let address = format!("10.77.0.1{}", survivor + 1);
     let dig = resolver(world, "client", survivor);
     let cluster_issuer = |name: &str| json!({"kind": "ClusterIssuer", "name": name});
     let root = json!({"isCA": true, "commonName": "root", "privateKey": {"algorithm": "ECDSA", "size": 384}});
     let brief = json!({"dnsNames": ["brief.test"], "duration": "1h", "renewBefore": "59m50s"});
+
     let of_class = |name: &str, annotations: Value, tls: Value| {
         let mut one = ingress(name, annotations, tls);
         one["spec"]["ingressClassName"] = json!("traefik");
         one["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["name"] = json!("web");
         one
     };
+
     let site = of_class("web", json!({"cert-manager.io/cluster-issuer": "private"}), tls());
     let mut guarded = of_class(
         "guarded",
         json!({"traefik.ingress.kubernetes.io/router.middlewares": "default-login@kubernetescrd"}),
         json!([]),
     );
+
     guarded["spec"]["rules"][0]["host"] = json!("web.test");
     guarded["spec"]["rules"][0]["http"]["paths"][0]["path"] = json!("/index");
+
     let mut classless = of_class("classless", json!({}), json!([]));
     classless["spec"]["ingressClassName"].take();
+
     let peer = json!({
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": "traefik"}},
@@ -201,6 +223,7 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "from-traefik"},
         "spec": {"podSelector": {}, "ingress": [{"from": [peer]}]},
     });
+
     let items = json!([
         policy,
         site,
@@ -211,6 +234,7 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
         certificate("kube-system", "root", cluster_issuer("bootstrap"), root),
         cert_manager("ClusterIssuer", "", "bootstrap", json!({"selfSigned": {}})),
     ]);
+
     world.apply(0, &json!({"apiVersion": "v1", "kind": "List", "items": items}));
     sh(world, 0, &format!("{SETTINGS} skein.dev/dns-records=nas.test=192.0.2.5"));
     sh(
@@ -218,6 +242,7 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
         0,
         "skein wait --for=condition=Ready clusterissuer/private certificate/brief && skein net check",
     );
+
     let trusted = save(world, survivor, "brief", "ca.crt", "ca.crt");
     let flags = format!("--cacert {}/ca.crt https://web.test", world.host(survivor).srv_path().display());
     world.until("the site has a trusted certificate", || curl(world, &address, &flags) == "hello\n");
@@ -239,6 +264,7 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
     let class = json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": metadata, "spec": {"controller": "traefik.io/ingress-controller"}});
     let said = apply(world, &class);
     assert!(said.contains("takes 3 Ingress(es) away"), "{said}");
+
     world.until("the Ingress without a class has an event", || {
         sh(world, 0, "skein describe ingress classless")
             .contains("IngressClass edge gives it to the controller")
@@ -249,6 +275,7 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
     world.until("the policy admits only Traefik", || {
         curl(world, &address, "classless.test").starts_with("504 ")
     });
+
     world.apply(0, &of_class("internal", json!({}), json!([])));
     sh(world, 0, "skein delete ingressclass edge");
     world.until("skein replaces Traefik again", || curl(world, &address, &flags) == "hello\n");
@@ -257,6 +284,7 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
         curl(world, &address, "internal.test").starts_with("404 "),
         "it was written for the real Traefik"
     );
+
     sh(world, 0, "skein annotate ingress internal skein.dev/replaces-traefik=true");
     world.until("it is served on request", || curl(world, &address, "internal.test") == "hello\n");
 
@@ -265,15 +293,18 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
     let kept = save(world, survivor, "web-tls", "tls.crt", "web.crt");
     world.host(victim).kill(Kind::Silent).unwrap();
     assert_eq!(dig("nas.test"), "192.0.2.5\n");
+
     world.until("a new leader", || {
         world
             .status(survivor)
             .is_some_and(|status| status["leader"].as_str().is_some_and(|new| new != leader))
     });
+
     let before = save(world, survivor, "brief", "tls.crt", "brief.crt");
     world.until("the new leader renews", || save(world, survivor, "brief", "tls.crt", "brief.crt") != before);
     sh(world, survivor, "openssl verify -CAfile /srv/ca.crt -verify_hostname brief.test /srv/brief.crt");
     assert_eq!(save(world, survivor, "-n kube-system root", "tls.crt", "root.crt"), trusted);
     assert_eq!(save(world, survivor, "web-tls", "tls.crt", "web.crt"), kept);
+
     world.until("the site answers", || curl(world, &address, &flags) == "hello\n");
 }

@@ -44,6 +44,7 @@ fn own_key(world: &World, index: usize) -> (SealKey, NodeId) {
     let text = std::fs::read_to_string(member.join("seal.key")).unwrap();
     let identity: Value =
         serde_json::from_slice(&std::fs::read(member.join("identity.json")).unwrap()).unwrap();
+
     (
         SealKey::from_bytes(public_of_text(text.trim()).unwrap()),
         NodeId(identity["member"]["id"].as_u64().unwrap()),
@@ -64,10 +65,12 @@ fn forms(secrets: &Secrets) -> Vec<(String, Vec<u8>)> {
     let der = STANDARD.decode(lines.concat()).unwrap();
     let mut forms: Vec<(String, Vec<u8>)> =
         lines.iter().map(|line| ("a PEM line of the CA's key".into(), line.as_bytes().to_vec())).collect();
+
     // Of SEC 1's ECPrivateKey inside of it: version 1, then an octet string of 32 bytes, the number itself.
     let at = der.windows(5).position(|window| window == [2, 1, 1, 4, 32]).unwrap() + 5;
     forms.push(("the CA's private number".into(), der[at..at + 32].to_vec()));
     forms.push(("the CA's key, DER".into(), der));
+
     for generation in 1..=secrets.generation() {
         let key = secrets.data_key(generation).unwrap();
         forms.push((format!("data key {generation}"), key.to_vec()));
@@ -75,6 +78,7 @@ fn forms(secrets: &Secrets) -> Vec<(String, Vec<u8>)> {
         forms.push((format!("data key {generation}, base64"), STANDARD.encode(key).into_bytes()));
         forms.push((format!("data key {generation}, JSON"), serde_json::to_vec(key).unwrap()));
     }
+
     forms
 }
 
@@ -110,6 +114,7 @@ fn holds(bytes: &[u8], needle: &[u8]) -> bool {
         }
         from += at + 1;
     }
+
     false
 }
 
@@ -119,8 +124,10 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
     world.until("the voters hold it and nobody else", || {
         voters_and_holders(&world, 0).is_some_and(|(voters, holders)| voters.len() == 3 && voters == holders)
     });
+
     let (_, holders) = voters_and_holders(&world, 0).unwrap();
     let before = generation(&world, 0);
+
     // Also a machine that cannot open the keyring takes Secrets, and shows them.
     let observer = (0..4).find(|index| !holders.contains(world.host(*index).name())).unwrap();
     let text = "canary-in-a-coal-mine";
@@ -128,6 +135,7 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "canary"}, "stringData": {"bird": text}});
     world.apply(observer, &secret);
     world.run(0, &["skein", "kubeconfig"]);
+
     let recovery = world.run(0, &["skein", "cluster", "recovery-key"]);
     // A demotion makes a new data key; the old one must not show either.
     let drained = holders.iter().find(|name| *name != "host1").unwrap().clone();
@@ -136,11 +144,13 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
         let settled = voters_and_holders(&world, 0).is_some_and(|(voters, holders)| voters == holders);
         settled && generation(&world, 0) > before
     });
+
     let (bytes, ring, cluster) = backup(&world, 0);
     let holder = ring.held().into_keys().next().unwrap();
     let holder = (0..4).map(|index| own_key(&world, index)).find(|(_, id)| *id == holder).unwrap();
     let secrets = ring.open(&cluster, holder.1, &holder.0).unwrap();
     assert!(secrets.generation() > 1);
+
     let (key, id) = own_key(&world, index_of(&world, &drained));
     assert!(ring.open(&cluster, id, &key).is_err(), "who votes no longer opens the keyring no longer");
 
@@ -150,18 +160,23 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
         world.host(index).kill_agent(Signal::SIGKILL).unwrap();
         world.host(index).agent_after(before, std::time::Duration::from_secs(10)).unwrap();
     }
+
     world.until("a leader", || world.status(0).is_some_and(|status| status["leader"].is_string()));
     let sealed = serde_json::to_value(&ring).unwrap()["wraps"][0]["sealed"].as_str().unwrap().to_string();
     let mut forms = forms(&secrets);
     let recovery = recovery.split_whitespace().max_by_key(|word| word.len()).unwrap();
     assert!(recovery.len() > 40, "{recovery}");
+
     forms.push(("the recovery key".into(), recovery.as_bytes().to_vec()));
     forms.push(("a Secret's text".into(), text.as_bytes().to_vec()));
     forms.push(("a Secret's data".into(), encoded.as_bytes().to_vec()));
+
     for index in 0..4 {
         assert_eq!(world.get(index, "secret", "canary")["data"]["bird"], encoded, "it outlives its data key");
     }
+
     assert!(!holds(&bytes, text.as_bytes()) && !holds(&bytes, encoded.as_bytes()), "in the backup");
+
     // What has the sealed keyring in it, too: the search looks where the secrets would be.
     let sealed_in = |kind: &str, index: usize| {
         let mut found = Vec::new();
@@ -171,6 +186,7 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
             name.starts_with(kind) && read(path).is_some_and(|bytes| holds(&bytes, sealed.as_bytes()))
         })
     };
+
     let look = || {
         let mut looked_at = 0;
         for index in 0..4 {
@@ -180,6 +196,7 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
             for directory in [host.data_path(), host.srv_path(), run] {
                 files(&directory, &mut found);
             }
+
             for path in found {
                 let Some(bytes) = read(&path) else { continue };
                 looked_at += 1;
@@ -187,12 +204,16 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
                     assert!(!holds(&bytes, form), "{what} is in {}", path.display());
                 }
             }
+
             assert!(!host.data_path().join("member/ca.key").exists());
         }
+
         looked_at
     };
+
     assert!((0..4).all(|index| sealed_in("log-", index) || sealed_in("snap-", index)));
     assert!((0..4).any(|index| sealed_in("log-", index)));
+
     let looked_at = look();
     // A snapshot is made after 32 MiB of log.
     let access = ours::access(&world.api(0)).unwrap();
@@ -205,6 +226,7 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
             world.until("a write succeeds", || runtime.block_on(client.put(b"stream/m", &value)).is_ok());
         }
     };
+
     world.bed.outside().within(write).unwrap();
     world.until("snapshots have it", || (0..4).all(|index| sealed_in("snap-", index)));
     look();
@@ -215,15 +237,18 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
 fn who_is_to_vote_holds_the_keyring_before_and_who_votes_no_longer_loses_it() {
     let world = World::bare(4, "wraps");
     world.run(0, &["skein", "init"]);
+
     // Judged by one state: the next one may be another.
     let three_hold_without = |name: &str| {
         let Some((voters, holders)) = voters_and_holders(&world, 0) else { return false };
         assert!(voters.is_subset(&holders), "voters {voters:?}, holders {holders:?}");
         voters.len() == 3 && voters == holders && !voters.contains(name)
     };
+
     for index in 1..4 {
         world.join(0, index);
     }
+
     world.until("three vote and hold", || three_hold_without(""));
     let before = generation(&world, 0);
     let (voters, _) = voters_and_holders(&world, 0).unwrap();
@@ -238,9 +263,11 @@ fn who_is_to_vote_holds_the_keyring_before_and_who_votes_no_longer_loses_it() {
 fn whoever_leads_signs_and_the_first_machine_is_not_needed() {
     let world = World::bare(4, "signs");
     world.run(0, &["skein", "init"]);
+
     for index in 1..3 {
         world.join(0, index);
     }
+
     // Half-way through the change the first machine, the only voter before it, is still needed.
     world.until("three vote, and the change is through", || {
         let voters = voters_and_holders(&world, 1).map_or(0, |(voters, _)| voters.len());
@@ -250,14 +277,17 @@ fn whoever_leads_signs_and_the_first_machine_is_not_needed() {
             !Rescued::from_backup(&bytes).unwrap().0.view().members().is_joint()
         }
     });
+
     world.host(0).kill(Kind::Silent).unwrap();
     world.until("another leads", || {
         world.status(1).is_some_and(|status| status["leader"].is_string() && status["leader"] != "host1")
     });
+
     let leader = index_of(&world, world.status(1).unwrap()["leader"].as_str().unwrap());
     // Through the one that does not lead.
     world.join(if leader == 1 { 2 } else { 1 }, 3);
     assert!(world.run(3, &["skein", "kubeconfig"]).contains("client-key-data"));
+
     // Over the network an administrator is not root on a member: he gets no second certificate.
     let kubeconfig = world.run(3, &["skein", "kubeconfig"]);
     std::fs::write(world.host(3).srv_path().join("k"), kubeconfig).unwrap();
@@ -280,11 +310,14 @@ fn certificates_are_renewed_without_a_restart_and_an_expired_member_heals() {
         world.host(index).start_agent_with(&flags, true).unwrap();
         world.until_told_nothing(index);
     }
+
     world.run(0, &["skein", "init"]);
     world.join(0, 1);
+
     let pids = [0, 1].map(|index| world.host(index).agent_pid().unwrap());
     let first = [0, 1].map(|index| ends(&world, index));
     let now = || agent::clock::wall().as_second();
+
     for (index, end) in first.into_iter().enumerate() {
         world.until("its first certificate has ended and it has another", || {
             now() > end && ends(&world, index) > now()
@@ -293,6 +326,7 @@ fn certificates_are_renewed_without_a_restart_and_an_expired_member_heals() {
         let words = ["curl", "-sS", "--cacert", "/var/lib/skein/member/ca.crt", &address];
         assert_eq!(world.run(index, &words), "ok", "the running server shows the new one");
     }
+
     assert_eq!(pids, [0, 1].map(|index| world.host(index).agent_pid().unwrap()));
 
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
@@ -306,36 +340,46 @@ fn certificates_are_renewed_without_a_restart_and_an_expired_member_heals() {
 #[test]
 fn a_cluster_that_was_off_until_all_certificates_had_ended_comes_back() {
     const FLAGS: [&str; 2] = ["--certificate-lifetime-s", "9"];
+
     let world = World::untouched(3, "long-off");
     for index in 0..3 {
         world.host(index).start_agent_with(&FLAGS, true).unwrap();
         world.until_told_nothing(index);
     }
+
     world.run(0, &["skein", "init"]);
     for index in 1..3 {
         world.join(0, index);
     }
+
     world.until("three vote", || {
         voters_and_holders(&world, 0).is_some_and(|(voters, holders)| voters.len() == 3 && voters == holders)
     });
+
     let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     world.apply(0, &map("before"));
+
     for index in 0..3 {
         world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     }
+
     let now = || agent::clock::wall().as_second();
     let last = (0..3).map(|index| ends(&world, index)).max().unwrap();
     world.until("all certificates have ended", || now() > last + 1);
+
     for index in 0..3 {
         world.host(index).start_agent_with(&FLAGS, true).unwrap();
     }
+
     for index in 0..3 {
         world.until("there is a leader", || {
             world.status(index).is_some_and(|status| status["leader"].is_string())
         });
         assert_eq!(world.get(index, "configmap", "before")["metadata"]["name"], "before");
+
         world.apply(index, &map(&format!("after-{index}")));
         world.until("it has a certificate that holds", || ends(&world, index) > now());
+
         let address = format!("https://10.77.0.1{}:6443/healthz", index + 1);
         let words = ["curl", "-sS", "--cacert", "/var/lib/skein/member/ca.crt", &address];
         world
@@ -348,36 +392,45 @@ fn a_survivor_that_never_voted_opens_the_keyring_with_the_recovery_key() {
     let world = World::bare(5, "unlock");
     let text = world.run(0, &["skein", "init"]);
     let key = text.lines().map(str::trim).find(|line| recovery_key(line).is_some()).unwrap().to_string();
+
     for index in 1..4 {
         world.join(0, index);
     }
+
     world.until("three of four vote", || {
         voters_and_holders(&world, 0).is_some_and(|(voters, _)| voters.len() == 3)
     });
+
     let (voters, _) = voters_and_holders(&world, 0).unwrap();
     let survivor = (0..4).find(|index| !voters.contains(world.host(*index).name())).unwrap();
     world.until("the survivor has it all", || {
         voters_and_holders(&world, survivor).is_some_and(|(now, _)| now == voters)
     });
+
     for name in voters.iter() {
         world.host(index_of(&world, name)).kill(Kind::Silent).unwrap();
     }
+
     let mut words = vec!["skein", "cluster", "recover", "--yes"];
     for name in voters.iter() {
         words.extend(["--lost", name]);
     }
+
     world.until("it goes on alone", || world.host(survivor).run(words.iter().copied()).unwrap().success());
     let note = || world.run(survivor, &["skein", "cluster", "status"]);
     world.until("it says that it cannot open the keyring", || {
         world.status(survivor).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
             && note().contains("cannot open the keyring")
     });
+
     let join = world.join_words(survivor);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     assert!(world.fails(4, &join).contains("CA key cannot be opened"));
+
     let unlock = ["skein", "cluster", "unlock", "--recovery-key", "-"];
     let wrong = format!("skein-recovery1.{}", "ab".repeat(32));
     assert!(!world.host(survivor).command(unlock).stdin(wrong).run().unwrap().success());
+
     world.host(survivor).command(unlock).stdin(key).ok().unwrap();
     world.run(4, &join);
     world.until("nothing is wrong any more", || !note().contains("keyring"));
@@ -387,19 +440,23 @@ fn a_survivor_that_never_voted_opens_the_keyring_with_the_recovery_key() {
 fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_without() {
     let world = World::bare(2, "restored");
     world.run(0, &["skein", "init"]);
+
     let text = world.run(0, &["skein", "cluster", "recovery-key"]);
     let key = text.lines().map(str::trim).find(|line| recovery_key(line).is_some()).unwrap().to_string();
     let token = request_token(&world, 0);
     let (bytes, old_ring, old) = backup(&world, 0);
     std::fs::write(world.host(1).srv_path().join("state"), &bytes).unwrap();
+
     let words = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
     let wrong = format!("skein-recovery1.{}", "ab".repeat(32));
     let refused = world.host(1).command(words).stdin(wrong).run().unwrap();
     assert!(refused.stderr.contains("this key does not open the keyring"), "{}", refused.stderr);
+
     world.host(1).command(words).stdin(key.clone()).ok().unwrap();
     let (_, ring, cluster) = backup(&world, 1);
     let (own, id) = own_key(&world, 1);
     let secrets = ring.open(&cluster, id, &own).unwrap();
+
     let before = old_ring.open_by_recovery(&old, &recovery_key(&key).unwrap()).unwrap();
     assert_ne!(secrets.ca_key, before.ca_key, "the CA is the new cluster's own");
     assert_eq!(secrets.data_key(1), before.data_key(1));
@@ -412,19 +469,23 @@ fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_witho
 fn the_ca_key_in_the_file_of_an_older_agent_is_taken_over_into_the_keyring_and_the_file_goes() {
     let world = World::bare(2, "old-ca-key");
     world.run(0, &["skein", "init"]);
+
     let (bytes, ring, cluster) = backup(&world, 0);
     let (key, id) = own_key(&world, 0);
     let secrets = ring.open(&cluster, id, &key).unwrap();
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
+
     // The store as such an agent left it: no keyring, and the key in a file.
     let log = world.host(0).data_path().join("store/log");
     std::fs::remove_dir_all(&log).unwrap();
+
     let (rescued, _) = Rescued::from_backup(&bytes).unwrap();
     let id_of_cluster: Vec<u8> = pki::from_hex(&cluster).unwrap();
     let config = Config::new(id, ClusterId(id_of_cluster.try_into().unwrap()), 1);
     let ops = vec![Op::Delete { key: Key::from(agent::keyring::KEY) }];
     let changes = Transaction { compares: Vec::new(), ops };
     drop(rescued.begin_anew(FileDisk::open(&log).unwrap(), config, &changes).unwrap());
+
     let file = world.host(0).data_path().join("member/ca.key");
     std::fs::write(&file, &secrets.ca_key).unwrap();
     world.host(0).start_agent().unwrap();
@@ -433,8 +494,10 @@ fn the_ca_key_in_the_file_of_an_older_agent_is_taken_over_into_the_keyring_and_t
             .is_some_and(|(voters, holders)| voters == holders && !holders.is_empty())
     });
     world.until("the file is gone", || !file.exists());
+
     let (_, ring, _) = backup(&world, 0);
     assert_eq!(ring.open(&cluster, id, &key).unwrap().ca_key, secrets.ca_key);
+
     world.join(0, 1);
     world.until("the CA signs as before", || {
         world.status(1).is_some_and(|status| status["leader"] == "host1")

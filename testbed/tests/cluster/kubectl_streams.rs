@@ -16,6 +16,7 @@ fn kubectl<'a>(websocket: bool, words: &[&'a str]) -> Vec<&'a str> {
     } else {
         ["KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false", "KUBECTL_PORT_FORWARD_WEBSOCKETS=false"]
     };
+
     let kubectl = ["kubectl", "--kubeconfig", "/srv/kubeconfig", "--cache-dir", "/tmp/kube"];
     [&["env"], &switches[..], &kubectl, words].concat()
 }
@@ -30,13 +31,16 @@ fn far_pod(world: &World, name: &str) {
 
 pub fn kubectl_streams_reach_processes_on_another_node(world: &World) {
     far_pod(world, "talk");
+
     for websocket in [true, false] {
         let run = |words: &[&str]| world.host(0).run(kubectl(websocket, words)).unwrap();
         let both = run(&["exec", "talk", "--", "sh", "-c", "echo out; echo err >&2; exit 3"]);
         assert_eq!(both.stdout, "out\n");
         assert!(both.stderr.contains("err\n") && both.stderr.contains("exit code 3"), "{}", both.stderr);
+
         let cat = kubectl(websocket, &["exec", "-i", "talk", "--", "cat"]);
         assert_eq!(world.host(0).command(cat).stdin("in").ok().unwrap(), "in");
+
         let refused = |output: Output, why: &str| {
             assert!(!output.success() && output.stderr.contains(why), "{}", output.stderr);
             assert_eq!(output.stderr.trim().lines().count(), 1, "it is told once: {}", output.stderr);
@@ -65,6 +69,7 @@ pub fn kubectl_streams_reach_processes_on_another_node(world: &World) {
             world.host(0).spawn(kubectl(websocket, &["exec", "talk", "--", "sh", "-c", &script])).unwrap();
         world.until("it runs", || processes().contains("until test"));
         drop(left);
+
         run(&["exec", "talk", "--", "touch", &format!("/tmp/{websocket}")]).ok().unwrap();
         world.until("it finishes without its client", || {
             run(&["exec", "talk", "--", "test", "-e", &format!("/tmp/done-{websocket}")]).success()
@@ -77,11 +82,13 @@ pub fn kubectl_streams_reach_processes_on_another_node(world: &World) {
             assert_eq!(one.wait(LIMIT).unwrap().ok().unwrap(), "one of many\n");
         }
     }
+
     world.run(0, &["skein", "delete", "pod", "talk"]);
 }
 
 pub fn kubectl_forwards_ports_to_a_pods_localhost_on_another_node(world: &World) {
     far_pod(world, "forward");
+
     for websocket in [true, false] {
         let words = kubectl(websocket, &["port-forward", "forward", ":8080", ":8081"]);
         let forwarding = world.host(0).spawn(words).unwrap();
@@ -90,6 +97,7 @@ pub fn kubectl_forwards_ports_to_a_pods_localhost_on_another_node(world: &World)
             let line = text.lines().find(|line| line.ends_with(to) && line.contains("127.0.0.1"))?;
             line.split([':', ' ']).find_map(|word| word.parse::<u16>().ok())
         };
+
         world.until("both ports are forwarded", || port("-> 8080").is_some() && port("-> 8081").is_some());
         let connect = |to| {
             let address = ([127, 0, 0, 1], port(to).unwrap()).into();
@@ -97,6 +105,7 @@ pub fn kubectl_forwards_ports_to_a_pods_localhost_on_another_node(world: &World)
             stream.set_read_timeout(Some(LIMIT)).unwrap();
             stream
         };
+
         let mut streams: Vec<_> = (0..10).map(|_| connect("-> 8080")).collect();
         for stream in streams.iter_mut().rev() {
             stream.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
@@ -104,13 +113,16 @@ pub fn kubectl_forwards_ports_to_a_pods_localhost_on_another_node(world: &World)
             stream.read_to_string(&mut text).unwrap();
             assert!(text.ends_with("hello\n"), "{text}");
         }
+
         let mut nobody = Vec::new();
         // Whether the connection is closed or reset depends on kubectl.
         let _ = connect("-> 8081").read_to_end(&mut nobody);
         assert_eq!(nobody, b"");
+
         world.until("the reason is told", || {
             forwarding.stderr().contains("cannot connect to localhost:8081 in the pod: Connection refused")
         });
     }
+
     world.run(0, &["skein", "delete", "pod", "forward"]);
 }

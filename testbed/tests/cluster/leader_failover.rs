@@ -49,6 +49,7 @@ fn create(api: &Api, writer: usize, stop: &AtomicBool) -> Vec<(String, Outcome)>
             result => written.push((mark, outcome(&result))),
         }
     }
+
     written
 }
 
@@ -61,12 +62,14 @@ fn count(api: &Api, stop: &AtomicBool) -> (u64, u64) {
         let Ok(mut map) = api.get(&path) else { continue };
         let now: u64 = map["data"]["n"].as_str().and_then(|text| text.parse().ok()).unwrap();
         map["data"]["n"] = json!((now + 1).to_string());
+
         match outcome(&api.ask("PUT", &path, "application/json", &map.to_string())) {
             Outcome::Done => sure += 1,
             Outcome::Unknown => perhaps += 1,
             Outcome::Refused => {}
         }
     }
+
     (sure, perhaps)
 }
 
@@ -76,6 +79,7 @@ fn kill_leaders(world: &World, through: usize, progress: impl Fn() -> u64) -> Ve
     for _ in 0..KILLS {
         let before = progress();
         world.until("writes go on", || progress() > before + 20);
+
         // The writers' agent may have become the leader. Then the outcome of their requests is unknown.
         let victim = leader(world, through).unwrap();
         let agent = world.host(victim).agent_pid().unwrap();
@@ -84,6 +88,7 @@ fn kill_leaders(world: &World, through: usize, progress: impl Fn() -> u64) -> Ve
         world.until("a leader again", || leader(world, through).is_some());
         killed.push(victim);
     }
+
     killed
 }
 
@@ -102,6 +107,7 @@ fn writes_through_another_agent_apply_once_while_leaders_are_killed() {
     let through = world.follower();
     let api = world.api(through);
     api.post(MAPS, &json!({"metadata": {"name": "counter"}, "data": {"n": "0"}})).unwrap();
+
     let stop = AtomicBool::new(false);
     let (written, counted) = testbed::clock::threads(|scope| {
         let creators: Vec<_> = (0..WRITERS)
@@ -113,6 +119,7 @@ fn writes_through_another_agent_apply_once_while_leaders_are_killed() {
                 })
             })
             .collect();
+
         let counters: Vec<_> = (0..2).map(|_| scope.spawn(|| count(&api, &stop))).collect();
         let guard = Stop(&stop);
         let killed = kill_leaders(&world, through, || {
@@ -120,13 +127,17 @@ fn writes_through_another_agent_apply_once_while_leaders_are_killed() {
         });
         drop(guard);
         assert_ne!(killed[0], through, "at least once another one than the agent that is written through");
+
         let written: Vec<(String, Outcome)> =
             creators.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
         let counted: Vec<(u64, u64)> = counters.into_iter().map(|thread| thread.join().unwrap()).collect();
+
         (written, counted)
     });
+
     world.until("the agent that is asked is back", || world.api(0).get(MAPS).is_ok());
     check_maps(&world, &written);
+
     let (sure, perhaps) = counted.iter().fold((0, 0), |sum, (a, b)| (sum.0 + a, sum.1 + b));
     let map = world.get(0, "configmap", "counter");
     let found: u64 = map["data"]["n"].as_str().unwrap().parse().unwrap();
@@ -142,6 +153,7 @@ fn check_maps(world: &World, written: &[(String, Outcome)]) {
     for map in list["items"].as_array().unwrap() {
         *found.entry(map["data"]["mark"].as_str().unwrap().into()).or_default() += 1;
     }
+
     for (mark, outcome) in written {
         let times = found.remove(mark).unwrap_or(0);
         let right = match outcome {
@@ -151,6 +163,7 @@ fn check_maps(world: &World, written: &[(String, Outcome)]) {
         };
         assert!(right, "{mark}: outcome {outcome:?}, found {times} times");
     }
+
     assert!(found.is_empty(), "nobody wrote {found:?}");
 }
 
@@ -180,6 +193,7 @@ fn interrupted(
     let old = leader(world, 0).unwrap();
     let other = (0..3).find(|index| *index != old).unwrap();
     let pid = world.host(old).agent_pid().unwrap().unwrap().to_string();
+
     let api = world.api(other);
     let stop = AtomicBool::new(false);
     let (highest, midst) = testbed::clock::threads(|scope| {
@@ -190,14 +204,17 @@ fn interrupted(
             }
             highest
         });
+
         let guard = Stop(&stop);
         change(other);
         world.until("it has begun", || begun(&api));
         world.run(old, &["kill", "-STOP", &pid]);
+
         let midst = !done(other);
         world.until("another one leads", || leader(world, other).is_some_and(|now| now != old));
         world.until("the new leader finishes", || done(other));
         world.run(old, &["kill", "-CONT", &pid]);
+
         world.until("the old leader follows", || {
             let follows = world.status(old).is_some_and(|status| {
                 status["leader"].is_string() && status["leader"] != world.host(old).name()
@@ -206,10 +223,12 @@ fn interrupted(
                 world.status(other).unwrap_or_default()["members"].as_array().cloned().unwrap_or_default();
             follows && members.iter().all(|member| member["state"] == "alive")
         });
+
         world.until("still finished", || done(other));
         drop(guard);
         (watcher.join().unwrap(), midst)
     });
+
     assert!(highest <= most, "{highest} pods at once, {most} allowed");
     midst
 }
@@ -219,11 +238,13 @@ fn a_leader_that_was_paused_while_reconciling_creates_no_surplus_pods() {
     let world = World::of(3, "paused");
     world.apply(0, &app("web", 2));
     world.until("two pods run", || world.running(0, "web").len() == 2);
+
     let finished =
         |host: usize| world.running(host, "web").len() == 12 && active(&world.api(host)) == Some(12);
     let scale =
         |host: usize| drop(world.run(host, &["skein", "scale", "deployment/web", "--replicas", "12"]));
     let begun = |api: &Api| active(api).is_some_and(|count| count > 2);
+
     // Retry if the leader finished before the signal arrived.
     let midst = (0..5).any(|_| {
         interrupted(&world, 12, scale, begun, finished) || {
@@ -233,18 +254,21 @@ fn a_leader_that_was_paused_while_reconciling_creates_no_surplus_pods() {
         }
     });
     assert!(midst, "a leader was paused in the midst of its work");
+
     let old = world.pods(0, "web");
     let roll = |host: usize| {
         let mut new = app("web", 12);
         new["spec"]["template"]["metadata"]["annotations"] = json!({"round": "2"});
         world.apply(host, &new);
     };
+
     let replaced = |host: usize| {
         let names = active_names(&world.api(host)).unwrap_or_default();
         finished(host) && names.iter().all(|name| !old.contains(name))
     };
     let begun = |api: &Api| active(api).is_some_and(|count| count != 12);
     assert!(interrupted(&world, 15, roll, begun, replaced), "a roll takes its time");
+
     world.until("each pod has one shim and there is no other", || {
         let shims = (0..3).map(|host| {
             world.run(host, &["sh", "-c", "ls /run/skein/pods | wc -l"]).trim().parse::<usize>().unwrap()

@@ -33,5 +33,6 @@ pub fn more(now: &[String], before: &[String]) -> String {
         }
         None => true,
     });
+
     new.cloned().collect::<Vec<_>>().join("\n")
 }

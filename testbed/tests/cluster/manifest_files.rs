@@ -31,14 +31,17 @@ pub fn manifests_in_any_encoding_are_applied_read_back_and_deleted(world: &World
     world.own_maps("files");
     let directory = world.host(0).srv_path().join("files");
     std::fs::create_dir(&directory).unwrap();
+
     for (name, text) in DIRECTORY {
         std::fs::write(directory.join(name), text).unwrap();
     }
+
     let skein = |line: &str| {
         let output = world.host(0).run(["sh", "-c", &format!("cd /srv; {line}")]).unwrap();
         (output.code().unwrap_or(-1), format!("{}{}", output.stdout, output.stderr))
     };
     let (code, said) = skein("skein apply -n files -f files");
+
     for words in [
         "files/a.yaml: document 1, line 3: no matches for kind \"Gateway\" in version \"gateway.networking.k8s.io/v1\"",
         "files/b.yaml: document 1, line 4: this line is indented with a tab",
@@ -50,29 +53,36 @@ pub fn manifests_in_any_encoding_are_applied_read_back_and_deleted(world: &World
     ] {
         assert!(code == 1 && said.contains(words), "{words}: {said}");
     }
+
     let get = |kind: &str, name: &str| -> Value {
         let text = world.run(0, &["skein", "get", "-n", "files", kind, name, "-o", "json"]);
         serde_json::from_str(&text).unwrap()
     };
     let left = get("configmap", "left");
     assert_eq!(left["data"], json!({"empty": "", "k": "v"}));
+
     let annotations = &left["metadata"]["annotations"];
     assert_eq!((&annotations["team"], &annotations["more"]), (&json!("blue"), &json!("1")));
+
     let octal = get("deployment", "octal");
     assert_eq!(octal["spec"]["template"]["spec"]["volumes"][0]["configMap"]["defaultMode"], 0o755);
+
     let (code, said) = skein("cat files/a.yaml | skein apply -n files files/c.json -f -");
     assert!(
         code == 1 && said.contains("standard input: document 1") && said.contains("left unchanged"),
         "{said}"
     );
     assert!(said.contains("s1 unchanged") && said.contains("s2 unchanged"), "{said}");
+
     let kubectl = "kubectl --kubeconfig /srv/kubeconfig --cache-dir /tmp/kube";
     let (code, said) = skein(&format!(
         "skein get -n files configmaps,deployments -o yaml > out.yaml && {kubectl} replace -f out.yaml"
     ));
     assert!(code == 0 && said.contains("configmap/s2 replaced"), "{said}");
+
     let lines = json!({"debug": "yes", "n": "1_000", "t": "12:30:45", "lines": "a\n b\n\n"});
     assert_eq!((&get("configmap", "s2")["data"], &get("configmap", "left")["data"]), (&lines, &left["data"]));
+
     // The object that was read back has the applied configuration exactly once.
     let (code, said) = skein("skein get -n files configmap s2 -o yaml | skein apply -f -");
     assert!(code == 0 && said.contains("configmap/s2 configured"), "{said}");
@@ -81,22 +91,26 @@ pub fn manifests_in_any_encoding_are_applied_read_back_and_deleted(world: &World
             .to_string()
             .contains("\\\"annotations\\\":{\\\"kubectl")
     );
+
     // kubectl also reports the missing kind and continues.
     let (code, said) = skein(&format!("{kubectl} apply -n files -f files/a.yaml"));
     assert!(
         code == 1 && said.contains("no matches for kind \"Gateway\"") && said.contains("configmap/left "),
         "{said}"
     );
+
     let (code, said) = skein("skein delete -n files configmap nobody s1");
     assert!(
         code == 1 && said.contains("\"nobody\" not found") && said.contains("configmap/s1 deleted"),
         "{said}"
     );
+
     let (code, said) = skein("skein delete -n files --ignore-not-found -f files");
     assert!(
         code == 1 && said.contains("\"Gateway\"") && said.contains("some resources could not be deleted"),
         "{said}"
     );
+
     let left = world.run(0, &["skein", "get", "-n", "files", "configmaps,deployments", "-o", "name"]);
     assert_eq!(left, "configmap/kube-root-ca.crt\n");
 }

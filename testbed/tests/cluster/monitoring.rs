@@ -24,6 +24,7 @@ fn every_node_reports(world: &World, host: usize, leader: &str, busy: &str) {
     let leaders = raw(leader, "metrics");
     assert_eq!([value(&own, "skein_raft_is_leader"), value(&leaders, "skein_raft_is_leader")], [0.0, 1.0]);
     assert_eq!(value(&own, "skein_nodes{state=\"alive\"}"), 3.0);
+
     assert!(
         value(&own, "skein_api_requests_total{verb=\"create\",resource=\"deployments\",code=\"201\"}") >= 1.0
     );
@@ -31,6 +32,7 @@ fn every_node_reports(world: &World, host: usize, leader: &str, busy: &str) {
         value(&own, "skein_node_certificate_expiry") > 1e9 && value(&own, "skein_disk_available_bytes") > 0.0
     );
     assert!(value(&leaders, "skein_pods{state=\"ready\"}") >= 1.0);
+
     let containers = raw(busy, "metrics/cadvisor");
     for series in
         ["container_cpu_usage_seconds_total", "container_memory_working_set_bytes", "container_threads"]
@@ -40,11 +42,14 @@ fn every_node_reports(world: &World, host: usize, leader: &str, busy: &str) {
             "{containers}"
         );
     }
+
     assert!(value(&containers, "container_cpu_cfs_throttled_periods_total") > 0.0);
     assert!(value(&containers, "container_network_transmit_bytes_total") >= 0.0);
     assert!(value(&raw(busy, "metrics/resource"), "node_memory_working_set_bytes") > 0.0);
+
     let summary: Value = serde_json::from_str(&raw(busy, "stats/summary")).unwrap();
     assert!(summary["pods"][0]["cpu"]["usageNanoCores"].as_u64().unwrap() > 0, "{summary}");
+
     let port = "get nodes -o jsonpath={.items[0].status.daemonEndpoints.kubeletEndpoint.Port}";
     assert_eq!([kubectl(world, host, port), kubectl(world, host, "get --raw /livez/ping")], ["6443", "ok"]);
     assert!(kubectl(world, host, "top pods -l app=busy --containers").contains("busy-"));
@@ -58,29 +63,35 @@ fn usage_is_reported_and_scales_a_deployment_through_the_loss_of_the_leader() {
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     std::fs::write(world.host(host).srv_path().join("kubeconfig"), world.run(host, &["skein", "kubeconfig"]))
         .unwrap();
+
     // Busy, at five times its request, until the file exists.
     let mut busy = app("busy", 1);
     let spec = &mut busy["spec"]["template"]["spec"];
     spec["nodeName"] = json!(world.host(host).name());
     spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
+
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
     spec["containers"][0]["command"] = json!(["sh", "-c", "until test -e /srv/idle; do :; done; sleep 600"]);
     spec["containers"][0]["resources"] = json!({"requests": {"cpu": "10m"}, "limits": {"cpu": "50m"}});
     world.apply(host, &busy);
+
     let spec = json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 50, "scaleTargetRef": {"kind": "Deployment", "name": "busy"}});
     let older = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
     world.api(host).post(older, &json!({"metadata": {"name": "busy"}, "spec": spec})).unwrap();
+
     world.until("it is scaled up", || world.running(host, "busy").len() == 3);
     world.until("autoscaling/v1 lists its usage", || {
         world.api(host).get(older).unwrap()["items"][0]["status"]["currentCPUUtilizationPercentage"].as_i64()
             > Some(50)
     });
     assert!(kubectl(&world, host, "get hpa").contains("%/50%"));
+
     every_node_reports(&world, host, &leader, world.host(host).name());
 
     std::fs::write(world.host(host).srv_path().join("idle"), "").unwrap();
     let victim = world.bed.hosts().iter().find(|one| one.name() == leader).unwrap();
     victim.kill(Kind::Silent).unwrap();
+
     let history = || world.run(host, &["skein", "cluster", "history"]);
     let has = |event: &str| {
         history().lines().any(|line| line.split_whitespace().skip(1).take(2).eq([event, &leader]))
@@ -89,11 +100,13 @@ fn usage_is_reported_and_scales_a_deployment_through_the_loss_of_the_leader() {
     assert!(history().contains(&format!("the previous leader was {leader}")), "{}", history());
     assert_eq!(value(&kubectl(&world, host, "get --raw /metrics"), "skein_nodes{state=\"dead\"}"), 1.0);
     assert!(kubectl(&world, host, "top pods").contains("busy-"));
+
     kubectl(
         &world,
         host,
         r#"patch hpa busy -p '{"spec":{"behavior":{"scaleDown":{"stabilizationWindowSeconds":0}}}}'"#,
     );
+
     world.until("the new leader scales it down", || world.running(host, "busy").len() == 1);
     victim.boot().unwrap();
     victim.start_agent().unwrap();

@@ -21,6 +21,7 @@ fn containers_know_those_of_their_network_and_no_others() {
     let world = &World::of(3, "networks");
     sh(world, 0, "skein network create shop && skein network create --subnet 172.20.0.0/24 --vni 1 my_lab");
     ranges_do_not_overlap(world);
+
     let run = |host, name, flags: &str| {
         let words = ["skein", "run", "-d", "--stop-timeout=0", "--name", name]
             .into_iter()
@@ -28,46 +29,59 @@ fn containers_know_those_of_their_network_and_no_others() {
         world.run(host, &words.chain(["small:1", "sh", "-c", TELL]).collect::<Vec<_>>());
         world.get(0, "pod", name)["status"]["podIP"].as_str().unwrap().to_string()
     };
+
     let front = run(0, "front", "--network shop");
     let db = run(1, "db", "--network shop --network-alias store -p 8088:8080 -l app=db");
     assert_eq!((run(1, "lab", "--network my_lab").as_str(), db.as_str()), ("172.20.0.34", "10.44.1.2"));
+
     run(2, "plain", "");
     let vip = service(world, "data", json!({"selector": {"app": "db"}}));
+
     for to in ["db:8080", "store:8080", "db.shop:8080", "data"] {
         world.until(to, || fetch(world, "front", to) == Some(format!("db {front}\n")));
     }
+
     assert!(lookup(world, "front", &db).contains("name = db.shop"));
+
     for other in ["lab", "plain"] {
         for to in [&format!("{db}:8080"), &vip] {
             assert_eq!(fetch(world, other, to), None, "{other} reaches {to}");
         }
+
         for what in ["db.default.svc.cluster.local", "data.default.svc.cluster.local", &db, &vip] {
             assert!(lookup(world, other, what).contains("NXDOMAIN"), "{other} knows {what}");
         }
+
         assert!(
             fetch(world, other, &format!("{}:8088", world.host(1).address())).is_some(),
             "published is for all"
         );
+
         sh(world, 0, &format!("skein exec {other} -- nc kubernetes 443 -e true"));
     }
+
     for (host, to) in [(0, vip.as_str()), (1, &vip), (1, "127.0.0.1:8088")] {
         assert!(
             sh(world, host, &format!("curl -sfm 5 {to}")).starts_with("db "),
             "machines reach all networks"
         );
     }
+
     run(2, "stray", "-l app=db -h other");
     world.until("the stray is named", || {
         sh(world, 0, "skein events").contains("its pods in default receive no")
     });
     assert_eq!(fetch(world, "front", "data"), Some(format!("db {front}\n")), "the service stays");
+
     pods_are_in_the_network_of_their_namespace(world);
     lookups_go_on_without_the_agent(world);
     differences_are_named(world);
     assert!(world.fails(0, &["skein", "network", "rm", "my_lab"]).contains("in use by container lab"));
     assert!(sh(world, 2, "skein network inspect my_lab").contains("172.20.0.34/24"));
+
     sh(world, 0, "skein rm -f lab");
     assert_eq!(sh(world, 0, "skein network prune -f"), "my_lab\n");
+
     world.until("nothing of it is left", || {
         !sh(world, 1, "ip route; ip addr; nft list ruleset").contains("172.20.")
     });
@@ -93,6 +107,7 @@ fn pods_are_in_the_network_of_their_namespace(world: &World) {
     let mut pod = telling("member", "member", "host3");
     pod["metadata"]["namespace"] = json!("team");
     world.apply(0, &pod);
+
     world.until("it says what it lacks", || {
         sh(world, 0, "skein events -n team").contains("skein network create late")
     });
@@ -108,12 +123,14 @@ fn lookups_go_on_without_the_agent(world: &World) {
     let dig = format!("nsenter --net=/run/skein/netns/{uid} dig +short +tries=1 @10.43.0.10");
     assert_eq!(sh(world, 1, &format!("{dig} front plain.default.svc.cluster.local")), "10.44.0.2\n");
     assert!(world.fails(0, &["skein", "net", "check"]).contains("host2: not checked"));
+
     world.host(1).start_agent().unwrap();
 }
 
 fn differences_are_named(world: &World) {
     let check = || world.host(0).run(["skein", "net", "check"]).unwrap();
     world.until("all is well", || check().success());
+
     // The agent sets it right now and then.
     world.until("it is named", || {
         sh(world, 2, "echo 0 > /proc/sys/net/ipv4/ip_forward");

@@ -22,10 +22,12 @@ fn sleeper(name: &str, source: Option<(&str, Value)>) -> Value {
     let mut pod = pod(name, "trap exit TERM; sleep 1000 & wait", "Always");
     // With a grace period, the object stays until the node has cleaned up.
     pod["spec"]["terminationGracePeriodSeconds"] = json!(1);
+
     if let Some((kind, source)) = source {
         pod["spec"]["volumes"] = json!([{"name": "v", kind: source}]);
         pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
     }
+
     pod
 }
 
@@ -37,10 +39,12 @@ fn a_silent_server_holds_up_only_its_own_pod() {
         &format!("skein volume create {OPTIONS} --opt o=addr=nas,bind bad"),
         "invalid NFS mount option",
     );
+
     assert_eq!(
         sh(world, &format!("for _ in 1 2; do skein volume create {OPTIONS} share; done")),
         "share\nshare"
     );
+
     says(world, &format!("skein volume create {OPTIONS}2 share"), "exists with other options");
     says(world, "skein volume inspect share", ":/share");
     only_administrators_name_exports(world);
@@ -48,6 +52,7 @@ fn a_silent_server_holds_up_only_its_own_pod() {
     world.apply(0, &sleeper("user", Some(("persistentVolumeClaim", json!({"claimName": "share"})))));
     let reports = |words: &str| world.until(words, || sh(world, "skein describe pod user").contains(words));
     reports("cannot mount the NFS export 127.0.0.1:/share: ");
+
     // A FUSE mount without a daemon blocks every call, like a hard mount of a dead server.
     let uid = world.get(0, "pod", "user")["metadata"]["uid"].as_str().unwrap().to_string();
     let mount = "mount -i -t fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 silent";
@@ -55,6 +60,7 @@ fn a_silent_server_holds_up_only_its_own_pod() {
         "mknod /srv/fuse c 10 229; exec 3<>/srv/fuse; {mount} /run/skein/nfs/{uid}/volume_v; setsid sleep 1000 >/dev/null 2>&1 &"
     );
     assert_eq!(sh(world, &line), "");
+
     world.apply(0, &sleeper("other", None));
     world.until("the other pod runs", || world.phase(0, "other") == "Running");
     reports("the NFS server did not answer");
@@ -66,6 +72,7 @@ fn a_silent_server_holds_up_only_its_own_pod() {
     world.until("both pods are gone", || world.get_list(0, "pods").is_empty());
     assert_eq!(sh(world, "ls /run/skein/nfs; grep silent /proc/mounts"), "");
     assert_eq!(sh(world, "skein volume rm share"), "share");
+
     world.until("its PersistentVolume is gone", || world.get_list(0, "pv").is_empty());
 }
 
@@ -77,6 +84,7 @@ fn only_administrators_name_exports(world: &World) {
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"},
         "subjects": [{"kind": "User", "name": "jane"}],
     }));
+
     let options = json!({"type": "nfs", "device": "127.0.0.1:/share"}).to_string();
     let claim = json!({
         "metadata": {"name": "c", "annotations": {"skein.dev/nfs": options}},
@@ -92,8 +100,10 @@ fn only_administrators_name_exports(world: &World) {
             format!("curl -s --unix-socket /run/skein/agent.sock {user} -H 'Content-Type: application/json'");
         format!("{curl} -d '{body}' 'http://skein/{group}/namespaces/shop/{resource}?dryRun=All'")
     };
+
     let jane = "-H 'Impersonate-User: jane'";
     says(world, &post(jane, "api/v1", "pods", &sleeper("p", None)), "creationTimestamp");
+
     for (group, resource, body) in [
         ("api/v1", "pods", &inline),
         ("api/v1", "pods", &sleeper("p", Some(("ephemeral", json!({"volumeClaimTemplate": claim}))))),

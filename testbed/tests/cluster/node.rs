@@ -26,6 +26,7 @@ fn rested(world: &World) -> Vec<String> {
     world.until("the first pod has ended", || world.phase(0, "warm") == "Succeeded");
     world.run(0, &["skein", "delete", "pod", "warm"]);
     world.until("it is gone", || world.get_list(0, "pods").is_empty());
+
     let last = std::cell::RefCell::new(Vec::new());
     // A pod without grace is gone from the API first, from the node a moment later.
     world.until("nothing of it is left", || {
@@ -35,6 +36,7 @@ fn rested(world: &World) -> Vec<String> {
         last.replace(now);
         quiet && !kept
     });
+
     last.into_inner()
 }
 
@@ -64,6 +66,7 @@ fn an_ended_pod_gives_back_all_but_its_logs_and_its_end() {
     job["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
     world.apply(0, &job);
     world.until("the pod has failed", || world.phase(0, "j") == "Failed");
+
     let status = world.get(0, "pod", "j")["status"].clone();
     let kept = |line: &String| line.starts_with("/var/lib/skein/pods/");
     let held = || -> Vec<String> {
@@ -72,23 +75,28 @@ fn an_ended_pod_gives_back_all_but_its_logs_and_its_end() {
     };
     world.until("it holds nothing but files", || held().is_empty());
     assert!(pids(&world, "shim").is_empty(), "no shim");
+
     let files = more(&traces(world.host(0)), &before);
     assert!(!files.contains("/upper") && !files.contains("/volumes"), "only records and logs: {files}");
+
     let same = || {
         assert_eq!(world.run(0, &["skein", "logs", "j"]), "from the job\n");
         assert_eq!(world.get(0, "pod", "j")["status"], status);
         assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], 3);
         assert!(held().is_empty(), "not brought back: {:?}", held());
     };
+
     same();
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
     world.until("the API is back", || world.status(0).is_some_and(|status| status["leader"] == "host1"));
+
     // A pod made after the restart has run: the agent has looked at all of its pods by then.
     world.apply(0, &pod("after", "true", "Never"));
     world.until("a later pod has ended", || world.phase(0, "after") == "Succeeded");
     world.run(0, &["skein", "delete", "pod", "after"]);
+
     world.until("it is gone", || world.get_list(0, "pods").len() == 1);
     world.until("nothing of it is left", || held().is_empty());
     same();
@@ -101,22 +109,27 @@ fn a_killed_shim_is_reported_and_the_restart_policy_acts_with_and_without_an_age
     let world = World::of(1, "shim");
     let before = rested(&world);
     world.apply(0, &pod("p", "sleep 4711 & exec sleep 4711", "Always"));
+
     for (restarts, agent_lives) in [true, false].into_iter().enumerate() {
         world.until("the pod runs", || {
             let pod = container(&world, "p");
             pod["state"].get("running").is_some() && pod["restartCount"] == restarts
         });
         world.until("both its processes run", || pids(&world, "4711").len() == 2);
+
         let shim = pids(&world, "shim");
         let old = pids(&world, "4711");
         assert_eq!((shim.len(), old.len()), (1, 2), "{shim:?} {old:?}");
+
         if !agent_lives {
             world.host(0).stop_agent(Signal::SIGKILL).unwrap();
         }
+
         world.run(0, &["sh", "-c", &format!("kill -KILL {}", shim[0])]);
         if !agent_lives {
             world.host(0).start_agent().unwrap();
         }
+
         world.until("its container was lost with the shim", || {
             container(&world, "p")["lastState"]["terminated"]["reason"] == "ShimLost"
         });
@@ -126,8 +139,10 @@ fn a_killed_shim_is_reported_and_the_restart_policy_acts_with_and_without_an_age
         });
         // The second restart waits out its back-off, so only the first one is waited for.
     }
+
     let lost = container(&world, "p")["lastState"]["terminated"].clone();
     assert_eq!((lost["exitCode"].as_i64(), lost["signal"].as_i64()), (Some(137), Some(9)));
+
     world.run(0, &["skein", "delete", "pod", "p"]);
     until_as_before(&world, "after two lost shims", &before);
 }
@@ -137,10 +152,12 @@ fn a_lost_shim_ends_a_pod_that_never_restarts() {
     let world = World::of(1, "never");
     world.apply(0, &pod("n", "exec sleep 4711", "Never"));
     world.until("the pod runs", || world.phase(0, "n") == "Running");
+
     let shim = pids(&world, "shim")[0];
     world.run(0, &["sh", "-c", &format!("kill -KILL {shim}")]);
     world.until("the pod has failed", || world.phase(0, "n") == "Failed");
     assert_eq!(container(&world, "n")["state"]["terminated"]["reason"], "ShimLost");
+
     world.until("its process is dead", || pids(&world, "4711").is_empty());
 }
 
@@ -156,12 +173,15 @@ fn one_of_many(number: usize) -> Value {
             let spec = &mut pod["spec"];
             spec["volumes"] =
                 json!([{"name": "m", "emptyDir": {"medium": "Memory"}}, {"name": "d", "emptyDir": {}}]);
+
             let mounts =
                 json!([{"name": "m", "mountPath": "/m"}, {"name": "d", "mountPath": "/d", "subPath": "a/b"}]);
             spec["containers"][0]["volumeMounts"] = mounts.clone();
+
             let second = json!({"name": "two", "image": "small:1", "command": ["sleep", "1000"], "volumeMounts": mounts});
             spec["containers"].as_array_mut().unwrap().push(second);
             spec["initContainers"] = json!([{"name": "first", "image": "small:1", "command": ["true"]}]);
+
             pod
         }
     }
@@ -178,6 +198,7 @@ fn many_pods_under_an_agent_leave_nothing() {
     let world = World::of(1, "many");
     let before = rested(&world);
     let began = testbed::clock::now();
+
     // A node takes 110 pods at a time.
     let numbers: Vec<usize> = (0..count).collect();
     for wave in numbers.chunks(50) {
@@ -189,6 +210,7 @@ fn many_pods_under_an_agent_leave_nothing() {
             let pods = world.get_list(0, "pods");
             pods.len() == wave.len() && pods.iter().all(has_begun)
         });
+
         if wave[0] > 0 || count <= 50 {
             // Whoever comes after takes over what is running.
             let agent = world.host(0).agent_pid().unwrap();
@@ -198,12 +220,15 @@ fn many_pods_under_an_agent_leave_nothing() {
                 world.status(0).is_some_and(|status| status["leader"] == "host1")
             });
         }
+
         for number in wave {
             let path = format!("/api/v1/namespaces/default/pods/many-{number}");
             world.api(0).delete(&path).unwrap();
         }
+
         world.until("the wave is gone", || world.get_list(0, "pods").is_empty());
     }
+
     until_as_before(&world, "many pods", &before);
     let left = Path::new(&world.host(0).data_path()).join("pods").read_dir().unwrap();
     assert_eq!(
@@ -211,6 +236,7 @@ fn many_pods_under_an_agent_leave_nothing() {
         [".deleted"],
         "only their logs"
     );
+
     println!("{count} pods came and went in {:.1} s", (testbed::clock::now() - began).as_secs_f64());
 }
 
@@ -223,30 +249,37 @@ pub fn containers_of_a_pod_stop_together_and_those_that_do_not_listen_are_killed
             "trap 'touch /v/{own}; while ! {{ {wait}; }}; do sleep 0.01; done; exit 0' TERM; echo ready; while :; do sleep 0.01; done"
         )
     };
+
     let mut together = pod("t", &line("a", ["b", "d"]), "Never");
     let spec = &mut together["spec"];
     spec["terminationGracePeriodSeconds"] = json!(30);
     spec["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
+
     let mounts = json!([{"name": "v", "mountPath": "/v"}]);
     spec["containers"][0]["volumeMounts"] = mounts.clone();
+
     for (name, script) in [("b", line("b", ["a", "d"])), ("d", line("d", ["a", "b"]))] {
         let more = json!({"name": name, "image": "small:1", "command": ["sh", "-c", script], "volumeMounts": mounts});
         spec["containers"].as_array_mut().unwrap().push(more);
     }
+
     world.apply(0, &together);
     world.until("all listen", || {
         ["c", "b", "d"]
             .iter()
             .all(|name| world.host(0).run(["skein", "logs", "t", "-c", name]).unwrap().stdout == "ready\n")
     });
+
     let api = world.api(0);
     world.api(0).delete("/api/v1/namespaces/default/pods/t").unwrap();
     world.until("it is gone", || {
         let pod = api.get("/api/v1/namespaces/default/pods/t").unwrap_or(Value::Null);
         pod.is_null()
     });
+
     let events = world.run(0, &["skein", "events", "--for", "pod/t"]);
     assert!(events.contains("Stopping container"), "{events}");
+
     let mut deaf = pod("deaf", "trap '' TERM; echo ready; while :; do sleep 0.01; done", "Never");
     deaf["spec"]["terminationGracePeriodSeconds"] = json!(1);
     world.apply(0, &deaf);

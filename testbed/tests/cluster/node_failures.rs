@@ -33,11 +33,14 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
     let world = World::of(7, "brake");
     world.apply(0, &app("web", 14));
     world.until("fourteen pods run", || world.running(0, "web").len() == 14);
+
     // The last three die.
     let dead: BTreeSet<String> = (4..7).map(|index| world.host(index).name().to_string()).collect();
+
     for index in 4..7 {
         world.host(index).kill(Kind::Silent).unwrap();
     }
+
     world.until("all three are dead", || dead.iter().all(|name| state(&world, 0, name) == "dead"));
     let on_dead =
         || bound(&world, "web").into_iter().filter(|(_, node)| dead.contains(node)).collect::<BTreeSet<_>>();
@@ -45,8 +48,10 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
         let text = world.run(1, &["skein", "cluster", "status"]);
         text.contains("pods are not replaced") && text.contains("skein node confirm-dead")
     });
+
     let held = on_dead();
     assert!(held.len() >= 2, "the third death's pods are where they were: {held:?}");
+
     // Five of seven nodes vote, depending on their identities, so two of the dead may be voters. Killing the leader
     // too would lose the quorum. After three seconds, the dead nodes are no longer voters.
     world.until("no dead machine votes", || {
@@ -54,12 +59,14 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
         let voters = status["voters"].as_array().cloned().unwrap_or_default();
         voters.len() == 3 && voters.iter().all(|name| name.as_str().is_some_and(|name| !dead.contains(name)))
     });
+
     // Force a leader change.
     let old = leader(&world, 3).unwrap();
     let index = (0..3).find(|index| world.host(*index).name() == old).unwrap();
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     world.until("another one leads", || leader(&world, 3).is_some_and(|now| now != old));
     world.host(index).start_agent().unwrap();
+
     let mut probe = app("probe", 1);
     probe["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "host4"});
     world.apply(3, &probe);
@@ -67,9 +74,11 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
     world.until("the old leader is back", || state(&world, 3, &old) == "alive" && world.status(0).is_some());
     assert_eq!(world.status(3).unwrap()["brake"], true, "the brake has outlived its leader");
     assert_eq!(on_dead(), held, "and still holds the same pods");
+
     // Any node can end the pause.
     let other = (0..4).find(|index| Some(world.host(*index).name()) != leader(&world, 3).as_deref()).unwrap();
     assert_eq!(world.run(other, &["skein", "node", "confirm-dead"]).trim(), "Eviction resumed.");
+
     world.until("everything runs on the living", || {
         world.running(3, "web").len() == 14 && on_dead().is_empty()
     });
@@ -84,17 +93,22 @@ fn a_node_that_only_the_leader_cannot_reach_is_not_dead() {
     let witness = (0..3).find(|index| world.host(*index).name() != led).unwrap();
     world.apply(witness, &app("web", 4));
     world.until("four pods run", || world.running(witness, "web").len() == 4);
+
     let before = bound(&world, "web");
     world.bed.cut(&led, "host4").unwrap();
     world.bed.cut("host4", &led).unwrap();
+
     // Indirect probes usually prevent a suspicion. If one arises, a voter vetoes it.
     let died = testbed::clock::observe(Duration::from_secs(10), Duration::from_millis(50), || {
         (state(&world, witness, "host4") == "dead").then_some(())
     });
     assert!(died.is_none(), "the others reach it");
+
     world.until("a voter that reaches it leads", || leader(&world, 3).is_some_and(|leader| leader != led));
     assert_eq!(bound(&world, "web"), before, "no pod was replaced");
+
     world.bed.heal().unwrap();
+
     // A node that no other node reaches is declared dead.
     world.host(3).kill(Kind::Silent).unwrap();
     world.until("now it is dead", || state(&world, witness, "host4") == "dead");
@@ -116,15 +130,18 @@ fn a_node_keeps_its_pods_with_a_new_address_and_no_agent_until_it_is_unreachable
         world.host(other).start_agent().unwrap();
         world.until("it is back", || state(&world, other, world.host(other).name()) == "alive");
     }
+
     world.until("all are alive", || {
         world.bed.hosts().iter().all(|host| state(&world, 0, host.name()) == "alive")
     });
+
     let moved = "ip addr flush dev eth0; ip addr add 10.77.0.77/24 dev eth0; ip route replace default via 10.77.0.100";
     world.run(index, &["sh", "-c", moved]);
     world.until("the cluster knows its new address", || {
         let address = &world.get(0, "node", &name)["status"]["addresses"][0]["address"];
         address == "10.77.0.77" && state(&world, 0, &name) == "alive"
     });
+
     let pods = world.get_list(0, "pods");
     let pod = pods.iter().find(|pod| pod["spec"]["nodeName"] == name.as_str()).unwrap();
     world.until("its pod answers over the overlay", || {
@@ -154,17 +171,20 @@ fn a_suspected_node_that_any_voter_reaches_is_not_dead() {
     let index = (0..4).find(|index| world.host(*index).name() == led).unwrap();
     let silent = (0..4).find(|other| *other != index).unwrap();
     let witness = (0..4).find(|other| ![index, silent].contains(other)).unwrap();
+
     let name = world.host(silent).name().to_string();
     let pid = world.host(silent).agent_pid().unwrap().unwrap().to_string();
     let vetoes = || {
         let log = world.bed.logs(&led).unwrap();
         log.lines().filter(|line| line.contains("a voter reached the suspected node: it is not dead")).count()
     };
+
     // Isolate it until it is suspected, then only from the leader. Under load, it may be declared dead before it
     // reconnects. That is correct, so the test tries again.
     let vetoed = (0..5).any(|_| {
         world.until("it is alive", || state(&world, witness, &name) == "alive");
         let before = vetoes();
+
         world.run(silent, &["kill", "-STOP", &pid]);
         world.until("it is suspected", || {
             matches!(state(&world, index, &name).as_str(), "suspected" | "agent-away")
@@ -172,12 +192,15 @@ fn a_suspected_node_that_any_voter_reaches_is_not_dead() {
         world.bed.cut(&led, &name).unwrap();
         world.bed.cut(&name, &led).unwrap();
         world.run(silent, &["kill", "-CONT", &pid]);
+
         let died = testbed::clock::observe(Duration::from_secs(4), Duration::from_millis(50), || {
             (state(&world, witness, &name) == "dead").then_some(())
         });
         world.bed.heal().unwrap();
+
         died.is_none() && vetoes() > before
     });
+
     assert!(vetoed, "the leader asked the voters, and one that reached it was enough");
     assert_eq!(leader(&world, witness), Some(led), "the same leader all the time");
 }
@@ -190,16 +213,20 @@ fn an_image_is_replicated_again_when_its_holder_dies() {
         let list = images[0]["status"]["holders"].as_array().cloned().unwrap_or_default();
         list.iter().map(|name| name.as_str().unwrap().to_string()).collect::<BTreeSet<_>>()
     };
+
     let first = holders();
     assert!(first.len() == 2 && first.contains("host1"), "{first:?}");
+
     let lost = first.iter().find(|name| *name != "host1").unwrap().clone();
     let index = (0..4).find(|index| world.host(*index).name() == lost).unwrap();
     world.host(index).kill(Kind::Silent).unwrap();
     world.until("two living machines hold it", || {
         world.status(0).is_some() && holders().iter().filter(|name| **name != lost).count() >= 2
     });
+
     let added = holders().into_iter().find(|name| !first.contains(name)).unwrap();
     assert!(world.run(0, &["skein", "image", "ls", "-o", "wide"]).contains(&added), "image ls says where");
+
     let digest = world.get_list(0, "images")[0]["spec"]["digest"].as_str().unwrap().replace("sha256:", "");
     let holder = (0..4).find(|index| world.host(*index).name() == added).unwrap();
     let found = world.run(holder, &["find", "/var/lib/skein", "-name", &format!("*{digest}*")]);
@@ -211,6 +238,7 @@ fn a_deleted_node_object_is_recreated_when_the_node_returns() {
     let world = World::of(2, "node");
     let before = world.get(0, "node", "host2");
     world.run(0, &["skein", "delete", "node", "host2"]);
+
     world.until("its agent has written it again", || {
         let node = world.get(0, "node", "host2");
         let ready = node["status"]["conditions"]
@@ -218,19 +246,24 @@ fn a_deleted_node_object_is_recreated_when_the_node_returns() {
             .into_iter()
             .flatten()
             .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+
         ready && node["metadata"]["uid"] != before["metadata"]["uid"]
     });
+
     let after = world.get(0, "node", "host2");
     for field in ["/spec/podCIDR", "/status/capacity", "/status/addresses", "/metadata/labels"] {
         assert_eq!(after.pointer(field), before.pointer(field), "{field}");
     }
+
     let mut bound = pod("p", "sleep 1000", "Always");
     bound["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "host2"});
     world.apply(0, &bound);
     world.until("pods run on it", || world.phase(0, "p") == "Running");
+
     // Removal from the cluster is permanent.
     world.run(0, &["skein", "node", "rm", "host2", "--force"]);
     assert_eq!(world.get(0, "node", "host2"), Value::Null);
+
     let back = testbed::clock::observe(Duration::from_secs(3), Duration::from_millis(50), || {
         (world.get(0, "node", "host2") != Value::Null).then_some(())
     });

@@ -35,11 +35,13 @@ fn a_partitioned_node_stops_its_replaced_pods_when_it_reconnects() {
     let world = World::of(3, "returned");
     world.apply(0, &app("web", 6));
     world.until("six pods run", || world.running(0, "web").len() == 6);
+
     let victim = world.follower();
     let name = world.host(victim).name().to_owned();
     let old: Vec<String> =
         uids(&world, 0, "web").into_iter().filter(|(_, node)| *node == name).map(|(uid, _)| uid).collect();
     assert!(!old.is_empty(), "pods are spread over all hosts");
+
     let others: Vec<&str> =
         (0..3).filter(|index| *index != victim).map(|index| world.host(index).name()).collect();
     world.bed.partition(&[&[&name], &others]).unwrap();
@@ -48,6 +50,7 @@ fn a_partitioned_node_stops_its_replaced_pods_when_it_reconnects() {
         let nodes = world.running(0, "web");
         nodes.len() == 6 && !nodes.contains(&name)
     });
+
     let agent = world.host(victim).agent_pid().unwrap();
     for uid in &old {
         let held = held(&world, victim, uid);
@@ -58,14 +61,18 @@ fn a_partitioned_node_stops_its_replaced_pods_when_it_reconnects() {
             );
         }
     }
+
     world.bed.heal().unwrap();
     world.until("it is alive", || state(&world, 0, &name) == "alive");
+
     for uid in &old {
         world.until("nothing of its old pods is left", || held(&world, victim, uid).is_empty());
     }
+
     assert_eq!(world.host(victim).agent_pid().unwrap(), agent, "the same agent all the time");
     let now = uids(&world, 0, "web");
     assert!(now.len() == 6 && old.iter().all(|uid| !now.contains_key(uid)), "no surplus pods: {now:?}");
+
     for (uid, node) in now {
         let index = (0..3).find(|index| world.host(*index).name() == node).unwrap();
         assert!(!held(&world, index, &uid).is_empty(), "the new ones are where they were");

@@ -39,16 +39,20 @@ fn shows(world: &World, index: usize, name: &str, query: &str) -> bool {
 fn an_observer_whose_feeder_dies_reads_on_and_one_that_may_vote_takes_the_dead_ones_place() {
     let world = World::bare(5, "observers");
     world.run(0, &["skein", "init"]);
+
     for index in 1..4 {
         world.join(0, index);
     }
+
     let text = world.run(0, &["skein", "token", "create", "--no-voter"]);
     let line = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap();
     world.run(4, &line.split_whitespace().collect::<Vec<_>>());
+
     let name = |index: usize| world.host(index).name().to_string();
     let index_of = |wanted: &str| (0..5).find(|index| name(*index) == wanted).unwrap();
     let voters = || (0..4).filter(|index| votes(&world, 0, &name(*index))).collect::<Vec<_>>();
     world.until("three of four vote", || voters().len() == 3);
+
     let spare = (0..4).find(|index| !voters().contains(index)).unwrap();
     // The leader fed whoever came before there were other voters: after a few seconds others do. Not always voters: who is one feed away from
     // one does not ask for a place of theirs. The voter that feeds one of both, or both, is to die.
@@ -59,16 +63,21 @@ fn an_observer_whose_feeder_dies_reads_on_and_one_that_may_vote_takes_the_dead_o
         dead = if direct == name(spare) { of_spare.clone() } else { direct.clone() };
         leader != direct && leader != of_spare && votes(&world, 0, &dead)
     });
+
     assert_eq!([role(&world, 0, &name(spare)), role(&world, 4, &name(4))], ["observer", "observer"]);
     assert!(world.run(0, &["skein", "node", "ls"]).contains("observer"));
+
     write(&world, 4, "before");
     assert!(shows(&world, 4, "before", ""), "a linearizable read at an observer");
+
     world.host(index_of(&dead)).kill(Kind::Silent).unwrap();
     let left: Vec<usize> = (0..4).filter(|index| name(*index) != dead).collect();
     assert!(shows(&world, 4, "before", "?resourceVersion=0"), "it reads on");
+
     write(&world, left[0], "after");
     world.until("its state goes on", || shows(&world, 4, "after", "?resourceVersion=0"));
     assert_ne!(feeder(&world, 4), Some(dead.clone()));
+
     world.until("the spare votes in the dead one's place", || {
         votes(&world, left[0], &name(spare)) && !votes(&world, left[0], &dead)
     });
@@ -77,6 +86,7 @@ fn an_observer_whose_feeder_dies_reads_on_and_one_that_may_vote_takes_the_dead_o
             .status(spare)
             .is_some_and(|status| status["feed"] == Value::Null && votes(&world, spare, &name(spare)))
     });
+
     assert_eq!(role(&world, 4, &name(4)), "observer");
     assert!(shows(&world, 4, "after", ""));
 }

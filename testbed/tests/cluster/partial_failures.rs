@@ -77,6 +77,7 @@ fn arp_replies(world: &World, address: &str) -> usize {
         let claimed = world.bed.outside().within(|| netfabric::arp::claimed(&[address].into())).unwrap();
         !claimed.unwrap().is_empty()
     };
+
     let count = (0..3).filter(replies).count();
     world.bed.heal().unwrap();
     count
@@ -88,17 +89,21 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
     for node in 0..3 {
         serve(&world, &format!("web{node}"), "web", node);
     }
+
     let service = format!("{}:80", expose(&world, "web", "ClusterIP"));
     route(&world, "web");
+
     let name = |index: usize| world.host(index).name();
     let report =
         |asked: usize, index: usize| condition(&world.get(asked, "node", name(index)), "PeersUnreachable");
+
     let all_serve = |what: &str| {
         for index in 0..3 {
             world.until(what, || connects(&world, index, &service, 30));
             world.until(what, || answers(&world, &world.host(index).address().to_string(), 15));
         }
     };
+
     all_serve("healthy nodes lose no request");
 
     let first = leader(&world, 0).unwrap();
@@ -107,6 +112,7 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
     world.bed.partition(&[&[name(first)], &[name(cut)]]).unwrap();
     world
         .until("the node that reaches both leads", || (0..3).all(|asked| leader(&world, asked) == Some(hub)));
+
     all_serve("no request crosses the cut");
     world.until("both ends report it", || {
         [first, cut].iter().all(|index| report(hub, *index)["status"] == "True")
@@ -115,6 +121,7 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
     assert!(report(hub, cut)["message"].as_str().unwrap().contains(name(first)));
     assert_ne!(report(hub, hub)["status"], "True");
     assert!(world.run(hub, &["skein", "cluster", "status"]).contains("PeersUnreachable"));
+
     world.bed.heal().unwrap();
     world.until("the reports end", || {
         [first, cut].iter().all(|index| report(hub, *index)["status"] == "False")
@@ -123,14 +130,18 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
     // The only pod is on the hub, and the address is on a node whose overlay then breaks.
     world.run(0, &["skein", "address-pool", "add", "10.77.0.230-10.77.0.231"]);
     expose(&world, "single", "LoadBalancer");
+
     let path = "/api/v1/namespaces/default/services/single";
     world.until("the address has a holder", || holder(&world, 0, path).is_some());
+
     let broken = holder(&world, 0, path).unwrap();
     serve(&world, "single", "single", (broken + 1) % 3);
+
     let address = world.get(0, "service", "single")["status"]["loadBalancer"]["ingress"][0]["ip"].clone();
     let rules = "add table inet theirs; add chain inet theirs input { type filter hook input priority -5; }; \
                  add rule inet theirs input udp dport 4789 drop";
     world.run(broken, &["nft", rules]);
+
     all_serve("no request uses the broken overlay");
     world.until("the address moves to a node that reaches the pod", || {
         answers(&world, address.as_str().unwrap(), 3)
@@ -141,6 +152,7 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
     let ready = |index: usize| condition(&world.get(0, "node", name(index)), "Ready");
     world.until("the node that no other reaches is unfit", || ready(broken)["reason"] == "PeersUnreachable");
     assert!((0..3).all(|index| index == broken || ready(index)["status"] == "True"));
+
     all_serve("its own clients still reach its pod");
 }
 
@@ -149,8 +161,10 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
     let world = World::of(3, "holders");
     world.run(0, &["skein", "address-pool", "add", BALANCER]);
     expose(&world, "web", "LoadBalancer");
+
     let path = "/api/v1/namespaces/default/services/web";
     world.until("the address has a holder", || holder(&world, 0, path).is_some());
+
     let stopped = holder(&world, 0, path).unwrap();
     let other = (stopped + 1) % 3;
     serve(&world, "old", "web", other);
@@ -158,6 +172,7 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
 
     let mut client = pod("client", "exec sleep 3600", "Always");
     client["spec"]["nodeName"] = json!(world.host(stopped).name());
+
     let line = "until [ -e /srv/go ]; do sleep 0.1; done; \
                 until nslookup -type=a web.default.svc.cluster.local 10.43.0.10 >/srv/lookup; do :; done; sleep 3600";
     client["spec"]["containers"][0]["command"] = json!(["sh", "-c", line]);
@@ -165,6 +180,7 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
     client["spec"]["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     world.apply(0, &client);
     world.until("the client runs", || world.phase(0, "client") == "Running");
+
     let mut replacement = world.get(0, "pod", "old");
     replacement["metadata"] = json!({"name": "new", "labels": {"app": "web"}});
 
@@ -174,6 +190,7 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
     world.until("the agent is away", || {
         condition(&world.get(other, "node", host.name()), "Ready")["reason"] == "AgentAway"
     });
+
     std::fs::write(host.srv_path().join("go"), "").unwrap();
     world.until("another node answers the lookup", || {
         crate::partitions::file(&world, stopped, "lookup").contains("web.default.svc.cluster.local")
@@ -186,6 +203,7 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
     world.until("the address leads to the new pod", || answers(&world, BALANCER, 3));
     world.until("only the new holder answers ARP", || arp_replies(&world, BALANCER) == 1);
     assert!(world.run(stopped, &["ip", "address"]).contains(BALANCER), "its kernel yields by itself");
+
     kill(agent, Signal::SIGCONT).unwrap();
     world.until("the agent removes the address", || {
         !world.run(stopped, &["ip", "address"]).contains(BALANCER)
@@ -195,19 +213,24 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
     world.run(0, &["skein", "address-pool", "add", "10.77.0.231"]);
     route(&world, "web");
     world.until("the Ingress address answers", || answers(&world, "10.77.0.231", 1));
+
     let (namespace, name) = api::ingress::SERVICE;
     let first = holder(&world, 0, &format!("/api/v1/namespaces/{namespace}/services/{name}")).unwrap();
     let last = (first + 1) % 3;
     world.until("the last node listens", || answers(&world, &world.host(last).address().to_string(), 1));
+
     for index in [(first + 2) % 3, first] {
         world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     }
+
     let log = || world.bed.logs(world.host(last).name()).unwrap();
     world.until("the last agent takes the address", || log().contains("answering for the Ingress address"));
     world.until("it serves there", || answers(&world, "10.77.0.231", 5));
+
     for index in [first, (first + 2) % 3] {
         world.host(index).start_agent().unwrap();
     }
+
     world.until("one node answers ARP again", || {
         leader(&world, last).is_some() && arp_replies(&world, "10.77.0.231") == 1
     });

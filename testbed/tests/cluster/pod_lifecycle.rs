@@ -19,6 +19,7 @@ pub fn init_containers_finish_first_and_sidecars_keep_running(world: &World) {
     let mount = json!([{"name": "work", "mountPath": "/own"}]);
     let mut init = container("makes", "sleep 1; touch /own/made");
     init["volumeMounts"] = mount.clone();
+
     let mut sidecar = container("beside", "sleep 999");
     sidecar["restartPolicy"] = json!("Always");
     begun["spec"]["volumes"] = json!([{"name": "work", "emptyDir": {}}]);
@@ -26,6 +27,7 @@ pub fn init_containers_finish_first_and_sidecars_keep_running(world: &World) {
     begun["spec"]["initContainers"] = json!([sidecar, init]);
     world.apply(0, &begun);
     world.until("it is ready", || is_ready(world, "begun"));
+
     let status = world.get(0, "pod", "begun")["status"].clone();
     let made = &status["initContainerStatuses"][1];
     assert_eq!((&made["state"]["terminated"]["reason"], &made["ready"]), (&json!("Completed"), &json!(true)));
@@ -39,8 +41,10 @@ pub fn init_containers_finish_first_and_sidecars_keep_running(world: &World) {
 pub fn a_container_restarts_when_its_image_changes(world: &World) {
     let mut changed = pod("changed", "sleep 999", "Never");
     world.apply(0, &changed);
+
     let status = || world.get(0, "pod", "changed")["status"]["containerStatuses"][0].clone();
     world.until("it runs", || status()["state"]["running"].is_object());
+
     // No image has this name, but one has the digest.
     let image = json!(format!("renamed:2@{}", status()["imageID"].as_str().unwrap()));
     changed["spec"]["containers"][0]["image"] = image.clone();
@@ -64,6 +68,7 @@ pub fn containers_that_share_their_processes_signal_each_other(world: &World) {
     let waits = "trap 'echo told; exit 0' HUP; while :; do sleep 1; done";
     let mut shared = pod("shared", waits, "Never");
     shared["spec"]["shareProcessNamespace"] = json!(true);
+
     let tells = "until kill -HUP $(ps | awk '/[e]cho told/ {print $1; exit}'); do sleep 1; done";
     shared["spec"]["containers"].as_array_mut().unwrap().push(container("tells", tells));
     world.apply(0, &shared);
@@ -88,6 +93,7 @@ pub fn a_pod_that_exceeds_its_volume_limit_is_evicted(world: &World) {
     hoards["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "work", "mountPath": "/own"}]);
     world.apply(0, &hoards);
     world.until("it is evicted", || world.phase(0, "hoards") == "Failed");
+
     let status = world.get(0, "pod", "hoards")["status"].clone();
     let told = "Usage of EmptyDir volume \"work\" exceeds the limit \"1Mi\". ";
     assert_eq!((&status["reason"], &status["message"]), (&json!("Evicted"), &json!(told)));
@@ -98,6 +104,7 @@ pub fn a_job_completes_regardless_of_its_sidecars(world: &World) {
     let mut sidecar = container("beside", "trap 'exit 0' TERM; while true; do sleep 1; done");
     sidecar["restartPolicy"] = json!("Always");
     work["initContainers"] = json!([sidecar]);
+
     let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "helped"}, "spec": {"template": {"spec": work}}});
     world.apply(0, &job);
     world.until("it is done", || world.get(0, "job", "helped")["status"]["succeeded"] == 1);
@@ -109,14 +116,17 @@ pub fn hooks_run_after_the_start_and_before_the_stop(world: &World) {
     hooked["spec"]["terminationGracePeriodSeconds"] = json!(5);
     hooked["spec"]["volumes"] =
         json!([{"name": "out", "hostPath": {"path": "/srv/hooks", "type": "DirectoryOrCreate"}}]);
+
     let container = &mut hooked["spec"]["containers"][0];
     container["volumeMounts"] = json!([{"name": "out", "mountPath": "/out"}]);
+
     let touch = |file: &str| json!({"exec": {"command": ["touch", format!("/out/{file}")]}});
     container["lifecycle"] = json!({"postStart": touch("started"), "preStop": touch("stopped")});
     world.apply(0, &hooked);
     world.until("it is ready", || is_ready(world, "hooked"));
     let out = world.host(0).srv_path().join("hooks");
     assert!(out.join("started").exists() && !out.join("stopped").exists());
+
     world.run(0, &["skein", "delete", "pod", "hooked"]);
     world.until("its last hook has run", || out.join("stopped").exists());
 }
@@ -128,6 +138,7 @@ pub fn an_https_probe_uses_tls(world: &World) {
     probed["spec"]["containers"][0]["readinessProbe"] =
         json!({"httpGet": get, "periodSeconds": 1, "timeoutSeconds": 5});
     world.apply(0, &probed);
+
     let told = || world.run(0, &["skein", "events"]);
     world.until("the answer is told", || {
         told().lines().any(|line| line.contains("pod/tls-probed") && line.contains("HTTP status 401"))
@@ -145,25 +156,30 @@ fn logged(world: &World, name: &str, wanted: &str) {
 pub fn config_map_files_are_mounted_as_specified_and_updated(world: &World) {
     let config = |text: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "files"}, "data": {"a": text, "b": "two"}});
     world.apply(0, &config("one"));
+
     let mut reads = pod(
         "files",
         "cat /x/a /x/b; id; ls -ln /tree/conf.d/; touch /own/sub/made && ls -ln /own/sub; sleep 999",
         "Always",
     );
+
     reads["spec"]["securityContext"] = json!({"runAsUser": 1000, "fsGroup": 2000});
     reads["spec"]["volumes"] = json!([
         {"name": "f", "configMap": {"name": "files"}}, {"name": "work", "emptyDir": {}},
         {"name": "t", "configMap": {"name": "files", "defaultMode": 256, "items": [{"key": "a", "path": "conf.d/a.conf", "mode": 360}]}},
     ]);
+
     reads["spec"]["containers"][0]["volumeMounts"] = json!([
         // The nested mount comes first, and two files come from one volume.
         {"name": "f", "mountPath": "/live/inner"}, {"name": "work", "mountPath": "/live"},
         {"name": "f", "mountPath": "/x/a", "subPath": "a"}, {"name": "f", "mountPath": "/x/b", "subPath": "b"},
         {"name": "t", "mountPath": "/tree"}, {"name": "work", "mountPath": "/own/sub", "subPath": "below"},
     ]);
+
     world.apply(0, &reads);
     world.until("it is ready", || is_ready(world, "files"));
     logged(world, "files", "made");
+
     let told = world.run(0, &["skein", "logs", "files"]);
     assert!(told.starts_with("onetwo") && told.contains("2000"), "{told}");
     assert!(
@@ -171,9 +187,11 @@ pub fn config_map_files_are_mounted_as_specified_and_updated(world: &World) {
             .any(|line| line.starts_with("-r-xr-x---") && line.contains("2000") && line.contains("a.conf")),
         "{told}"
     );
+
     assert!(told.lines().any(|line| line.contains(" 2000 ") && line.ends_with("made")), "{told}");
     let read = |path: &str| world.run(0, &["skein", "exec", "files", "--", "cat", path]);
     assert_eq!(read("/live/inner/a"), "one");
+
     world.apply(0, &config("new"));
     world.until("the change is there", || read("/live/inner/a") == "new");
     assert_eq!(read("/x/a"), "one", "a mounted file stays as it is");
@@ -182,10 +200,12 @@ pub fn config_map_files_are_mounted_as_specified_and_updated(world: &World) {
 pub fn a_container_finds_its_pod_its_services_and_its_limits(world: &World) {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "my-db"}, "spec": {"selector": {"app": "none"}, "ports": [{"port": 5432}]}});
     world.apply(0, &service);
+
     let line = "echo \"$MY_DB_SERVICE_PORT $CORES $HERE\"; grep NoNewPrivs /proc/self/status; cat /proc/sys/net/ipv4/ping_group_range; sleep 999";
     let mut finds = pod("finds", line, "Always");
     finds["spec"]["hostNetwork"] = json!(true);
     finds["spec"]["nodeName"] = json!("host1");
+
     let container = &mut finds["spec"]["containers"][0];
     container["resources"] = json!({"limits": {"cpu": "1500m"}});
     container["args"] = json!([]);
@@ -193,8 +213,10 @@ pub fn a_container_finds_its_pod_its_services_and_its_limits(world: &World) {
         {"name": "CORES", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu"}}},
         {"name": "HERE", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
     ]);
+
     world.apply(0, &finds);
     logged(world, "finds", &format!("5432 2 {}\nNoNewPrivs:\t0", world.host(0).address()));
+
     let mut own = pod("pings", "cat /proc/sys/net/ipv4/ping_group_range; sleep 999", "Always");
     own["spec"]["securityContext"] =
         json!({"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "80"}]});
@@ -206,8 +228,10 @@ pub fn a_pod_that_must_not_be_root_does_not_start_as_root_and_one_past_its_deadl
     let mut root = pod("rootless", "sleep 999", "Always");
     root["spec"]["securityContext"] = json!({"runAsNonRoot": true});
     world.apply(0, &root);
+
     let mut late = pod("outlived", "sleep 999", "Always");
     world.apply(0, &late);
+
     world.until("it runs", || world.get(0, "pod", "outlived")["status"]["phase"] == "Running");
     late["spec"]["activeDeadlineSeconds"] = json!(1);
     world.apply(0, &late);
@@ -216,17 +240,20 @@ pub fn a_pod_that_must_not_be_root_does_not_start_as_root_and_one_past_its_deadl
         let has_ended = status["containerStatuses"][0]["state"]["terminated"]["exitCode"].is_number();
         status["phase"] == "Failed" && status["reason"] == "DeadlineExceeded" && has_ended
     });
+
     let mut never = pod("never-begun", "true", "Always");
     never["spec"]["containers"][0]["image"] = json!("missing:1");
     never["spec"]["activeDeadlineSeconds"] = json!(1);
     world.apply(0, &never);
     world.until("it is past its deadline", || world.phase(0, "never-begun") == "Failed");
+
     let status = world.get(0, "pod", "never-begun")["status"].clone();
     let state = json!({"waiting": {"reason": "DeadlineExceeded"}});
     assert_eq!(
         (&status["reason"], &status["containerStatuses"][0]["state"]),
         (&json!("DeadlineExceeded"), &state)
     );
+
     world.until("it is refused with the reason", || {
         let state = world.get(0, "pod", "rootless")["status"]["containerStatuses"][0]["state"].clone();
         state["waiting"]["reason"] == "CreateContainerConfigError"

@@ -31,6 +31,7 @@ impl Place {
                 self.1
             ),
         );
+
         said.lines().filter(|line| line.starts_with("200")).filter_map(|line| line.chars().last()).collect()
     }
 }
@@ -39,6 +40,7 @@ impl Place {
 fn pods_have_the_connections_that_their_policies_allow() {
     let world = &World::of(3, "policies");
     sh(world, 0, "skein create namespace other && skein label namespace other team=blue");
+
     let [a, b, c, x] = &PODS.map(|(name, namespace, host, web)| {
         let mut pod = pod(name, "httpd -p 80 -h /www; httpd -p 81 -h /www; httpd -f -p 82 -h /www", "Always");
         pod["metadata"] = json!({"name": name, "namespace": namespace, "labels": {"pod": name}});
@@ -48,6 +50,7 @@ fn pods_have_the_connections_that_their_policies_allow() {
             json!({"tcpSocket": {"port": 82}, "periodSeconds": 1});
         world.apply(0, &pod);
         sh(world, 0, &format!("skein wait -n {namespace} --for=condition=Ready pod {name}"));
+
         let field =
             |path| sh(world, 0, &format!("skein get -n {namespace} pod {name} -o jsonpath={{{path}}}"));
         Place(
@@ -56,8 +59,10 @@ fn pods_have_the_connections_that_their_policies_allow() {
             field(".status.podIP"),
         )
     });
+
     let inwards = || [b, c, x].map(|from| from.reaches(world, &a.2)).join(",");
     let outwards = || [b, c, x].map(|to| a.reaches(world, &to.2)).join(",");
+
     let not_b = json!({"matchExpressions": [{"key": "pod", "operator": "NotIn", "values": ["b"]}]});
     let block = json!({"cidr": "0.0.0.0/0", "except": [format!("{}/32", c.2), "0.0.0.0/8"]});
     for (peers, ports, expected) in [
@@ -97,8 +102,10 @@ fn pods_have_the_connections_that_their_policies_allow() {
         "a",
         json!({"type": "NodePort", "selector": {"pod": "a"}, "ports": [{"port": 80, "nodePort": 30080}]}),
     );
+
     let timeout = json!({"nginx.ingress.kubernetes.io/proxy-connect-timeout": "1"});
     world.apply(0, &crate::ingress::ingress("a", timeout, json!([])));
+
     let proxied = || [0, 2].map(|host| sh(world, host, "curl -sH 'Host: a.test' localhost | head -c 3"));
     let resolves = || {
         sh(
@@ -108,12 +115,14 @@ fn pods_have_the_connections_that_their_policies_allow() {
         )
         .contains(&vip)
     };
+
     policy(world, json!({"policyTypes": ["Ingress", "Egress"]}));
     world.until("no proxy gets through", || proxied() == ["504"; 2]);
     assert!(
         !resolves() && sh(world, 0, &format!("curl -sm 5 {}", a.2)).contains("hello"),
         "only its own machine reaches it"
     );
+
     policy(
         world,
         json!({"ingress": [{"from": system}], "egress": [{"to": system, "ports": [{"port": 53, "protocol": "UDP"}]}]}),
@@ -123,6 +132,7 @@ fn pods_have_the_connections_that_their_policies_allow() {
         (world.http(&format!("{}:30080", world.host(2).address())), c.reaches(world, &vip)),
         (None, "".into())
     );
+
     world.until("names are answered", resolves);
 
     // From its first packet on, through a change and a restart, nothing of a new pod arrives.
@@ -134,19 +144,23 @@ fn pods_have_the_connections_that_their_policies_allow() {
             c.1
         ),
     );
+
     let mut knocking = pod("new", &format!("while :; do nc -w 1 {} 9 & sleep 0.05; done", c.2), "Always");
     knocking["metadata"]["labels"] = json!({"pod": "a"});
     knocking["spec"]["nodeName"] = json!("host1");
     world.apply(0, &knocking);
     world.until("it runs", || world.phase(0, "new") == "Running");
+
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
     world.until("names are answered by others", resolves);
     world.host(0).start_agent().unwrap();
     world.until("it is back", || world.host(0).run(["skein", "net", "check"]).unwrap().success());
     policy(world, json!({"policyTypes": ["Egress"]}));
     assert_eq!([inwards(), outwards()], ["012,012,012", ",,"]);
+
     let is_quiet = || sh(world, 1, &format!("{} nft list table t", c.1)).contains("packets 0 ");
     assert!(is_quiet());
+
     sh(world, 0, "skein label pod new pod-");
     world.until("it is heard", || !is_quiet());
     sh(world, 0, "skein delete networkpolicy p && skein net check");

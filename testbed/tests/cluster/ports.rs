@@ -25,6 +25,7 @@ pub fn take(world: &World, host: usize, port: u16) -> Taker {
         taken = world.host(host).within(bind).unwrap().ok();
         taken.is_some()
     });
+
     taken.unwrap()
 }
 
@@ -59,19 +60,23 @@ fn a_taken_port_is_named_before_anything_is_done_and_the_next_try_succeeds() {
         assert_eq!(written(&world, 0), [""; 0], "port {port}");
         drop(taker);
     }
+
     world.run(0, &["skein", "init"]);
     let words = world.join_words(0);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let alone = members(&world);
     assert_eq!(alone.len(), 1);
+
     for port in [6443, 7443] {
         let taker = take(&world, 1, port);
         let text = world.fails(1, &words);
         assert!(named(&text, port), "{text}");
         assert_eq!(members(&world), alone, "nobody was let in: port {port}");
         assert_eq!(written(&world, 1), [""; 0], "port {port}");
+
         drop(taker);
     }
+
     world.run(1, &words);
     world.until("it takes part", || world.status(1).is_some_and(|status| status["leader"] == "host1"));
     assert_eq!(members(&world).len(), 2);
@@ -83,29 +88,37 @@ fn a_begin_that_fails_keeps_the_store_that_lay_there_and_one_that_is_cut_off_is_
     let stores = world.host(0).data_path().join("store");
     std::fs::create_dir_all(stores.join("log")).unwrap();
     std::fs::write(stores.join("log/log-0"), "of an identity that was lost").unwrap();
+
     // The failure comes before it is put aside, …
     let taker = take(&world, 0, 6443);
     world.fails(0, &["skein", "init"]);
     assert!(stores.join("log/log-0").exists());
+
     drop(taker);
+
     // … and after.
     std::fs::write(world.host(0).srv_path().join("other"), "no backup").unwrap();
+
     let kept = || {
         let names = world.run(0, &["ls", "/var/lib/skein/store"]);
         let left = names.lines().find(|name| name.starts_with("log.left-")).unwrap_or_default().to_owned();
         stores.join(left).join("log-0").exists()
     };
+
     for _ in 0..2 {
         world.fails(0, &["skein", "cluster", "restore", "/srv/other"]);
         assert!(kept() && !stores.join("log").exists());
     }
+
     world.run(0, &["skein", "init"]);
     assert!(kept());
+
     // An agent that ends before the new cluster has all that a cluster needs has made none.
     let cluster = || world.status(0).unwrap()["cluster"].as_str().unwrap().to_owned();
     let first = cluster();
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
     std::fs::write(world.host(0).data_path().join("member/founding"), &first).unwrap();
+
     world.host(0).start_agent().unwrap();
     world.until_told_nothing(0);
     world.run(0, &["skein", "init"]);
@@ -122,11 +135,13 @@ fn a_member_whose_port_is_taken_while_it_is_away_says_so_and_is_back_once_it_is_
         let taker = take(&world, 1, port);
         let log = || std::fs::read_to_string(world.host(1).log_path()).unwrap();
         let earlier = log().len();
+
         // As under systemd: started again and again.
         world.host(1).start_agent().unwrap();
         world.until("it has tried twice, and said why it ends", || {
             log()[earlier..].lines().filter(|line| named(line, port)).count() >= 2
         });
+
         let name = format!("while-{port}");
         world.apply(0, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}));
         drop(taker);
@@ -157,14 +172,17 @@ fn a_host_port_leads_to_its_pod_through_restarts_of_the_agent_until_the_pod_goes
     world.apply(0, &served("web", 8081, "host2"));
     world.until("it answers from outside", || answers(&world, 1, 8081));
     assert!(!answers(&world, 0, 8081), "on its own machine only");
+
     // Nothing that an agent does when it starts takes the port away.
     let agent = world.host(1).agent_pid().unwrap();
     world.host(1).kill_agent(Signal::SIGKILL).unwrap();
     world.host(1).agent_after(agent, std::time::Duration::from_secs(5)).unwrap();
+
     let name = "after";
     let mut after = pod(name, "true", "Never");
     after["spec"]["nodeName"] = json!("host2");
     world.apply(0, &after);
+
     // One answer may come late on a busy machine.
     let mut failed = 0;
     world.until("a later pod has ended", || {
@@ -172,6 +190,7 @@ fn a_host_port_leads_to_its_pod_through_restarts_of_the_agent_until_the_pod_goes
         assert!(failed < 2, "while the agent starts");
         world.phase(0, name) == "Succeeded"
     });
+
     world.run(0, &["skein", "delete", "pod", "web"]);
     world.until("nobody answers any more", || !answers(&world, 1, 8081));
 }
@@ -181,11 +200,13 @@ fn a_replica_whose_host_port_another_pod_has_waits_for_it_through_a_restart_of_t
     let world = World::of(1, "host-port-wait");
     world.apply(0, &served("first", 8081, "host1"));
     world.until("it answers from outside", || answers(&world, 0, 8081));
+
     // Uids are random: with several, one that sorts before the first's is among them.
     let mut replicas = crate::world::app("later", 4);
     replicas["spec"]["template"]["spec"] = served("later", 8081, "host1")["spec"].clone();
     world.apply(0, &replicas);
     world.until("the replicas exist", || world.pods(0, "later").len() == 4);
+
     let later = world.pods(0, "later");
     let waits = |name: &str| {
         let text = world.run(0, &["skein", "describe", "pod", name]);
@@ -194,19 +215,24 @@ fn a_replica_whose_host_port_another_pod_has_waits_for_it_through_a_restart_of_t
     for name in &later {
         world.until("it is told why it waits", || waits(name));
     }
+
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.host(0).agent_after(agent, std::time::Duration::from_secs(5)).unwrap();
     world.until("the agent is back", || world.status(0).is_some());
+
     let mut after = pod("after", "true", "Never");
     after["spec"]["nodeName"] = json!("host1");
     world.apply(0, &after);
     world.until("a later pod has ended", || world.phase(0, "after") == "Succeeded");
+
     for name in &later {
         assert_eq!(world.phase(0, name), "Pending", "{name}");
     }
+
     assert_eq!(world.phase(0, "first"), "Running");
     world.run(0, &["skein", "delete", "pod", "first"]);
+
     let running = || later.iter().filter(|name| world.phase(0, name) == "Running").count();
     world.until("one of them has it", || running() == 1 && answers(&world, 0, 8081));
 }
@@ -234,5 +260,6 @@ pub fn a_host_port_that_cannot_be_had_is_named_and_nothing_is_opened(world: &Wor
         });
         assert_eq!(world.phase(0, name), "Pending");
     }
+
     assert!(!members(world).is_empty(), "the API is still there");
 }

@@ -26,6 +26,7 @@ pub fn database(node: &str) -> Value {
     container["image"] = json!("postgres:15");
     container["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     container["readinessProbe"] = json!({"tcpSocket": {"port": 5432}, "periodSeconds": 1});
+
     let storage = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": storage}]);
     set
@@ -37,17 +38,21 @@ fn no_acknowledged_commit_or_image_is_lost() {
     let world = World::of(3, "postgres");
     let victim = world.follower();
     let node = world.host(victim).name();
+
     // The node that fails holds a copy of every image.
     std::fs::copy(archive, world.host(victim).srv_path().join("postgres.tar")).unwrap();
     world.run(victim, &["skein", "load", "/srv/postgres.tar"]);
     load_busybox(&world);
+
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/hello");
     for name in ["Dockerfile", "hello.yaml"] {
         std::fs::copy(format!("{example}/{name}"), world.host(victim).srv_path().join(name)).unwrap();
     }
+
     let readme = "cd /srv && rm postgres.tar && skein build -t hello:1 . && skein apply -f hello.yaml && skein rollout status deployment/hello";
     world.run(victim, &["sh", "-c", readme]);
     world.apply(0, &database(node));
+
     let ports = json!({"selector": {"app": "db"}, "ports": [{"port": 5432}]});
     world
         .apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "db"}, "spec": ports}));
@@ -61,21 +66,26 @@ fn no_acknowledged_commit_or_image_is_lost() {
     let query = |sql| {
         world.run(0, &["skein", "exec", "client", "--", "psql", "-h", "db", "-U", "postgres", "-Atc", sql])
     };
+
     let example_serves = || {
         world.until("three pods of the example run", || world.running(0, "hello").len() == 3);
         world.until("it responds", || {
             world.http("10.77.0.11:30000").is_some_and(|page| page.contains("hello from"))
         });
     };
+
     let check = |after: &str| {
         let before = acknowledged().len();
         world.until(&format!("commits succeed after {after}"), || acknowledged().len() >= before + 20);
+
         let expected = acknowledged();
         let stored = lines(query("select n from rows"));
         assert!(expected.is_subset(&stored), "lost after {after}: {:?}", expected.difference(&stored));
+
         example_serves();
         println!("after {after}: all {} acknowledged commits are stored", expected.len());
     };
+
     check("the start");
     assert_eq!(world.running(0, "db"), [node]);
 
@@ -97,10 +107,12 @@ fn no_acknowledged_commit_or_image_is_lost() {
 
     world.run(0, &["skein", "node", "drain", node]);
     example_serves();
+
     for image in world.get_list(0, "images") {
         let holders = image["status"]["holders"].as_array().unwrap();
         assert_eq!(holders.iter().filter(|holder| *holder != node).count(), 2, "{image}");
     }
+
     world.run(0, &["skein", "node", "undrain", node]);
     check("a drain");
     assert!(

@@ -18,11 +18,13 @@ fn probes_decide_who_is_started_ready_and_restarted() {
     let mut probed = pod("p", "httpd -f -p 8080 -h /tmp", "Always");
     let container_spec = &mut probed["spec"]["containers"][0];
     container_spec["ports"] = json!([{"name": "web", "containerPort": 8080}]);
+
     container_spec["startupProbe"] =
         json!({"tcpSocket": {"port": "web"}, "periodSeconds": 1, "failureThreshold": 30});
     container_spec["readinessProbe"] =
         json!({"httpGet": {"path": "/ready", "port": "web"}, "periodSeconds": 1});
     container_spec["livenessProbe"] = json!({"exec": {"command": ["sh", "-c", "! test -e /tmp/sick"]}, "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 2});
+
     world.apply(0, &probed);
     world.until("it has started and is not ready", || {
         let container = container(&world, "p");
@@ -33,6 +35,7 @@ fn probes_decide_who_is_started_ready_and_restarted() {
     });
     inside(&world, "p", "echo yes > /tmp/ready");
     world.until("it is ready", || container(&world, "p")["ready"] == true);
+
     let agent = world.host(0).agent_pid().unwrap();
     let before = world.get(0, "pod", "p")["status"].clone();
     world.host(0).kill_agent(nix::sys::signal::Signal::SIGKILL).unwrap();
@@ -40,6 +43,7 @@ fn probes_decide_who_is_started_ready_and_restarted() {
     world.until("the API is back", || world.status(0).is_some_and(|status| status["leader"] == "host1"));
     inside(&world, "p", "true");
     assert_eq!(world.get(0, "pod", "p")["status"], before, "a new agent takes it for as ready as it was");
+
     inside(&world, "p", "echo > /tmp/sick");
     world.until("its liveness probe restarts it", || container(&world, "p")["restartCount"] == 1);
     world.until("it is up again, and not ready", || {
@@ -56,9 +60,11 @@ pub fn a_rolling_update_waits_for_readiness(world: &World) {
         container["readinessProbe"] = json!({"httpGet": {"path": path, "port": 8080}, "periodSeconds": 1});
         web
     };
+
     let ready = || world.get(0, "deployment", "rolling")["status"]["readyReplicas"].as_i64().unwrap_or(0);
     world.apply(0, &with_probe("/index.html"));
     world.until("both are ready", || ready() == 2);
+
     let old = world.pods(0, "rolling");
     world.apply(0, &with_probe("/nothing"));
     let new = testbed::clock::poll(
@@ -70,6 +76,7 @@ pub fn a_rolling_update_waits_for_readiness(world: &World) {
             own.any(|line| line.contains("Readiness probe failed: HTTP status 404")).then_some(())
         },
     );
+
     assert!(
         new.is_some(),
         "a new pod runs that never gets ready: {}{}{}",
@@ -77,9 +84,11 @@ pub fn a_rolling_update_waits_for_readiness(world: &World) {
         world.run(0, &["skein", "describe", "deployment", "rolling"]),
         world.run(0, &["skein", "events"])
     );
+
     assert_eq!(ready(), 2, "the old ones stay until new ones are ready");
     let now = world.pods(0, "rolling");
     assert!(old.iter().all(|name| now.contains(name)), "{old:?} {now:?}");
+
     world.apply(0, &with_probe("/"));
     world.until("the update that gets ready replaces them", || {
         let now = world.pods(0, "rolling");

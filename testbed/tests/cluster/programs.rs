@@ -54,6 +54,7 @@ fn install(world: &World) {
     for (name, index) in [("bin/traefik", 0), ("bin/prometheus", 0), ("patroni", 1), ("patroni", 2)] {
         copy(world, name, index);
     }
+
     load_python(world, 0);
     world.host(0).command(["skein", "apply", "-f", "-"]).stdin(include_str!("programs.yaml")).ok().unwrap();
 }
@@ -62,6 +63,7 @@ fn install(world: &World) {
 fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
     let world = World::of(3, "programs");
     install(&world);
+
     // On failure, the programs' logs say why.
     let until = |what: &str, test: &dyn Fn() -> bool| {
         let limit = std::time::Duration::from_secs(180);
@@ -74,16 +76,20 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
             );
         }
     };
+
     let traefik_routes = |name: &str| {
         world.apply(0, &app(name, 1));
         world.run(0, &["skein", "expose", &format!("deployment/{name}"), "--port=8080"]);
+
         let backend = json!({"service": {"name": name, "port": {"number": 8080}}});
         let rule = json!({"host": name, "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}});
         let spec = json!({"ingressClassName": "traefik", "rules": [rule]});
         world.apply(0, &json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name}, "spec": spec}));
+
         let host = format!("host: {name}");
         until("Traefik serves the Ingress", &|| curl(&world, &["-H", &host, "10.77.0.11:8000"]) == "hello\n");
     };
+
     let prometheus_finds = |query: &str| until(query, &|| has_result(&world, &format!("{query} == 1")));
     let lines = |text: String| text.lines().map(String::from).collect::<BTreeSet<_>>();
     let acknowledged = || lines(file(&world, 0, "acknowledged"));
@@ -96,6 +102,7 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
     prometheus_finds("up{pod='traefik'}");
     prometheus_finds("patroni_primary{pod='db-0', role='primary'}");
     prometheus_finds("patroni_sync_standby{pod='db-1'}");
+
     let client = [
         "skein",
         "run",
@@ -109,6 +116,7 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
         "-c",
         CLIENT,
     ];
+
     world.run(0, &client);
     commits_continue();
 
@@ -117,11 +125,13 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
     victim.kill(Kind::Silent).unwrap();
     prometheus_finds("patroni_primary{pod='db-1', role='primary'}");
     commits_continue();
+
     let expected = acknowledged();
     let query =
         ["skein", "exec", "client", "--", "psql", "-h", "db", "-U", "postgres", "-Atc", "select n from rows"];
     let stored = lines(world.run(0, &query));
     assert!(expected.is_subset(&stored), "lost: {:?}", expected.difference(&stored));
+
     traefik_routes("after");
 
     for host in world.bed.hosts().iter().filter(|host| host.is_up()) {
@@ -134,16 +144,19 @@ fn programs_with_tokens_follow_the_cluster_through_a_killed_node() {
 fn prometheus_scrapes_every_node_and_alerts_when_one_is_killed() {
     let world = World::of(3, "alerts");
     copy(&world, "bin/prometheus", 0);
+
     let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/monitoring");
     for name in ["prometheus.yml", "alerts.yml"] {
         std::fs::copy(format!("{examples}/{name}"), world.host(0).srv_path().join(name)).unwrap();
     }
+
     // The commands of docs/operate/monitoring.md.
     let setup = "skein create serviceaccount prometheus
         for role in system:monitoring skein:cluster-viewer; do
             skein create clusterrolebinding prometheus-$role --clusterrole=$role --serviceaccount=default:prometheus
         done";
     world.run(0, &["sh", "-ec", setup]);
+
     let mut pod = pod("prometheus", "exec /srv/prometheus --config.file=/srv/prometheus.yml", "Always");
     let spec = &mut pod["spec"];
     spec["nodeName"] = json!("host1");
@@ -152,6 +165,7 @@ fn prometheus_scrapes_every_node_and_alerts_when_one_is_killed() {
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
     spec["containers"][0]["ports"] = json!([{"containerPort": 9090, "hostPort": 9090}]);
     world.apply(0, &pod);
+
     let finds = |query: &str| world.until(&format!("Prometheus has {query}"), || has_result(&world, query));
     finds("count(up == 1) == 6");
     finds("sum(skein_raft_is_leader) == 1");
@@ -160,6 +174,7 @@ fn prometheus_scrapes_every_node_and_alerts_when_one_is_killed() {
         &world,
         "ALERTS{alertname=~'SkeinNodeDown|SkeinNoLeader|SkeinQuorumAtRisk|.*Expiring'}"
     ));
+
     world.host(2).kill(Kind::Silent).unwrap();
     finds("ALERTS{alertname='SkeinNodeDown', name='host3', alertstate='firing'}");
     finds("ALERTS{alertname='SkeinQuorumAtRisk'}");

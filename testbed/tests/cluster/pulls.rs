@@ -37,6 +37,7 @@ impl Counting {
             let Some(name) = head.split(' ').nth(1).and_then(|path| path.rsplit('/').next()) else {
                 continue;
             };
+
             let mut manifest = self.manifest();
             let (status, body) = match name {
                 "busy" => ("429 Too Many Requests\r\nRetry-After: 600", Vec::new()),
@@ -48,6 +49,7 @@ impl Counting {
                 }
                 blob => ("200 OK", self.file(blob).into()),
             };
+
             let head =
                 format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
             stream.write_all(&[head.into_bytes(), body].concat()).unwrap();
@@ -59,14 +61,17 @@ impl Counting {
 pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_says(world: &World) {
     let listener = world.host(0).within(|| TcpListener::bind((world.host(0).address(), 0))).unwrap().unwrap();
     listener.set_nonblocking(true).unwrap();
+
     let at = listener.local_addr().unwrap();
     let files = files(&image_with("www/counted", b"counted", "counted:1"));
     let mut registry = Counting { listener, files, asked: Vec::new() };
+
     let folder = format!("/etc/skein/certs.d/{at}");
     let line = format!("mkdir -p {folder} && echo 'server = \"http://{at}\"' > {folder}/hosts.toml");
     for host in 0..3 {
         drop(world.run(host, &["sh", "-c", &line]));
     }
+
     let pods = world.own_maps("counted").replace("configmaps", "pods");
     let mut run = |tag: &str, hosts: &[usize], words: &str| {
         for host in hosts {
@@ -75,16 +80,19 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
             pod["spec"]["nodeName"] = json!(world.host(*host).name());
             world.api(0).post(&pods, &pod).unwrap();
         }
+
         world.until(words, || {
             registry.answer_who_waits();
             let said = |host| world.api(0).get(&format!("{pods}/{tag}-{host}")).unwrap().to_string();
             hosts.iter().all(|host| said(host).contains(words))
         });
     };
+
     run("huge", &[0], "not enough disk space: the image is");
     for host in 0..3 {
         run("busy", &[host], "retry after 600 s");
     }
+
     run("1", &[0, 1, 2], "Succeeded");
     let layer = registry.times(registry.manifest()["layers"][0]["digest"].as_str().unwrap());
     assert_eq!((registry.times("busy"), registry.times("1"), layer), (1, 2, 1), "{:?}", registry.asked);
@@ -92,5 +100,6 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
         !world.run(0, &["skein", "events", "-n", "counted"]).contains("retry after 1 s"),
         "it is sat out"
     );
+
     world.run(0, &["skein", "delete", "namespace", "counted", "--no-wait"]);
 }

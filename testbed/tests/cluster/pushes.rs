@@ -45,6 +45,7 @@ fn push(client: &Client, tag: &str, layer: &[u8]) {
 fn is_whole(client: &Client, tag: &str, layer: &[u8]) {
     let got = client.get(&format!("/v2/jane/app/manifests/{tag}"));
     assert_eq!((got.status, got.body), (200, manifest(layer)), "{tag} at host{}", client.host + 1);
+
     for bytes in [b"{}", layer] {
         let got = client.get(&format!("/v2/jane/app/blobs/{}", Digest::of(bytes)));
         assert!(got.status == 200 && got.body == bytes, "{tag} at host{}: {}", client.host + 1, got.status);
@@ -77,14 +78,17 @@ fn while_dying(
             ask();
             is_done.store(true, Ordering::Relaxed);
         });
+
         let mut killed = None;
         world.until("somebody dies in the middle", || {
             killed = victim();
             killed.is_some() || is_done.load(Ordering::Relaxed)
         });
+
         if let Some(host) = killed {
             world.host(host).kill(Kind::Silent).unwrap();
         }
+
         killed
     })
 }
@@ -98,10 +102,12 @@ fn the_machine_that_takes_it_dies(world: &World, clients: &[Client]) {
     std::io::Write::write_all(&mut half, &layer[..LAYER / 2]).unwrap();
     world.until("it has some of it", || staged(world, first) == 1);
     world.host(first).kill(Kind::Silent).unwrap();
+
     let other = (first + 1) % 3;
     push(&clients[other], "taker", &layer);
     returns(world, first);
     assert_eq!(staged(world, first), 0, "half a blob is of no use");
+
     for client in clients.iter() {
         is_whole(client, "taker", &layer);
     }
@@ -112,10 +118,12 @@ fn the_machine_that_copies_it_dies(world: &World, clients: &[Client]) {
     let taker = world.follower();
     let copying = || (0..3).find(|host| *host != taker && staged(world, *host) > 0);
     let killed = while_dying(world, || push(&clients[taker], "copier", &layer), copying);
+
     let killed = killed.expect("a second machine copies it before it is acknowledged");
     for client in clients.iter().filter(|client| client.host != killed) {
         is_whole(client, "copier", &layer);
     }
+
     returns(world, killed);
 }
 
@@ -124,11 +132,13 @@ fn the_leader_dies(world: &World, clients: &[Client]) {
     let taker = world.follower();
     let leader = world.status(0).unwrap()["leader"].clone();
     let leader = (0..3).find(|host| leader == world.host(*host).name()).unwrap();
+
     let is_copied = || (0..3).any(|host| host != taker && staged(world, host) > 0).then_some(leader);
     let killed = while_dying(world, || push(&clients[taker], "leader", &layer), is_copied);
     for client in clients.iter().filter(|client| Some(client.host) != killed) {
         is_whole(client, "leader", &layer);
     }
+
     returns(world, leader);
 }
 
@@ -136,6 +146,7 @@ fn a_machine_that_sends_it_dies(world: &World, clients: &[Client]) {
     let layer = vec![4; LAYER];
     let taker = world.follower();
     push(&clients[taker], "sender", &layer);
+
     let hex = Digest::of(&layer).hex();
     let has = |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&hex).exists();
     let third = (0..3).find(|host| !has(host)).expect("two keep it");
@@ -147,9 +158,11 @@ fn a_machine_that_sends_it_dies(world: &World, clients: &[Client]) {
 fn most_machines_are_dead(world: &World, clients: &[Client]) {
     let layer = vec![9; MIB];
     push(&clients[0], "last", &layer);
+
     for host in 1..3 {
         world.host(host).kill(Kind::Silent).unwrap();
     }
+
     is_whole(&clients[0], "last", &layer);
     let refused = put(&clients[0], "later", &layer).unwrap();
     assert_eq!((refused.status, refused.code().as_str()), (503, "UNAVAILABLE"), "nothing new is promised");
@@ -159,6 +172,7 @@ fn an_agent_starts_anew(world: &World, clients: &[Client]) {
     let upload =
         clients[0].ask("POST", "/v2/jane/app/blobs/uploads/", "", b"").header("location").to_string();
     assert_eq!(clients[0].ask("PATCH", &upload, "", b"one chunk").status, 202);
+
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
@@ -172,12 +186,14 @@ fn an_agent_starts_anew(world: &World, clients: &[Client]) {
 fn a_disk_is_full(world: &World, clients: &[Client]) {
     let staging = "/var/lib/skein/staging";
     world.run(1, &["mount", "-t", "tmpfs", "-o", "size=4m", "none", staging]);
+
     let layer = vec![5; 8 * MIB];
     let target = format!("/v2/jane/app/blobs/uploads/?digest={}", Digest::of(&layer));
     let refused = clients[1].ask("POST", &target, "", &layer);
     let said = refused.json()["errors"][0]["message"].to_string();
     assert!(refused.status == 503 && said.contains("free some space with 'skein image rm'"), "{refused:?}");
     assert_eq!(world.run(1, &["ls", staging]), "", "what does not fit takes no room");
+
     world.run(1, &["umount", staging]);
     push(&clients[1], "full", &layer);
 }
@@ -191,19 +207,24 @@ fn many_push_the_same_at_once(world: &World, clients: &[Client]) {
             let layer = &layer;
             scope.spawn(move || push(client, &format!("same-{number}"), layer));
         }
+
         for (client, other) in clients.iter().zip(&others) {
             scope.spawn(|| (0..5).for_each(|_| push(client, "contended", other)));
         }
     });
+
     for number in 0..5 {
         is_whole(&clients[number % 3], &format!("same-{number}"), &layer);
     }
+
     let named = clients[2].get("/v2/jane/app/manifests/contended").body;
     let last = others.iter().find(|other| manifest(other) == named).expect("one of both is the last");
     is_whole(&clients[2], "contended", last);
+
     for other in &others {
         is_whole(&clients[2], &Digest::of(&manifest(other)).to_string(), other);
     }
+
     assert_eq!((0..3).map(|host| staged(world, host)).sum::<usize>(), 0);
 }
 
@@ -211,10 +232,12 @@ fn many_push_the_same_at_once(world: &World, clients: &[Client]) {
 fn a_push_that_was_acknowledged_outlives_whoever_fails() {
     let world = World::of(3, "pushes");
     world.run(0, &["sh", "-c", "echo secret | skein user add jane --password-stdin"]);
+
     let clients = [0, 1, 2].map(|host| Client::new(&world, host, "jane:secret"));
     many_push_the_same_at_once(&world, &clients);
     a_disk_is_full(&world, &clients);
     an_agent_starts_anew(&world, &clients);
+
     the_machine_that_takes_it_dies(&world, &clients);
     the_machine_that_copies_it_dies(&world, &clients);
     a_machine_that_sends_it_dies(&world, &clients);

@@ -39,6 +39,7 @@ fn team(world: &World) -> String {
     world.until("the default roles exist", || {
         world.api(0).get(&format!("{RBAC}/clusterroles/admin")).is_ok_and(|role| role["rules"][0].is_object())
     });
+
     let words = "skein create rolebinding lead --clusterrole=admin --serviceaccount=team:lead -n team";
     world.run(0, &words.split(' ').collect::<Vec<_>>());
     account(world, "team", "lead")
@@ -53,6 +54,7 @@ fn paths_of(kind: &Kind, namespace: Option<&str>) -> Vec<(String, String)> {
         let below = |name| (format!("{collection}/x/{name}"), format!("{}/{name}", kind.plural));
         paths.extend(kind.subresources.iter().map(below));
     }
+
     paths
 }
 
@@ -63,6 +65,7 @@ fn own_paths(namespace: &str) -> BTreeSet<String> {
         ("/skein/v1/images", include_str!("../../../agent/src/server/skein_api/images.rs")),
     ];
     let mut all = BTreeSet::new();
+
     for (root, source) in routers {
         let arms = source
             .lines()
@@ -81,19 +84,23 @@ fn own_paths(namespace: &str) -> BTreeSet<String> {
                         }
                         _ => vec!["x"],
                     };
+
                     paths
                         .iter()
                         .flat_map(|path| words.iter().map(move |word| format!("{path}/{word}")))
                         .collect()
                 },
             );
+
             all.extend(paths);
         }
     }
+
     assert!(
         all.len() > 35 && all.contains("/skein/v1/images/pull"),
         "the routers' form has changed: {all:?}"
     );
+
     all
 }
 
@@ -115,18 +122,21 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
         };
         let is_get = method == "GET";
         let is_post = method == "POST";
+
         for kind in KINDS.iter().chain(&OLDER).chain(&REVIEWS) {
             // Only lists span namespaces.
             let is_cluster_wide = !kind.namespaced || kind.verbs.contains(&"list");
             for (path, resource) in paths_of(kind, None).into_iter().filter(|_| is_cluster_wide) {
                 add(&path, is_post && resource.starts_with("selfsubject"), Needs::Login);
             }
+
             for namespace in ["team", "default"].into_iter().filter(|_| kind.namespaced) {
                 for (path, resource) in paths_of(kind, Some(namespace)) {
                     let is_allowed = is_in(WRITABLE, &resource)
                         || (is_get && (is_in(READABLE, &resource) || resource.ends_with("/status")))
                         || (is_post && is_in(CREATABLE, &resource));
                     add(&path, is_allowed && namespace == "team", Needs::NamespaceAdmin);
+
                     if is_get {
                         add(
                             &format!("{path}?watch=1"),
@@ -137,6 +147,7 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
                 }
             }
         }
+
         for (kind, namespace) in
             METRICS.iter().flat_map(|kind| [None, Some("team"), Some("default")].map(|one| (kind, one)))
         {
@@ -146,7 +157,9 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
                 Needs::NamespaceAdmin,
             );
         }
+
         add("/api/v1/namespaces/team", is_get, Needs::NamespaceAdmin);
+
         for path in own_paths("team").into_iter().chain(own_paths("default")) {
             let last = path.rsplit('/').next().unwrap();
             let is_allowed = match last {
@@ -157,19 +170,23 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
                 "x" if path.contains("/containers/") => is_get,
                 _ => is_post && last != "commit",
             };
+
             match last {
                 "registry" => add(&path, is_get, Needs::Login),
                 _ => add(&path, is_allowed && format!("{path}/").contains("/team/"), Needs::NamespaceAdmin),
             }
         }
+
         for path in ["/healthz", "/livez", "/readyz"].iter() {
             add(path, true, Needs::Nothing);
         }
+
         let discovery = "/version /api /api/v1 /apis /apis/apps /apis/apps/v1 /openapi/v2 /openapi/v3 /openapi/v3/api/v1 \
             /.well-known/openid-configuration /openid/v1/jwks";
         for path in discovery.split_whitespace() {
             add(path, is_get, Needs::Login);
         }
+
         for path in [
             "/",
             "/metrics",
@@ -185,6 +202,7 @@ fn routes() -> Vec<(&'static str, String, Needs)> {
             add(path, false, Needs::More);
         }
     }
+
     routes
 }
 
@@ -208,6 +226,7 @@ fn every_route_is_denied_unless_a_role_allows_it() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -226,6 +245,7 @@ fn until_logged(world: &World, host: usize, file: &str, expected: &[&str]) {
         let words = fields.iter().filter_map(|field| entry.pointer(field)?.as_str()?.rsplit(':').next());
         format!("{} {}", words.collect::<Vec<_>>().join(" "), entry["responseStatus"]["code"])
     };
+
     for line in expected {
         world.until(&format!("{file} has {line:?}"), || {
             audit(world, host, file).iter().any(|entry| summary(entry) == *line)
@@ -239,6 +259,7 @@ fn a_namespace_admin_cannot_gain_more_rights(world: &World, lead: &str) {
     let mut create = |path: &str, object: Value| client.send("POST", path, &object).0;
     assert_eq!(create(&bindings, binding("up", "cluster-admin", "lead")), 403);
     assert_eq!(create(&bindings, binding("reader", "view", "reader")), 201);
+
     let role = |resource| json!({"metadata": {"name": "r"}, "rules": [{"verbs": ["update"], "apiGroups": [""], "resources": [resource]}]});
     assert_eq!(create(&format!("{RBAC}/namespaces/team/roles"), role("namespaces")), 403);
     assert_eq!(create(&format!("{RBAC}/namespaces/team/roles"), role("pods")), 201);
@@ -247,8 +268,10 @@ fn a_namespace_admin_cannot_gain_more_rights(world: &World, lead: &str) {
         client.send("PATCH", &format!("{bindings}/reader"), &json!({"roleRef": {"name": "edit"}})).0,
         422
     );
+
     // The right to scale is not the right to delete.
     assert_eq!(client.status("DELETE", "/apis/apps/v1/namespaces/team/deployments/x/scale"), 405);
+
     let own = client.headers.clone();
     for (headers, status) in [
         ("impersonate-user: system:serviceaccount:team:reader", 200),
@@ -265,6 +288,7 @@ fn a_namespace_admin_cannot_gain_more_rights(world: &World, lead: &str) {
 fn the_audit_log_records_who_did_what_and_no_secret(world: &World, lead: &str) {
     let mut client = ApiClient::new(world, 0, Some(lead));
     let secrets = "/api/v1/namespaces/team/secrets";
+
     let secret = json!({"metadata": {"name": "s"}, "stringData": {"password": "hunter2"}});
     assert_eq!(client.send("POST", secrets, &secret).0, 201);
     assert_eq!(
@@ -272,12 +296,15 @@ fn the_audit_log_records_who_did_what_and_no_secret(world: &World, lead: &str) {
         [200, 403]
     );
     assert_eq!(ApiClient::new(world, 0, Some("hunter2")).status("GET", secrets), 401);
+
     world.apply(0, &pod("p", "sleep 600", "Always"));
     world.until("the pod runs", || world.phase(0, "p") == "Running");
     world.run(0, &["skein", "exec", "p", "--", "echo", "hunter2"]);
+
     let add = ["skein", "user", "add", "jane", "--password-stdin"];
     world.host(0).command(add).stdin("hunter2hunter2").ok().unwrap();
     assert_eq!(registry_client::Client::new(world, 0, "jane:hunter2").get("/v2/").status, 401);
+
     let jane = registry_client::Client::new(world, 0, "jane:hunter2hunter2");
     let config = jane.push_blob("jane/app", b"{}");
     let media = "application/vnd.oci.image.manifest.v1+json";
@@ -285,6 +312,7 @@ fn the_audit_log_records_who_did_what_and_no_secret(world: &World, lead: &str) {
         json!({"mediaType": "application/vnd.oci.empty.v1+json", "digest": config.to_string(), "size": 2});
     let manifest =
         json!({"schemaVersion": 2, "mediaType": media, "config": config, "layers": []}).to_string();
+
     let pushed = jane.ask(
         "PUT",
         "/v2/jane/app/manifests/1",
@@ -292,12 +320,14 @@ fn the_audit_log_records_who_did_what_and_no_secret(world: &World, lead: &str) {
         manifest.as_bytes(),
     );
     assert_eq!(pushed.status, 201);
+
     let allowed = [
         "lead create secrets s 201",
         "lead get secrets s 200",
         "root create pods exec p 101",
         "jane push repositories jane/app 201",
     ];
+
     until_logged(world, 0, "audit.log", &allowed);
     until_logged(world, 0, "denied.log", &["lead list secrets 403", "get 401", "jane get 401"]);
     assert!(audit(world, 0, "denied.log").iter().all(|entry| entry["sourceIPs"][0].is_string()));
@@ -322,9 +352,11 @@ fn roles_hold_on_every_node_through_failures_and_are_audited() {
 
     // The next leader aggregates roles, and restores default ones.
     world.host(leader).kill(Death::Silent).unwrap();
+
     let api = world.api(near);
     world.until("a new leader responds", || api.get("/api/v1/nodes").is_ok());
     api.delete(&format!("{RBAC}/clusterroles/system:auth-delegator")).unwrap();
+
     let labels = json!({"rbac.authorization.k8s.io/aggregate-to-view": "true"});
     let rules = json!([{"verbs": ["get"], "apiGroups": [""], "resources": ["secrets"]}]);
     api.post(
@@ -332,6 +364,7 @@ fn roles_hold_on_every_node_through_failures_and_are_audited() {
         &json!({"metadata": {"name": "more", "labels": labels}, "rules": rules}),
     )
     .unwrap();
+
     world
         .until("view includes the role", || client.status("GET", "/api/v1/namespaces/team/secrets/s") == 200);
     world.until("the default role is back", || {
@@ -342,6 +375,7 @@ fn roles_hold_on_every_node_through_failures_and_are_audited() {
     api.post(&format!("{RBAC}/clusterrolebindings"), &binding("nodes", "skein:cluster-viewer", "reader"))
         .unwrap();
     assert_eq!([client.status("GET", nodes), client.status("GET", "/skein/v1/cluster")], [200, 200]);
+
     api.delete(&format!("{RBAC}/clusterrolebindings/nodes")).unwrap();
     world.until("the grant is gone", || client.status("GET", nodes) == 403);
 
@@ -350,6 +384,7 @@ fn roles_hold_on_every_node_through_failures_and_are_audited() {
     world.run(near, &["sh", "-c", revoke]);
     let as_jane = ["kubectl", "--kubeconfig", "/srv/jane", "get", "--raw", "/version"];
     assert!(world.fails(near, &as_jane).contains("logged in"));
+
     world.until("the credential is logged", || {
         let is_janes =
             |entry: &Value| entry["user"]["username"] == "jane" && entry["user"]["extra"].is_object();
@@ -360,11 +395,13 @@ fn roles_hold_on_every_node_through_failures_and_are_audited() {
     isolate(&world, far);
     world.until("the quorum is lost", || world.status(far).is_some_and(|status| status["leader"].is_null()));
     assert_eq!([client.status("GET", pods), client.status("GET", nodes)], [200, 403]);
+
     // Nor can it tell a revoked credential from one that it has not received yet.
     world.until("the other node has no leader either", || {
         world.status(near).is_some_and(|status| status["leader"].is_null())
     });
     assert!(world.fails(near, &as_jane).contains("no leader to ask"));
+
     let registry = format!("--server=https://{}:5000", world.host(near).address());
     let ping = ["kubectl", "--kubeconfig", "/srv/jane", &registry, "get", "--raw", "/v2/"];
     assert!(world.fails(near, &ping).contains("ServiceUnavailable"));

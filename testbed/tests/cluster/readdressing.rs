@@ -18,9 +18,11 @@ fn restart_with(world: &World, addresses: [u8; 3]) {
     for host in world.bed.hosts() {
         host.stop_agent(Signal::SIGKILL).unwrap();
     }
+
     for (index, last) in addresses.iter().enumerate() {
         give(world, index, *last);
     }
+
     for host in world.bed.hosts() {
         host.start_agent().unwrap();
     }
@@ -34,12 +36,14 @@ fn until_healed(world: &World, addresses: [u8; 3]) {
                 && condition(&node, "Ready")["status"] == "True"
         });
     }
+
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
         world.until("pods are reachable from other nodes", || {
             let pod = world.get(0, "pod", &format!("web{to}"));
             pod["status"]["podIP"].as_str().is_some_and(|ip| connects(world, from, &format!("{ip}:8080"), 1))
         });
     }
+
     world.until("doctor finds nothing", || world.host(0).run(["skein", "doctor"]).unwrap().success());
 }
 
@@ -49,6 +53,7 @@ fn a_cluster_heals_after_its_nodes_exchange_addresses_and_doctor_helps_when_all_
     for node in 0..3 {
         serve(&world, &format!("web{node}"), "web", node);
     }
+
     for addresses in [[11, 13, 12], [13, 12, 11]] {
         restart_with(&world, addresses);
         until_healed(&world, addresses);
@@ -63,8 +68,10 @@ fn a_cluster_heals_after_its_nodes_exchange_addresses_and_doctor_helps_when_all_
     assert!(
         world.fails(0, &["skein", "node", "locate", "10.77.0.100"]).contains("no other node of this cluster")
     );
+
     let found = world.run(0, &["skein", "node", "locate", "10.77.0.23", "10.77.0.22"]);
     assert_eq!(found, "Found host3 at 10.77.0.23.\nFound host2 at 10.77.0.22.\n");
+
     until_healed(&world, [21, 22, 23]);
 
     // A machine that is no member gets the address of a dead node, and refuses connections there. The other
@@ -72,8 +79,10 @@ fn a_cluster_heals_after_its_nodes_exchange_addresses_and_doctor_helps_when_all_
     for index in 0..2 {
         world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     }
+
     let state = || condition(&world.get(0, "node", "host3"), "Ready")["reason"].clone();
     world.host(2).kill(Kind::Silent).unwrap();
+
     world
         .bed
         .outside()
@@ -81,10 +90,12 @@ fn a_cluster_heals_after_its_nodes_exchange_addresses_and_doctor_helps_when_all_
         .unwrap()
         .ok()
         .unwrap();
+
     for index in 0..2 {
         world.run(index, &["ip", "neigh", "flush", "dev", "eth0"]);
         world.host(index).start_agent().unwrap();
     }
+
     world.until("the node is dead, not just without its agent", || state() == "NodeStatusUnknown");
 }
 

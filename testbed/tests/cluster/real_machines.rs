@@ -19,6 +19,7 @@ pub fn serve_dns(socket: &UdpSocket, address: [u8; 4]) {
         let end = 12 + buffer[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
         let is_known = buffer[12..end].starts_with(b"\x06mirror\x03lan\0");
         let has_record = is_known && buffer[end - 3] == 1;
+
         let mut response = buffer[..end].to_vec();
         response[2..12].copy_from_slice(&[
             0x81,
@@ -32,9 +33,11 @@ pub fn serve_dns(socket: &UdpSocket, address: [u8; 4]) {
             0,
             0,
         ]);
+
         if has_record {
             response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4].into_iter().chain(address));
         }
+
         socket.send_to(&response, client).unwrap();
     }
 }
@@ -44,6 +47,7 @@ fn pulls_and_pods_resolve_names_despite_nss_modules_a_dead_server_and_a_local_st
     let world = &World::of(2, "resolvers");
     let (_registry, at) = registry(world, 5004, false);
     std::fs::write(world.host(1).srv_path().join("app.tar"), image_with("www/a", b"a", "app:1")).unwrap();
+
     sh(
         world,
         1,
@@ -51,17 +55,21 @@ fn pulls_and_pods_resolve_names_despite_nss_modules_a_dead_server_and_a_local_st
             "skopeo --insecure-policy copy --dest-tls-verify=false oci-archive:/srv/app.tar docker://{at}/app:1"
         ),
     );
+
     let sockets = [0, 1].map(|host| {
         let settings = "echo 'hosts: absent [UNAVAIL=return] files dns' >/etc/nsswitch.conf
             printf 'nameserver 127.0.0.54\\nnameserver 127.0.0.53\\nsearch lan\\n' >/etc/resolv.conf
             mkdir /etc/skein/certs.d/r.test && echo 'server = \"http://mirror.lan:5004\"' >/etc/skein/certs.d/r.test/hosts.toml";
         sh(world, host, settings);
+
         let bind = |address| world.host(host).within(|| UdpSocket::bind((address, 53))).unwrap().unwrap();
         let dead = bind("127.0.0.54");
 let stub = bind("127.0.0.53");
         stub.set_nonblocking(true).unwrap();
+
         (dead, stub)
     });
+
     let policies = ["Default", "ClusterFirst"];
     for policy in policies {
         let line = "until busybox wget -qO- http://mirror:5004/v2/_catalog; do sleep 0.2; done";
@@ -70,6 +78,7 @@ let stub = bind("127.0.0.53");
         pod["spec"]["dnsPolicy"] = json!(policy);
         world.apply(0, &pod);
     }
+
     world.until("both pods have reached a LAN host by its short name", || {
         for (_, stub) in sockets.iter() {
             serve_dns(stub, world.host(1).address().octets());
@@ -87,6 +96,7 @@ fn archive(architectures: &[&str], is_indexed: bool) -> Vec<u8> {
         all.push((format!("blobs/sha256/{hex}"), bytes));
         json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": format!("sha256:{hex}"), "size": size})
     };
+
     let mut manifests = Vec::new();
     for architecture in architectures {
         let image = files(&image_with("www/which", format!("built for {architecture}").as_bytes(), "a:1"));
@@ -95,19 +105,23 @@ fn archive(architectures: &[&str], is_indexed: bool) -> Vec<u8> {
         let config = json!({"architecture": architecture, "os": "linux", "config": {"Env": ["PATH=/bin"]},
             "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
         let config = add("config.v1+json", config.to_string().into());
+
         let kind = "application/vnd.oci.image.manifest.v1+json";
         let manifest = json!({"schemaVersion": 2, "mediaType": kind, "config": config, "layers": [layer]});
         manifests.push(add("manifest.v1+json", manifest.to_string().into()));
+
         if is_indexed {
             manifests.last_mut().unwrap()["platform"] = json!({"os": "linux", "architecture": architecture});
         }
     }
+
     let index = |manifests: &[Value]| {
         let kind = "application/vnd.oci.image.index.v1+json";
         json!({"schemaVersion": 2, "mediaType": kind, "manifests": manifests}).to_string().into_bytes()
     };
     let top = if is_indexed { add("index.v1+json", index(&manifests)) } else { manifests.remove(0) };
     all.push(("index.json".into(), index(&[top])));
+
     packed(&all)
 }
 
@@ -115,6 +129,7 @@ fn archive(architectures: &[&str], is_indexed: bool) -> Vec<u8> {
 fn images_are_kept_for_the_architectures_of_all_nodes() {
     let world = &World::of(2, "platforms");
     let (_registry, at) = registry(world, 5004, false);
+
     let write = |architectures: &[&str], is_indexed| {
         std::fs::write(world.host(1).srv_path().join("a.tar"), archive(architectures, is_indexed)).unwrap();
     };
@@ -128,6 +143,7 @@ fn images_are_kept_for_the_architectures_of_all_nodes() {
             ),
         );
     };
+
     let recorded = |name: &str| -> Vec<String> {
         let images = world.get_list(1, "images");
         let image =
@@ -137,8 +153,10 @@ fn images_are_kept_for_the_architectures_of_all_nodes() {
         let mut present: Vec<String> =
             present.map(|entry| entry["architecture"].as_str().unwrap().into()).collect();
         present.sort();
+
         present
     };
+
     let run = |name: &str, image: &str, words: &str| {
         let mut pod = pod(name, "cat /www/which", "Never");
         pod["spec"]["containers"][0]["image"] = json!(image);
@@ -146,6 +164,7 @@ fn images_are_kept_for_the_architectures_of_all_nodes() {
         let line = format!("skein logs {name} 2>&1; skein describe pod {name}");
         world.until(words, || sh(world, 0, &line).contains(words));
     };
+
     assert_eq!(world.get(0, "node", "host2")["metadata"]["labels"]["kubernetes.io/arch"], OWN);
     push(&[OTHER, "s390x", OWN], "both:1");
     sh(world, 1, &format!("skein pull {at}/both:1"));
@@ -154,12 +173,14 @@ fn images_are_kept_for_the_architectures_of_all_nodes() {
     // Stands in for a node that has joined.
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "pi"}, "spec": {"unschedulable": true}});
     world.api(0).post("/api/v1/nodes", &node).unwrap();
+
     let status = json!({"status": {"nodeInfo": {"architecture": OTHER}}});
     world.api(0).merge("/api/v1/nodes/pi/status", &status).unwrap();
     world.until("both nodes know it", || {
         (0..2).all(|host| world.get(host, "node", "pi")["status"]["nodeInfo"]["architecture"] == OTHER)
     });
     sh(world, 1, &format!("skein pull {at}/both:1; skein load --name loaded:1 /srv/a.tar"));
+
     for (pod, name) in [("pulled", format!("{at}/both:1")), ("loaded", "loaded:1".into())] {
         assert_eq!(recorded(&name), ["amd64", "arm64"], "{name}");
         run(pod, &name, &format!("built for {OWN}"));
@@ -170,6 +191,7 @@ fn images_are_kept_for_the_architectures_of_all_nodes() {
     run("foreign", &format!("{at}/foreign:1"), &mismatch);
     write(&[OTHER], false);
     assert!(sh(world, 1, "skein load --name lone:1 /srv/a.tar 2>&1").contains(&mismatch));
+
     run("lone", "lone:1", "ImagePlatformMismatch");
     sh(world, 1, "mkdir /srv/b && echo 'FROM lone:1' >/srv/b/Dockerfile && skein build -t derived:1 /srv/b");
     assert_eq!(recorded("derived:1"), [OTHER]);

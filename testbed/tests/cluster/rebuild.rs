@@ -33,6 +33,7 @@ fn rot(world: &World, index: usize) {
     let begins: Vec<usize> =
         (0..bytes.len()).step_by(8).filter(|at| bytes[*at..].starts_with(b"BAT1")).collect();
     assert!(begins.len() > 4, "{} batches", begins.len());
+
     bytes[begins[begins.len() / 2] + 70] ^= 4;
     fs::write(&segment, bytes).unwrap();
 }
@@ -64,34 +65,41 @@ fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
     sleeper["spec"]["nodeName"] = json!(name);
     world.apply(0, &sleeper);
     world.until("the pod runs", || world.phase(witness, "s") == "Running");
+
     for n in 0..5 {
         write(&world, witness, &format!("before-{n}"));
     }
+
     let container = |world: &World| world.get(witness, "pod", "s")["status"]["containerStatuses"][0].clone();
     let started = container(&world);
     let old = member(&world, witness, &name);
     world.host(rotten).stop_agent(Signal::SIGTERM).unwrap();
     rot(&world, rotten);
     world.host(rotten).start_agent().unwrap();
+
     world.until("it is taken back under a new identity", || {
         let now = member(&world, witness, &name);
         now["id"].is_string()
             && now["id"] != old["id"]
             && log(&world, rotten).contains("rejoined the cluster under a new identity")
     });
+
     world.until("three vote, this one among them, and the keyring is sealed to them", || {
         world.status(witness).is_some_and(|status| {
             let voters = status["voters"].as_array().map_or(0, Vec::len);
             assert!(voters >= 3, "three do not become fewer while it comes back");
+
             voters == 3
                 && status["voters"].to_string().contains(&name)
                 && status["keyring"]["holders"].as_array().map_or(0, Vec::len) == 3
                 && status["keyring"]["note"].is_null()
         })
     });
+
     write(&world, rotten, "after");
     assert_eq!(world.get(rotten, "configmap", "before-4")["data"]["k"], "before-4");
     assert_eq!(member(&world, witness, &name)["podCIDR"], old["podCIDR"]);
+
     world.until("the pod is known to run", || {
         let pod = world.get(witness, "pod", "s");
         pod["status"]["conditions"]
@@ -100,12 +108,14 @@ fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
             .flatten()
             .any(|c| c["type"] == "Ready" && c["status"] == "True")
     });
+
     assert_eq!(started["containerID"], container(&world)["containerID"], "the container never noticed");
     assert!(
         world.run(rotten, &["ls", "/var/lib/skein/store"]).contains("log.set-aside-"),
         "nothing is deleted"
     );
     assert!(world.run(witness, &["skein", "events", "-A"]).contains("StoreReplaced"));
+
     // A restart is an ordinary one.
     let agent = world.host(rotten).agent_pid().unwrap();
     world.host(rotten).kill_agent(Signal::SIGKILL).unwrap();
@@ -120,30 +130,36 @@ fn a_store_put_back_from_an_older_copy_does_not_vote_and_comes_back_under_a_new_
     let others: Vec<usize> = (0..3).filter(|index| *index != older).collect();
     let host = world.host(older);
     let last = others[1];
+
     let store = host.data_path().join("store");
     let copied = |from: &str, to: &str| {
         let [from, to] = [from, to].map(|name| store.join(name));
         let _ = std::fs::remove_dir_all(&to);
         assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
     };
+
     host.stop_agent(Signal::SIGTERM).unwrap();
     copied("log", "kept-by-hand");
     host.start_agent().unwrap();
     world.until("it is back", || world.status(older).is_some_and(|status| status["leader"].is_string()));
     write(&world, older, "acknowledged");
+
     let old = member(&world, last, host.name());
     // Nobody leads who could tell it what it has promised.
     for host in world.bed.hosts() {
         host.stop_agent(Signal::SIGTERM).unwrap();
     }
+
     copied("kept-by-hand", "log");
     host.start_agent().unwrap();
     world.host(others[0]).start_agent().unwrap();
     world.until("it says what is wrong", || {
         log(&world, older).contains("the store was rolled back to an older copy")
     });
+
     let alone = world.fails(others[0], &["skein", "get", "nodes"]);
     assert!(alone.contains("no leader"), "it has voted: {alone}");
+
     world.host(last).start_agent().unwrap();
     world.until("it is back under a new identity", || {
         let now = member(&world, last, host.name());
@@ -151,6 +167,7 @@ fn a_store_put_back_from_an_older_copy_does_not_vote_and_comes_back_under_a_new_
             && now["id"] != old["id"]
             && world.status(older).is_some_and(|status| status["leader"].is_string())
     });
+
     assert_eq!(world.get(older, "configmap", "acknowledged")["data"]["k"], "acknowledged");
 }
 
@@ -160,19 +177,23 @@ fn a_rotten_store_on_a_disk_of_its_own_is_put_aside_there() {
     let rotten = world.follower();
     let name = world.host(rotten).name().to_owned();
     let witness = (0..3).find(|index| *index != rotten).unwrap();
+
     for n in 0..5 {
         write(&world, witness, &format!("before-{n}"));
     }
+
     let old = member(&world, witness, &name);
     world.host(rotten).stop_agent(Signal::SIGTERM).unwrap();
     rot(&world, rotten);
     world.host(rotten).start_agent().unwrap();
+
     world.until("it is back under a new identity", || {
         let now = member(&world, witness, &name);
         now["id"].is_string()
             && now["id"] != old["id"]
             && world.status(rotten).is_some_and(|status| status["leader"].is_string())
     });
+
     assert_eq!(world.get(rotten, "configmap", "before-4")["data"]["k"], "before-4");
     assert!(world.run(rotten, &["ls", crate::disk::STORE]).contains("log.set-aside-"));
 }
@@ -181,42 +202,52 @@ fn a_rotten_store_on_a_disk_of_its_own_is_put_aside_there() {
 fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_back() {
     let world = World::bare(1, "rot-alone");
     world.run(0, &["skein", "init"]);
+
     for n in 0..5 {
         write(&world, 0, &format!("m{n}"));
     }
+
     // The scheduled backup of the first seconds, made anew with what was written since.
     let backups = || {
         let mut files = files_of(&world.host(0).data_path().join("backups"), "");
         files.retain(|path| path.extension().is_some_and(|ending| ending == "skein-backup"));
         files
     };
+
     world.until("the first backup", || backups().len() == 1);
     fs::remove_file(&backups()[0]).unwrap();
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     world.host(0).start_agent().unwrap();
     world.until("another backup", || backups().len() == 1);
+
     let file = backups().remove(0).file_name().unwrap().to_string_lossy().into_owned();
     for n in 5..10 {
         write(&world, 0, &format!("m{n}"));
     }
+
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     rot(&world, 0);
+
     let kept: Vec<Vec<u8>> =
         log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
     world.host(0).start_agent_with(&[], false).unwrap();
     world.until("it has ended", || world.host(0).agent_pid().unwrap().is_none());
     let text = log(&world, 0);
     assert!(text.contains("no other node is known"), "{text}");
+
     let told = "If there are no other nodes, run `skein node reset`, start the agent, and run `skein snapshot restore` \
                 with the newest snapshot; a reset keeps the snapshots in /var/lib/skein/backups";
     assert!(text.contains(told), "{text}");
+
     let now: Vec<Vec<u8>> = log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
     assert!(kept == now, "nothing was changed");
+
     world.run(0, &["skein", "node", "reset", "--yes"]);
     world.host(0).start_agent().unwrap();
     world.until_told_nothing(0);
     world.run(0, &["skein", "cluster", "restore", &format!("/var/lib/skein/backups/{file}")]);
     assert_eq!(world.get(0, "configmap", "m4")["data"]["k"], "m4");
+
     write(&world, 0, "after");
 }
 
@@ -225,15 +256,18 @@ fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
     let world = World::of(2, "rot-beside");
     let voters = world.status(0).unwrap()["voters"].clone();
     assert_eq!(voters.as_array().map_or(0, Vec::len), 1, "{voters}");
+
     let rotten = (0..2).find(|index| voters[0] == world.host(*index).name()).unwrap();
     let other = 1 - rotten;
     let name = world.host(rotten).name().to_owned();
     let key = world.run(rotten, &["skein", "cluster", "recovery-key"]);
     let is_key = |line: &&str| agent::keyring::recovery_key(line).is_some();
     let key = key.lines().map(str::trim).find(is_key).unwrap().to_string();
+
     for n in 0..5 {
         write(&world, rotten, &format!("m{n}"));
     }
+
     world.until("the other has it", || {
         let path = "/api/v1/namespaces/default/configmaps/m4?resourceVersion=0";
         world.api(other).get(path).is_ok()
@@ -242,9 +276,11 @@ fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
     rot(&world, rotten);
     world.host(rotten).start_agent_with(&[], false).unwrap();
     world.until("it has ended", || world.host(rotten).agent_pid().unwrap().is_none());
+
     let text = log(&world, rotten);
     assert!(text.contains("no leader responded"), "{text}");
     assert!(text.contains("`skein cluster recover` on another node to continue from its state"), "{text}");
+
     world.until("its loss is seen", || {
         world.fails(other, &["skein", "cluster", "recover"]).contains(&format!("--lost {name}"))
     });
@@ -252,9 +288,11 @@ fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
     world.until("it leads a new epoch", || {
         world.status(other).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
     });
+
     // It never voted, so that it cannot open the keyring by itself ('skein cluster status' says so).
     let unlock = world.host(other).command(["skein", "cluster", "unlock", "--recovery-key", "-"]);
     assert!(unlock.stdin(key).run().unwrap().success());
+
     world.run(rotten, &["skein", "node", "reset", "--yes"]);
     world.host(rotten).start_agent().unwrap();
     world.until_told_nothing(rotten);
@@ -273,6 +311,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
 #[test]
 fn a_replica_that_holds_another_value_than_the_others_is_named_though_its_log_is_the_same() {
     const HEADER: usize = 48; // docs/formats/raft-store.md, "Snapshot"
+
     let world = World::bare(3, "differs");
     world.run(0, &["skein", "init"]);
     write(&world, 0, "told");
@@ -281,9 +320,11 @@ fn a_replica_that_holds_another_value_than_the_others_is_named_though_its_log_is
     world.until("three vote", || {
         world.status(0).is_some_and(|status| status["voters"].as_array().map_or(0, Vec::len) == 3)
     });
+
     let odd = world.follower();
     let name = world.host(odd).name().to_owned();
     world.host(odd).stop_agent(Signal::SIGTERM).unwrap();
+
     // The snapshot that it got when it joined, with one letter changed and its checksum made to fit: nothing that reads it can see that.
     let path = log_files(&world, odd, "snap-").pop().unwrap();
     let mut bytes = fs::read(&path).unwrap();
@@ -291,15 +332,18 @@ fn a_replica_that_holds_another_value_than_the_others_is_named_though_its_log_is
     let at =
         bytes.windows(value.len()).position(|window| window == value).expect("the map is in the snapshot");
     bytes[at + 5] = b'T';
+
     let end = bytes.len() - 4;
     let checksum = crc32c(&bytes[HEADER..end]).to_le_bytes();
     bytes[end..].copy_from_slice(&checksum);
     fs::write(&path, bytes).unwrap();
+
     // Compared every second by whoever leads then.
     for index in 0..3 {
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
         world.host(index).start_agent_with(&["--compare-states-s", "1"], true).unwrap();
     }
+
     let other = (0..3).find(|index| *index != odd).unwrap();
     world.until("the odd one is named", || {
         let events =

@@ -18,13 +18,16 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     let status = world.status(0).unwrap();
     let mut voters: Vec<String> =
         status["voters"].as_array().unwrap().iter().map(|name| name.as_str().unwrap().into()).collect();
+
     // The leader goes with another one; who is left of the voters lacks the last write, which an observer has.
     voters.sort_by_key(|name| status["leader"] == name.as_str());
+
     let index = |name: &str| (0..4).find(|index| world.host(*index).name() == name).unwrap();
     let survivor = index(&voters[0]);
     let lost = [index(&voters[1]), index(&voters[2])];
     let other = (0..4).find(|index| *index != survivor && !lost.contains(index)).unwrap();
     world.apply(survivor, &config_map("before"));
+
     // One where the new epoch begins, and one where the old store is put aside.
     let pods = [("s", other), ("t", survivor)];
     for (name, index) in pods {
@@ -32,12 +35,14 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
         sleeper["spec"]["nodeName"] = json!(world.host(index).name());
         world.apply(survivor, &sleeper);
     }
+
     world.until("the pods run", || pods.iter().all(|(name, _)| world.phase(survivor, name) == "Running"));
     let containers = || {
         pods.map(|(name, _)| {
             world.get(survivor, "pod", name)["status"]["containerStatuses"][0]["containerID"].clone()
         })
     };
+
     let started = containers();
     let revision = world.status(survivor).unwrap()["revision"].as_u64().unwrap();
     assert!(world.fails(survivor, &["skein", "cluster", "recover"]).contains("nothing to recover"));
@@ -46,15 +51,18 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     world.bed.partition(&[&[name(survivor)], &[name(lost[0]), name(lost[1]), name(other)]]).unwrap();
     world.apply(lost[1], &config_map("late"));
     world.until("the observer has it", || world.get(other, "configmap", "late")["data"]["k"] == "late");
+
     for index in lost.iter() {
         world.host(*index).kill(Kind::Silent).unwrap();
     }
+
     world.bed.heal().unwrap();
     world.until("the majority is gone", || {
         world.fails(survivor, &["skein", "cluster", "recover"]).contains("cannot be reached")
     });
     let refused = world.fails(survivor, &["skein", "cluster", "recover"]);
     assert!(refused.contains(&format!("--lost {}", voters[1])), "{refused}");
+
     let with = |last: &[&str]| {
         let words = ["skein", "cluster", "recover", "--lost", &voters[1], "--lost", &voters[2]];
         words.iter().chain(last).map(|word| (*word).to_string()).collect::<Vec<String>>()
@@ -62,13 +70,16 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     let words = with(&[]);
     let shown = world.run(survivor, &words.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(shown.contains("this log") && shown.contains("Nothing was changed"), "{shown}");
+
     for words in
         [world.host(survivor).name(), world.host(other).name(), "not known to be committed", "May be missing"]
     {
         assert!(shown.contains(words), "{words} in {shown}");
     }
+
     let words = with(&["--yes"]);
     world.run(survivor, &words.iter().map(String::as_str).collect::<Vec<_>>());
+
     world.until("a new epoch with a leader and both survivors", || {
         [survivor, other].iter().all(|index| {
             world.status(*index).is_some_and(|status| {
@@ -78,16 +89,19 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
             })
         })
     });
+
     world.until("who can open the keyring leads, so that machines can join", || {
         world.status(other).is_some_and(|status| {
             status["leader"] == voters[0].as_str() && !status["keyring"].to_string().contains("cannot")
         })
     });
+
     for index in [survivor, other] {
         assert_eq!(world.get(index, "configmap", "before")["data"]["k"], "before");
         assert_eq!(world.get(index, "configmap", "late")["data"]["k"], "late");
         world.apply(index, &config_map(&format!("after-{index}")));
     }
+
     assert!(world.status(survivor).unwrap()["revision"].as_u64().unwrap() > revision + (1 << 30));
     let watch = format!("/api/v1/configmaps?watch=1&resourceVersion={revision}&timeoutSeconds=2");
     let gone = world.host(survivor).run([
@@ -98,8 +112,10 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
         &format!("http://skein{watch}"),
     ]);
     assert!(gone.unwrap().stdout.contains("410"), "a watch from before begins anew");
+
     let text = world.run(survivor, &["skein", "cluster", "status"]);
     assert!(text.contains("Recovered:") && text.contains(&voters[1]), "{text}");
+
     world.until("the pods are known to run", || {
         pods.iter().all(|(name, _)| world.phase(survivor, name) == "Running")
     });
@@ -124,17 +140,21 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
         world.host(index).boot().unwrap();
         world.host(index).start_agent().unwrap();
     }
+
     world.until("they agree among themselves", || {
         let old = world.host(lost[0]).command(["skein", "apply", "-f", "-"]);
         old.stdin(config_map("old").to_string()).run().unwrap().success()
     });
     let status = world.status(survivor).unwrap();
     assert_eq!(status["epoch"], 1);
+
     let names = status["members"].to_string();
     assert!(voters[1..].iter().all(|name| !names.contains(&format!("\"{name}\""))), "{names}");
+
     for index in [survivor, other] {
         assert!(world.fails(index, &["skein", "get", "configmap", "old"]).contains("not found"));
     }
+
     world.apply(survivor, &config_map("last"));
     assert_eq!(world.get(other, "configmap", "last")["data"]["k"], "last");
 }
@@ -148,33 +168,41 @@ fn the_newest_log_wins_wherever_the_order_is_given_and_what_nobody_confirmed_is_
     let voters: Vec<usize> = status["voters"].as_array().unwrap().iter().map(index).collect();
     let stale = (0..4).find(|index| !voters.contains(index)).unwrap();
     let lost: Vec<usize> = voters.into_iter().filter(|voter| *voter != leader).collect();
+
     let name = |index: usize| world.host(index).name();
     world.bed.partition(&[&[name(stale)], &[name(leader), name(lost[0]), name(lost[1])]]).unwrap();
     world.apply(leader, &config_map("late"));
+
     // Nobody hears of the last write who could confirm it, and the leader has it in its log all the same.
     world.bed.partition(&[&[name(stale)], &[name(leader)], &[name(lost[0]), name(lost[1])]]).unwrap();
     let maps = "/api/v1/namespaces/default/configmaps";
     assert!(world.api(leader).post(maps, &config_map("tail")).is_err());
+
     for index in lost.iter() {
         world.host(*index).kill(Kind::Silent).unwrap();
     }
+
     assert!(world.fails(stale, &["skein", "get", "configmap", "late"]).contains("no leader"));
     world.bed.heal().unwrap();
+
     let recover = ["skein", "cluster", "recover", "--lost", name(lost[0]), "--lost", name(lost[1])];
     world.until("both survivors are shown", || {
         let shown = world.host(stale).run(recover).unwrap();
         shown.success() && shown.stdout.contains(name(leader)) && shown.stdout.contains(name(stale))
     });
+
     let shown = world.run(stale, &recover);
     let kept = format!("all of {}'s log, including ", name(leader));
     let unconfirmed = shown.split(&kept).nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
     assert!(unconfirmed.parse::<u64>().unwrap() >= 1, "{shown}");
+
     world.run(stale, &recover.iter().copied().chain(["--yes"]).collect::<Vec<_>>());
     world.until("a new epoch", || {
         [leader, stale].iter().all(|index| {
             world.status(*index).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
         })
     });
+
     for index in [leader, stale] {
         for name in ["late", "tail"] {
             assert_eq!(world.get(index, "configmap", name)["data"]["k"], name);
@@ -192,35 +220,42 @@ fn stores_on_disks_of_their_own_are_recovered_and_the_machines_can_be_reset() {
     let survivor = (0..4).find(votes).unwrap();
     let lost: Vec<usize> = (0..4).filter(|index| votes(index) && *index != survivor).collect();
     world.apply(survivor, &config_map("before"));
+
     // What only the lost have is lost with them.
     let map = "/api/v1/namespaces/default/configmaps/before?resourceVersion=0";
     world.until("the survivors have it", || {
         [survivor, other].iter().all(|index| world.api(*index).get(map).is_ok())
     });
+
     for index in lost.iter() {
         world.host(*index).kill(Kind::Silent).unwrap();
     }
+
     disk::fill(&world, other);
     let mut words = vec!["skein", "cluster", "recover", "--yes"];
     for index in lost.iter() {
         words.extend(["--lost", world.host(*index).name()]);
     }
+
     world.until("it is recovered", || world.host(survivor).run(words.iter().copied()).unwrap().success());
     world.until("the other says why it stays behind", || {
         let text = disk::log(&world, other);
         text.contains("cannot join the new cluster epoch yet") && text.contains("free up space there")
     });
     assert_eq!(world.status(other).unwrap()["epoch"], 0, "and runs on");
+
     disk::free(&world, other);
     world.until("a new epoch with a leader on both survivors", || {
         [survivor, other].iter().all(|index| {
             world.status(*index).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
         })
     });
+
     for index in [survivor, other] {
         assert_eq!(world.get(index, "configmap", "before")["data"]["k"], "before");
         assert!(world.run(index, &["ls", STORE]).contains("log.epoch-0"), "the old store is kept");
     }
+
     for index in [survivor, other] {
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
         world.run(index, &["skein", "node", "reset", "--yes"]);
@@ -232,8 +267,10 @@ fn stores_on_disks_of_their_own_are_recovered_and_the_machines_can_be_reset() {
 #[test]
 fn backups_are_made_as_scheduled_and_the_oldest_go() {
     const NAME: &str = ".skein-backup";
+
     let world = World::bare(1, "scheduled");
     world.run(0, &["skein", "init"]);
+
     let directory = world.host(0).data_path().join("backups");
     // Their names begin with the second in which they were made.
     let made = || {
@@ -243,13 +280,16 @@ fn backups_are_made_as_scheduled_and_the_oldest_go() {
         names.sort();
         names
     };
+
     world.until("the first one", || made().len() == 1);
     assert!(world.run(0, &["skein", "cluster", "backups", "--every", "6h", "--keep", "2"]).contains("6"));
+
     let schedule = world.run(0, &["skein", "snapshot", "schedule"]);
     assert!(
         schedule.contains("every 6h; each voter keeps 2"),
         "both spellings share one schedule: {schedule}"
     );
+
     let older = |by: u64| {
         let last = made().pop().unwrap();
         let (time, rest) = last.split_once('.').unwrap();
@@ -257,17 +297,21 @@ fn backups_are_made_as_scheduled_and_the_oldest_go() {
         std::fs::rename(directory.join(&last), directory.join(&earlier)).unwrap();
         earlier
     };
+
     // As if seven hours had gone by, twice.
     let first = older(14);
     world.until("a second one, which is due", || made().len() == 2);
+
     let second = older(7);
     world.until("a third one, and the oldest is gone", || made().len() == 2 && !made().contains(&first));
     assert!(made().contains(&second));
+
     world.run(0, &["skein", "cluster", "backup", "/srv/by-hand"]);
     world.run(0, &["mkdir", "-p", "/srv/out/directory"]);
     let error = world.fails(0, &["skein", "cluster", "backup", "/srv/out/directory"]);
     assert!(error.contains("cannot write /srv/out/directory"), "{error}");
     assert_eq!(world.run(0, &["ls", "/srv/out"]).trim(), "directory", "no partial file remains");
+
     let newest = std::fs::read(directory.join(made().pop().unwrap())).unwrap();
     let (rescued, _) = raft_store::rescue::Rescued::from_backup(&newest).unwrap();
     assert!(!rescued.view().is_empty(), "what is kept is a whole backup");
@@ -281,12 +325,15 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
     world.apply(0, &app("web", 2));
     world.apply(0, &config_map("kept"));
     world.until("two pods run", || world.running(0, "web").len() == 2);
+
     let text = world.run(0, &["skein", "snapshot", "save", "/srv/state"]);
     assert!(text.contains("bytes"), "{text}");
+
     let bytes = std::fs::read(world.host(0).srv_path().join("state")).unwrap();
     let mut damaged = bytes.clone();
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
+
     for (name, content, words) in [
         ("damaged", damaged, "checksum"),
         ("cut", bytes[..middle].to_vec(), "length"),
@@ -296,19 +343,23 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
         let refused = world.fails(1, &["skein", "snapshot", "restore", &format!("/srv/{name}")]);
         assert!(refused.contains(words), "{refused}");
     }
+
     assert!(
         world
             .fails(0, &["skein", "cluster", "restore", "/srv/state"])
             .contains("already a member of a cluster")
     );
+
     std::fs::write(world.host(1).srv_path().join("state"), &bytes).unwrap();
     let text = world.run(1, &["skein", "snapshot", "restore", "/srv/state"]);
     assert!(text.contains("restored") && text.contains("skein join"), "{text}");
+
     let old = world.status(0).unwrap();
     let new = world.status(1).unwrap();
     assert_ne!(old["cluster"], new["cluster"], "another cluster, which never takes the old one for its own");
     assert_eq!(new["members"].as_array().unwrap().len(), 1);
     assert_eq!(world.get(1, "configmap", "kept")["data"]["k"], "kept");
+
     // The image's blobs are no part of a state.
     std::fs::copy(world.host(0).srv_path().join("small.tar"), world.host(1).srv_path().join("small.tar"))
         .unwrap();
@@ -321,16 +372,19 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
 fn while_one_survivor_begins_no_other_can_be_told_to() {
     let world = World::bare(3, "one-begins");
     world.run(0, &["skein", "init"]);
+
     let text = world.run(0, &["skein", "token", "create", "--no-voter"]);
     let join = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap();
     for index in 1..3 {
         drop(world.run(index, &join.split_whitespace().collect::<Vec<_>>()));
     }
+
     let knows_all = |index: usize| {
         world.status(index).is_some_and(|status| status["members"].as_array().map_or(0, Vec::len) == 3)
     };
     world.until("all know each other", || (1..3).all(knows_all));
     world.host(0).kill(Kind::Silent).unwrap();
+
     // Which of two that never voted begins is told by nothing but their names.
     let recover = ["skein", "cluster", "recover", "--lost", "host1", "--yes"];
     world.until("both survivors are shown", || {
@@ -338,16 +392,20 @@ fn while_one_survivor_begins_no_other_can_be_told_to() {
         shown.success() && shown.stdout.contains("host2") && shown.stdout.contains("host3")
     });
     assert!(world.run(2, &recover).contains("host2 is starting the new cluster epoch"));
+
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     let refused = world.fails(2, &recover);
     assert!(refused.contains("host2 was asked to start") && refused.contains("--lost host2"), "{refused}");
+
     // Also a restart forgets nothing.
     world.host(2).stop_agent(Signal::SIGKILL).unwrap();
     world.host(2).start_agent().unwrap();
     world.until("it answers", || world.status(2).is_some());
     assert!(world.fails(2, &recover).contains("host2 was asked to start"));
+
     let declared = ["skein", "cluster", "recover", "--lost", "host1", "--lost", "host2"];
     assert!(world.run(2, &declared).contains("Nothing was changed"), "unless it is lost too");
+
     world.host(1).start_agent().unwrap();
     world.until("one new epoch", || {
         (1..3).all(|index| {

@@ -25,6 +25,7 @@ fn prints(world: &World, name: &str, image: &str, text: &str) {
     world.apply(0, &pod);
     world.until("the pod has run", || world.phase(0, name) == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", name]), text);
+
     world.run(0, &["skein", "delete", "pod", name]);
 }
 
@@ -35,14 +36,17 @@ fn a_pod_takes_its_own_platform_of_an_image(world: &World, push: &str) {
         let archive = image_with("www/pushed", text.as_bytes(), "pushed:1");
         std::fs::write(world.host(1).srv_path().join("pushed.tar"), archive).unwrap();
         sh(world, 1, &format!("{push} --dest-creds jane:secret"));
+
         let manifest = client.get("/v2/jane/platforms/manifests/1");
         let layer = manifest.json()["layers"][0]["digest"].as_str().unwrap().replace("sha256:", "");
         let kind = manifest.header("content-type");
         let digest = manifest.header("docker-content-digest");
         let descriptor = json!({"mediaType": kind, "digest": digest, "size": manifest.body.len(),
             "platform": {"os": "linux", "architecture": architecture}});
+
         (descriptor, layer)
     };
+
     let own = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     // The largest blob says who keeps the second copy: with this one's the index brings nothing to a third machine.
     let (other, layer) = platform("s390x", &"far ".repeat(100_000));
@@ -51,10 +55,12 @@ fn a_pod_takes_its_own_platform_of_an_image(world: &World, push: &str) {
     let index = json!({"schemaVersion": 2, "mediaType": kind, "manifests": [other, own]}).to_string();
     let headers = format!("content-type: {kind}\r\n");
     assert_eq!(client.ask("PUT", "/v2/jane/platforms/manifests/1", &headers, index.as_bytes()).status, 201);
+
     let has_other = |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&layer).exists();
     let third = (0..3).find(|host| !has_other(host)).unwrap();
     let app = format!("{REGISTRY}/jane/platforms:1");
     assert!(sh(world, third, &format!("skein image inspect {app}")).contains("\"Architecture\""));
+
     let mut pod = pod("of-platforms", "cat /www/pushed", "Never");
     pod["spec"]["containers"][0]["image"] = json!(app);
     pod["spec"]["nodeName"] = json!(world.host(third).name());
@@ -62,6 +68,7 @@ fn a_pod_takes_its_own_platform_of_an_image(world: &World, push: &str) {
     world.until("the pod has run", || world.phase(0, "of-platforms") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "of-platforms"]), "near\n");
     assert!(!has_other(&third), "it has no use for the other platform's");
+
     world.run(0, &["skein", "delete", "pod", "of-platforms"]);
 }
 
@@ -69,11 +76,14 @@ pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
     for user in ["jane", "eve"] {
         sh(world, 0, &format!("echo secret | skein user add {user} --password-stdin"));
     }
+
     for host in 0..3 {
         drop(sh(world, host, "skein registry trust"));
     }
+
     let archive = image_with("www/pushed", b"pushed\n", "pushed:1");
     std::fs::write(world.host(1).srv_path().join("pushed.tar"), archive).unwrap();
+
     let skopeo = "skopeo --insecure-policy";
     let app = format!("{REGISTRY}/jane/app:1");
     let push = format!("{skopeo} copy oci-archive:/srv/pushed.tar docker://{app}");
@@ -86,17 +96,21 @@ pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
     let inspect = format!("{skopeo} inspect docker://{app} --format '{{{{.Digest}}}}' --creds");
     let digest = sh(world, 2, &format!("{inspect} jane:secret"));
     fails(world, 2, &format!("{inspect} eve:secret"), "eve may not read jane/app");
+
     // She lets others in herself, from any machine.
     let share = "curl -sf --cacert /etc/docker/certs.d/registry.skein:5000/ca.crt -X PUT https://registry.skein:5000/skein/v1/repositories/jane/app";
     world.fails(2, &["sh", "-c", &format!("{share} -u eve:secret -d '{{\"readers\": [\"eve\"]}}'")]);
     sh(world, 2, &format!("{share} -u jane:secret -d '{{\"readers\": [\"eve\"]}}'"));
     assert_eq!(sh(world, 2, &format!("{inspect} eve:secret")), digest);
+
     let stranger = inspect.replace("--creds", "--no-creds");
     fails(world, 2, &stranger, "unauthorized");
     sh(world, 0, "skein repository share jane/app --public");
     assert_eq!(sh(world, 2, &stranger), digest);
+
     fails(world, 0, "skein repository share jane/app:1 --private", "use jane/app");
     assert!(sh(world, 0, "skein repository ls").contains("\njane/app "));
+
     // Another person of the same name is another person.
     sh(world, 0, "skein repository share jane/app --private; skein user rm eve");
     sh(world, 0, "echo secret | skein user add eve --password-stdin");
@@ -124,6 +138,7 @@ pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
     a_pod_takes_its_own_platform_of_an_image(world, &push.replace("jane/app", "jane/platforms"));
     let tags = format!("{skopeo} list-tags docker://{REGISTRY}/jane/app --creds jane:secret");
     assert!(sh(world, 0, &tags).contains("\"1\""));
+
     sh(world, 0, &format!("{skopeo} delete docker://{app} --creds jane:secret"));
     fails(world, 0, &tags, "404 (Not Found)");
     sh(world, 0, "skein user rm jane eve");
@@ -135,6 +150,7 @@ fn while_an_agent_is_away_the_next_machine_is_the_registry() {
     sh(&world, 0, "echo secret | skein user add jane --password-stdin --admin");
     sh(&world, 2, "skein registry trust");
     sh(&world, 0, "skein tag small:1 registry.skein:5000/app:1");
+
     let inspect = "skopeo --insecure-policy inspect docker://registry.skein:5000/app:1 --creds jane:secret";
     sh(&world, 2, inspect);
     world.host(2).stop_agent(Signal::SIGKILL).unwrap();

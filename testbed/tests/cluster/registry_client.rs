@@ -49,12 +49,14 @@ impl<'a> Client<'a> {
         let mut roots = RootCertStore::empty();
         let ca = world.run(host, &["skein", "registry", "ca"]);
         roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let tls = tls.unwrap().with_root_certificates(roots).with_no_client_auth();
         let encoded = base64::engine::general_purpose::STANDARD.encode(login);
         let authorization =
             if login.is_empty() { String::new() } else { format!("authorization: Basic {encoded}\r\n") };
+
         Client { world, tls: Arc::new(tls), host, authorization }
     }
 
@@ -82,6 +84,7 @@ impl<'a> Client<'a> {
             "{method} {target} HTTP/1.1\r\nhost: registry.skein:5000\r\nconnection: close\r\ncontent-length: {length}\r\n{authorization}{headers}\r\n"
         );
         stream.write_all(head.as_bytes())?;
+
         Ok(stream)
     }
 
@@ -116,6 +119,7 @@ fn answer(stream: impl Read, is_head: bool) -> std::io::Result<Answer> {
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
     reader.read_line(&mut line)?;
+
     let status = line.split_whitespace().nth(1).and_then(|code| code.parse().ok());
     let status = status.ok_or_else(|| std::io::Error::other(format!("no answer: {line:?}")))?;
     let mut answer = Answer { status, headers: Vec::new(), body: Vec::new() };
@@ -125,9 +129,11 @@ fn answer(stream: impl Read, is_head: bool) -> std::io::Result<Answer> {
         let Some((name, value)) = line.trim_end().split_once(": ") else { break };
         answer.headers.push((name.to_ascii_lowercase(), value.into()));
     }
+
     if !is_head {
         answer.body.resize(answer.header("content-length").parse().unwrap_or(0), 0);
         reader.read_exact(&mut answer.body)?;
     }
+
     Ok(answer)
 }

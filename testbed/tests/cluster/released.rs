@@ -37,6 +37,7 @@ fn shows_all(world: &World, release: &str) {
     let text = std::fs::read(files(release).join("objects.json")).unwrap();
     let wanted: Vec<Value> = serde_json::from_slice(&text).unwrap();
     assert!(wanted.len() > 10);
+
     for object in wanted {
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or("default").to_owned();
         let kind = object["kind"].as_str().unwrap().to_lowercase();
@@ -56,15 +57,18 @@ fn open_stores(release: &str) -> World {
         unpack("tar", &args, &files(release).join("stores.tar.xz"));
         host.start_agent().unwrap();
     }
+
     world.until("three voters have a leader", || {
         let status = world.status(0).unwrap_or_default();
         status["leader"].is_string() && status["voters"].as_array().is_some_and(|all| all.len() == 3)
     });
     shows_all(&world, release);
+
     let newest = raft_store::Supported::OURS.newest.0;
     world.until("the cluster is raised", || {
         world.status(0).is_some_and(|status| status["version"]["cluster"] == newest)
     });
+
     world
 }
 
@@ -72,9 +76,11 @@ fn restore_backup(release: &str, recovery_key: &str) -> World {
     let world = World::bare(1, &format!("backup-{release}"));
     let backup = unpack("xz", &["-dc"], &files(release).join("cluster.skein-backup.xz"));
     std::fs::write(world.host(0).srv_path().join("state"), backup).unwrap();
+
     let restore = ["skein", "cluster", "restore", "/srv/state", "--recovery-key", "-"];
     world.host(0).command(restore).stdin(recovery_key).ok().unwrap();
     shows_all(&world, release);
+
     world
 }
 

@@ -13,24 +13,29 @@ pub fn a_deployment_goes_back_waits_and_starts_anew(world: &World) {
         world.apply(0, &made);
         rollout("status")
     };
+
     let current = || {
         world.get(0, "deployment", "back")["spec"]["template"]["metadata"]["annotations"]["version"].clone()
     };
     assert!(version("one").contains("successfully rolled out"));
+
     version("two");
     let history = rollout("history");
     assert!(history.contains("1         one\n2         two"), "{history}");
     assert_eq!(rollout("undo"), "deployment.apps/back rolled back\n");
     assert_eq!(current(), "one");
+
     rollout("status");
     world.until("the old version is the newest", || {
         rollout("history").contains("2         two\n3         one")
     });
     let again = world.run(0, &["skein", "rollout", "undo", "deployment/back", "--to-revision=3"]);
     assert!(again.contains("skipped rollback"), "{again}");
+
     rollout("pause");
     assert!(world.fails(0, &["skein", "rollout", "undo", "deployment/back"]).contains("resume"));
     assert!(world.fails(0, &["skein", "rollout", "pause", "deployment/back"]).contains("already paused"));
+
     rollout("resume");
     let pods = || world.pods(0, "back");
     let before = pods();

@@ -28,6 +28,7 @@ impl Runs<'_> {
         let output = command.limit(Duration::from_secs(240)).run().unwrap();
         let text = format!("{}{}", output.stderr, output.stdout);
         assert_eq!(output.code(), Some(code), "{text}");
+
         println!("{text}");
         text
     }
@@ -69,9 +70,11 @@ fn a_scenario_kills_the_leader_is_judged_by_its_budget_and_leaves_nothing_behind
         let node = (0..3).find(|index| (world.host(*index).name() == leader) == is_leader).unwrap();
         (Runs { world: &world, node }, leader)
     };
+
     world.run(0, &["skein", "tag", "small:1", "busybox:1.37"]);
     world.apply(0, &app("shop", 3));
     world.run(0, &["skein", "expose", "deployment", "shop", "--port", "8080"]);
+
     let config = |key: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {key: "1"}});
     let kubeconfig = world.run(0, &["skein", "kubeconfig"]);
     for runs in (0..3).map(|node| Runs { world: &world, node }) {
@@ -81,15 +84,18 @@ fn a_scenario_kills_the_leader_is_judged_by_its_budget_and_leaves_nothing_behind
         runs.write("new.yaml", &config("new").to_string());
         runs.write("kubeconfig", &kubeconfig);
     }
+
     let example = include_str!("../../../examples/drills/kill-leader.yaml");
     let yes = format!("{RUN} --yes");
 
     let (runs, _) = on(true);
     assert!(runs.expect(2, &yes, example).contains("skein chaos enable"));
+
     world.run(0, &["skein", "chaos", "enable"]);
     let before = runs.state();
     assert!(runs.expect(0, &format!("{RUN} --dry-run"), example).contains("create namespace/chaos-example"));
     assert!(runs.expect(2, RUN, example).contains("--yes"));
+
     let refused = runs.expect(2, &yes, "probes: [dns: shop]\nmanifests: [shop.yaml]");
     assert!(refused.contains("scenario.yaml:2: ") && refused.contains("already exists"), "{refused}");
     assert_eq!(runs.state(), before);
@@ -107,6 +113,7 @@ timeline:
   - {at: 8s, do: start}
 duration: 10s
 budget: 60s";
+
     let (runs, leader) = on(false);
     runs.expect(0, &format!("{yes} --kubeconfig /srv/kubeconfig"), holds);
     assert_eq!(runs.events("fault"), [format!("kill {leader}")]);
@@ -123,6 +130,7 @@ probes:
 timeline: [{{at: 1s, do: kill leader}}]
 duration: 2s"
     );
+
     assert!(runs.expect(1, &yes, &exceeds).contains("which may be a target"));
     assert_eq!(runs.failed_checks(), ["budget:api"]);
     assert_eq!(runs.state(), before);
@@ -133,6 +141,7 @@ duration: 2s"
         &yes,
         &format!("{command}- {{at: 1s, do: skein get pod missing}}\n- {{at: 2s, do: heal}}"),
     );
+
     assert_eq!((runs.failed_checks(), runs.events("repair").len()), (vec![json!("steps")], 0));
     assert_eq!(runs.state(), before);
 

@@ -21,6 +21,7 @@ fn important_pods_displace_others_when_a_node_of_a_full_cluster_dies() {
 
     let class = json!({"metadata": {"name": "high"}, "value": 1000});
     world.api(host).post("/apis/scheduling.k8s.io/v1/priorityclasses", &class).unwrap();
+
     for (name, class) in [("web", "high"), ("batch", "")] {
         let mut workload = app(name, 3);
         let spec = &mut workload["spec"]["template"]["spec"];
@@ -30,6 +31,7 @@ fn important_pods_displace_others_when_a_node_of_a_full_cluster_dies() {
         world.apply(host, &workload);
         world.until("the pods run", || world.running(host, name).len() == 3);
     }
+
     let description = world.run(host, &["skein", "describe", "node", world.host(host).name()]);
     assert!(
         description.lines().any(|line| line.contains(SLOT) && line.ends_with("2 (100%)")),
@@ -40,6 +42,7 @@ fn important_pods_displace_others_when_a_node_of_a_full_cluster_dies() {
     let surviving =
         |app| world.running(host, app).iter().filter(|node| *node != world.host(doomed).name()).count();
     world.until("web displaces one pod", || (surviving("web"), surviving("batch")) == (3, 1));
+
     let events =
         || world.get_list(host, "events").iter().filter(|event| event["reason"] == "Preempted").count();
     world.until("the victim has an event", || events() == 1);
@@ -58,16 +61,21 @@ fn extended_resources_survive_an_agent_restart(world: &World, host: usize) {
         );
         world.until("the resource is allocatable", || slots(index) == amount);
     };
+
     advertise(host, json!("5"));
     advertise(host, Value::Null);
+
     for index in 0..3 {
         advertise(index, json!("2"));
     }
+
     world.host(host).stop_agent(Signal::SIGKILL).unwrap();
+
     // The new agent finds a systemctl that reports a shutdown, which it asks only when it is terminated.
     let script =
         "mkdir -p /srv/bin /run/systemd/system && printf '#!/bin/sh\\necho stopping' > /srv/bin/systemctl";
     world.run(host, &["sh", "-c", &format!("{script} && chmod +x /srv/bin/systemctl")]);
+
     let agent =
         format!("PATH=/srv/bin:$PATH exec skein agent --cgroup-parent {}", world.host(host).cgroup_parent());
     world.host(host).start_program_as_agent(["sh", "-c", &agent].map(String::from).into(), false).unwrap();
@@ -93,6 +101,7 @@ fn readiness_gates_hold_back_endpoints_and_rollouts(world: &World, host: usize) 
     world.until("the pod runs", || world.running(host, "gated").len() == 1);
     let name = &world.pods(host, "gated")[0];
     assert!(world.run(host, &["skein", "describe", "pod", name]).contains("ReadinessGatesNotReady"));
+
     for (status, is_open) in [("True", true), ("False", false)] {
         let patch = json!({"status": {"conditions": [{"type": "example.com/lb", "status": status}]}});
         let path = format!("{PODS}/{name}/status");
@@ -104,9 +113,11 @@ fn readiness_gates_hold_back_endpoints_and_rollouts(world: &World, host: usize) 
             world.get(host, "endpoints", "gated")["subsets"][0]["addresses"].is_array() == is_open
                 && (world.get(host, "deployment", "gated")["status"]["availableReplicas"] == 1) == is_open
         });
+
         let row = world.run(host, &["skein", "get", "pod", name, "-o", "wide"]);
         assert!(row.trim_end().ends_with(if is_open { "1/1" } else { "0/1" }), "{row}");
     }
+
     world.run(host, &["skein", "delete", "deployment", "gated"]);
 }
 
@@ -118,6 +129,7 @@ fn only_permitted_users_name_a_system_class(world: &World, host: usize) {
                     -H 'Content-Type: application/json' localhost/apis/apps/v1/namespaces/default/deployments?dryRun=All";
         world.host(host).command(["sh", "-c", line]).stdin(workload.to_string()).ok().unwrap()
     };
+
     world.run(host, &["skein", "create", "rolebinding", "ann", "--clusterrole=admin", "--user=ann"]);
     world.until("a missing class is a warning", || {
         as_ann("later").contains("the default priority until it is created")
@@ -127,6 +139,7 @@ fn only_permitted_users_name_a_system_class(world: &World, host: usize) {
         refused.starts_with("HTTP/1.1 403") && refused.contains("cannot use priority class"),
         "{refused}"
     );
+
     let rule =
         json!({"verbs": ["use"], "apiGroups": ["scheduling.k8s.io"], "resources": ["priorityclasses"]});
     let role = json!({"metadata": {"name": "critical"}, "rules": [rule]});
@@ -146,11 +159,13 @@ fn critical_pods_stop_last(world: &World, host: usize) {
         spec["nodeName"] = json!(world.host(host).name());
         spec["priorityClassName"] = json!(class);
         spec["terminationGracePeriodSeconds"] = json!(20);
+
         spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
         spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
         world.apply(host, &pod);
         world.until("the pod handles signals", || world.host(host).srv_path().join(name).exists());
     }
+
     world.host(host).stop_agent(Signal::SIGTERM).ok();
     let order = || std::fs::read_to_string(world.host(host).srv_path().join("order")).unwrap_or_default();
     world.until("both pods stop", || order().lines().count() == 2);

@@ -14,22 +14,27 @@ pub fn a_pod_reads_secrets_as_variables_and_as_files_that_follow_their_changes(w
     let mut reads = pod("reads-secrets", line, "Always");
     reads["spec"]["volumes"] =
         json!([{"name": "files", "secret": {"secretName": "login", "defaultMode": 256}}]);
+
     let container = &mut reads["spec"]["containers"][0];
     container["env"] =
         json!([{"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "login", "key": "password"}}}]);
     container["envFrom"] = json!([{"prefix": "ALL_", "secretRef": {"name": "login"}}]);
     container["volumeMounts"] = json!([{"name": "files", "mountPath": "/files"}]);
     world.apply(0, &reads);
+
     let waits =
         || world.get(0, "pod", "reads-secrets")["status"]["containerStatuses"][0]["state"]["waiting"].clone();
     world.until("it says what it waits for", || waits()["message"] == "secret \"login\" not found");
     assert_eq!(waits()["reason"], "CreateContainerConfigError");
+
     world.apply(1, &secret("login", "hunter2"));
     world.until("it runs", || world.phase(0, "reads-secrets") == "Running");
+
     let logs = || world.run(0, &["skein", "logs", "reads-secrets"]);
     world.until("it has them", || logs().contains("hunter2 me\ntmpfs"));
     let read = || world.run(0, &["skein", "exec", "reads-secrets", "--", "cat", "/files/password"]);
     assert_eq!(read(), "hunter2");
+
     world.apply(2, &secret("login", "changed"));
     world.until("the file follows", || read() == "changed");
 }
@@ -40,21 +45,26 @@ pub fn kubectl_makes_every_type_of_secret_and_none_that_lacks_its_keys(world: &W
         assert_eq!(code, 0, "{words:?}: {said}");
         said
     };
+
     made(&["create", "secret", "generic", "plain", "--from-literal=a=1", "--from-literal=b=2"]);
     let login = ["--docker-server=registry.example", "--docker-username=me", "--docker-password=hunter2"];
     made(&[&["create", "secret", "docker-registry", "pull"][..], &login].concat());
     let described = made(&["describe", "secret", "plain"]);
     assert!(described.contains("a:  1 bytes") && described.contains("Opaque"), "{described}");
+
     let listed =
         made(&["get", "secrets", "--field-selector=type=kubernetes.io/dockerconfigjson", "--no-headers"]);
     assert!(listed.starts_with("pull") && listed.lines().count() == 1, "{listed}");
     assert!(made(&["get", "secret", "plain", "-o", "jsonpath={.data.b}"]).contains("Mg=="));
+
     made(&["patch", "secret", "plain", "-p", "{\"stringData\":{\"b\":\"3\"}}"]);
     assert!(
         made(&["get", "secret", "plain", "-o", "jsonpath={.data}"])
             .contains("{\"a\":\"MQ==\",\"b\":\"Mw==\"}")
     );
+
     let (code, said) = kubectl(world, &["create", "secret", "generic", "t", "--type=kubernetes.io/tls"], "");
     assert!(code == 1 && said.contains("data[tls.crt]: Required value"), "{said}");
+
     made(&["delete", "secret", "plain", "pull"]);
 }

@@ -34,9 +34,11 @@ pub fn assert_migrates(world: &World, name: &str, program: &str) {
     let data = || world.get(0, "configmap", name)["data"].clone();
     run(world, &map(name, json!({"changed": "2", "later": "1"})), &apply);
     assert_eq!(data(), json!({"changed": "2", "later": "1"}), "{program}");
+
     world.api(0).merge(&format!("{MAPS}/{name}"), &json!({"data": {"other": "1"}})).unwrap();
     run(world, &map(name, json!({"changed": "3"})), &apply);
     assert_eq!(data(), json!({"changed": "3", "other": "1"}), "{program}");
+
     // The annotation is current, so a return to client-side apply works too.
     run(world, &map(name, json!({"last": "1"})), &format!("{program} apply"));
     assert_eq!(data(), json!({"last": "1", "other": "1"}), "{program}");
@@ -57,9 +59,11 @@ pub fn skein_reports_conflicts_and_hides_managed_fields(world: &World) {
     let mut web = app("ssa", 0);
     let path = "/apis/apps/v1/namespaces/default/deployments/ssa";
     assert!(run(world, &web, &apply("--field-manager ci")).ends_with(" created\n"));
+
     world.run(0, &["skein", "rollout", "status", "ssa"]);
     assert!(run(world, &web, &apply("--field-manager ci")).ends_with(" unchanged\n"));
     assert_eq!(run(world, &web, "skein diff --server-side"), "");
+
     web["spec"]["template"]["spec"]["containers"][0]["image"] = json!("small:2");
     let refused = world.fails(0, &["sh", "-c", &piped(&web, &apply(""))]);
     assert!(
@@ -72,6 +76,7 @@ pub fn skein_reports_conflicts_and_hides_managed_fields(world: &World) {
             .fails(0, &["sh", "-c", &piped(&web, "skein apply --force-conflicts")])
             .contains("--server-side")
     );
+
     assert!(run(world, &web, &apply("--force-conflicts")).ends_with(" configured\n"));
     world.run(0, &["skein", "rollout", "status", "ssa"]);
     world.run(0, &["skein", "label", "deployment", "ssa", "a=b"]);
@@ -83,11 +88,14 @@ pub fn skein_reports_conflicts_and_hides_managed_fields(world: &World) {
         .iter()
         .map(|entry| entry["manager"].as_str().unwrap())
         .collect();
+
     managers.sort_unstable();
     assert_eq!(managers, ["ci", "kubectl", "skein", "skein-controller"]);
+
     let sets =
         world.api(0).get("/apis/apps/v1/namespaces/default/replicasets?labelSelector=app%3Dssa").unwrap();
     assert!(sets["items"][1].is_object() && !sets.to_string().contains("managedFields"), "{sets}");
+
     let shows = |line: &str| world.run(0, &["sh", "-c", line]).contains("fieldsV1");
     for line in [
         "get deployment ssa -o yaml",
@@ -97,10 +105,12 @@ pub fn skein_reports_conflicts_and_hides_managed_fields(world: &World) {
     ] {
         assert!(!shows(&format!("skein {line}")), "{line}");
     }
+
     assert!(
         !shows("EDITOR=cat skein edit deployment ssa")
             && shows("skein get deployment ssa -o yaml --show-managed-fields")
     );
+
     world.run(0, &["skein", "delete", "deployment", "ssa"]);
 }
 
@@ -110,21 +120,25 @@ pub fn the_size_limit_applies_to_dry_runs_and_managed_fields_give_way(world: &Wo
     };
     let mut web = app("ssa-large", 0);
     web["spec"]["template"]["spec"]["containers"][0]["args"] = json!(["a".repeat(2 << 20)]);
+
     for query in ["", "?dryRun=All"] {
         let refused =
             world.api(0).post(&format!("/apis/apps/v1/namespaces/default/deployments{query}"), &web);
         assert!(refused.unwrap_err().to_string().contains("too large: limit is 2097152"), "{query}");
     }
+
     // Its key names fit once, but not twice.
     let keys = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "ssa-large"},
         "data": (0..4_150).map(|index| (format!("{index:0250}"), json!(""))).collect::<Value>()});
     let refused =
         send("PATCH", &format!("{MAPS}/ssa-large?fieldManager=a"), "application/apply-patch+yaml", &keys);
     assert!(refused.unwrap_err().to_string().contains("too large"));
+
     world.api(0).post(MAPS, &keys).unwrap();
     assert_eq!(
         world.api(0).get(&format!("{MAPS}/ssa-large")).unwrap()["metadata"].get("managedFields"),
         None
     );
+
     world.api(0).delete(&format!("{MAPS}/ssa-large")).unwrap();
 }

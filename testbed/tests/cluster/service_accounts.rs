@@ -52,6 +52,7 @@ pub fn request_token(world: &World, index: usize) -> String {
         issued = world.api(index).post(path, &json!({})).unwrap_or_default();
         !issued.is_null()
     });
+
     issued["status"]["token"].as_str().unwrap().into()
 }
 
@@ -69,12 +70,14 @@ pub fn kubectl_in_a_pod_needs_only_its_token(world: &World) {
     let run = |line: &str| run(world, line, &Value::Null);
     run("create serviceaccount inside");
     run("create rolebinding inside --clusterrole=view --serviceaccount=default:inside");
+
     // As in most images, /var/run is a link.
     let dockerfile = "FROM small:1\nRUN busybox mkdir -p /var /run && busybox ln -s /run /var/run\n";
     let context = world.host(0).srv_path().join("linked");
     std::fs::create_dir(&context).unwrap();
     std::fs::write(context.join("Dockerfile"), dockerfile).unwrap();
     world.run(0, &["skein", "build", "-t", "linked:1", "/srv/linked"]);
+
     let program = world.run(0, &["sh", "-c", "readlink -f $(command -v kubectl)"]);
     let line = format!(
         "set -e; cd {DIRECTORY}; echo $ACCOUNT $(ls) $(cat namespace) $(busybox stat -f -c %T .)
@@ -82,6 +85,7 @@ pub fn kubectl_in_a_pod_needs_only_its_token(world: &World) {
         /kubectl --server=https://kubernetes.default.svc --certificate-authority=ca.crt --token=$(cat token) \
             auth whoami -o jsonpath={{.status.userInfo.username}}"
     );
+
     let pods = [("inside", false), ("inside-host", true)];
     for (name, host_network) in pods {
         let mut pod = pod(name, &line, "Never");
@@ -90,14 +94,17 @@ pub fn kubectl_in_a_pod_needs_only_its_token(world: &World) {
         spec["hostNetwork"] = json!(host_network);
         spec["dnsPolicy"] = json!("ClusterFirstWithHostNet");
         spec["volumes"] = json!([{"name": "k", "hostPath": {"path": program.trim(), "type": "File"}}]);
+
         let container = &mut spec["containers"][0];
         container["image"] = json!("linked:1");
         container["volumeMounts"] = json!([{"name": "k", "mountPath": "/kubectl", "readOnly": true}]);
         container["securityContext"] = json!({"runAsUser": 1000, "readOnlyRootFilesystem": true});
+
         let account = json!({"fieldRef": {"fieldPath": "spec.serviceAccountName"}});
         container["env"] = json!([{"name": "ACCOUNT", "valueFrom": account}]);
         world.apply(0, &pod);
     }
+
     for (name, _) in pods {
         world.until("the pod has ended", || ["Succeeded", "Failed"].contains(&world.phase(0, name).as_str()));
         let expected = "inside ca.crt namespace token default tmpfs\nserviceaccount/inside\nsystem:serviceaccount:default:inside";
@@ -109,16 +116,19 @@ pub fn kubectl_in_a_pod_needs_only_its_token(world: &World) {
 pub fn a_token_is_bound_to_its_audience_and_its_pod(world: &World) {
     let mut bound = pod("bound", "exec sleep 1000", "Never");
     let source = json!({"serviceAccountToken": {"audience": "vault", "expirationSeconds": 600, "path": "t"}});
+
     // A pod can be replaced only by a manifest that names its node.
     bound["spec"]["nodeName"] = json!(world.host(1).name());
     bound["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
     bound["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
     assert_eq!(run(world, "apply -f -", &bound), "pod/bound created");
+
     let run = |line: &str| run(world, line, &bound);
     // kubectl sends protobuf.
     let line = "create token default --duration=20m --bound-object-kind=Pod --bound-object-name=bound";
     let requested = run(line);
     let foreign = run("create token default --audience=a --audience=b");
+
     let found = claims(&requested);
     assert_eq!(found["exp"].as_i64().unwrap() - found["iat"].as_i64().unwrap(), 1200);
     assert_eq!([0, 1, 2].map(|index| status_with(world, index, &requested)), [200; 3]);
@@ -129,6 +139,7 @@ pub fn a_token_is_bound_to_its_audience_and_its_pod(world: &World) {
     let projected = run("exec bound -- cat /v/t");
     let user = &review(world, &projected, &["vault"])["user"];
     assert_eq!(user["extra"]["authentication.kubernetes.io/pod-name"], json!(["bound"]));
+
     for token in [&projected, &foreign, &requested[1..]] {
         assert_eq!(status_with(world, 1, token), 401);
         assert!(review(world, token, &[])["error"].is_string());
@@ -145,6 +156,7 @@ pub fn a_token_is_bound_to_its_audience_and_its_pod(world: &World) {
     let document =
         |path| serde_json::from_str::<Value>(&get(world, 2, path, &[&bearer(&requested)]).1).unwrap();
     assert_eq!(document("/.well-known/openid-configuration")["issuer"], found["iss"]);
+
     let key = &document("/openid/v1/jwks")["keys"][0];
     let decode = |text: &str| URL_SAFE_NO_PAD.decode(text).unwrap();
     let point = [vec![4], decode(key["x"].as_str().unwrap()), decode(key["y"].as_str().unwrap())].concat();
@@ -157,6 +169,7 @@ pub fn a_token_is_bound_to_its_audience_and_its_pod(world: &World) {
     run("replace -f -");
     world.apply(0, &bound);
     assert_eq!(world.get(0, "pod", "bound")["spec"], admitted);
+
     run("delete pod bound");
     assert_eq!(status_with(world, 0, &requested), 401);
 }
@@ -165,15 +178,19 @@ pub fn a_pod_starts_without_its_account_and_gets_the_token_later(world: &World) 
     let mut deployment = app("early", 1);
     deployment["spec"]["template"]["spec"]["serviceAccountName"] = json!("late");
     world.apply(0, &deployment);
+
     let mut bare = pod("early", "true", "Never");
     bare["spec"]["serviceAccountName"] = json!("late");
     assert!(run(world, "create --dry-run=server -f -", &bare).contains("\"late\" does not exist"));
+
     world.until("the pod runs", || world.running(0, "early").len() == 1);
     let run = |line: &str| run(world, line, &Value::Null);
     let name = &world.pods(0, "early")[0];
     assert_eq!(run(&format!("exec {name} -- ls {DIRECTORY}")), "ca.crt\nnamespace");
+
     world
         .until("an event says why", || run(&format!("events --for=pod/{name}")).contains("TokenUnavailable"));
+
     for _ in 0..2 {
         run("create serviceaccount late");
         let mut token = String::new();
@@ -184,6 +201,7 @@ pub fn a_pod_starts_without_its_account_and_gets_the_token_later(world: &World) 
         run("delete serviceaccount late");
         assert_eq!(status_with(world, 0, &token), 401);
     }
+
     run("delete deployment early");
 }
 
@@ -195,11 +213,14 @@ pub fn a_token_secret_is_filled_for_permitted_users_and_ends_with_its_account(wo
         let (code, output) = kubectl(world, &line.split(' ').collect::<Vec<_>>(), &secret.to_string());
         code == 1 && output.contains("serviceaccounts/token")
     };
+
     run("create role secret-writer --verb=get,create,patch --resource=secrets");
     run("create rolebinding secret-writer --role=secret-writer --user=writer");
     assert!(is_denied("--as=writer create -f -") && is_denied("--as=writer create token default"));
+
     run("create -f -");
     run("create serviceaccount robot");
+
     let filled = || {
         world.until("the Secret is filled", || world.get(0, "secret", "robot")["data"]["token"].is_string());
         let stored = world.get(0, "secret", "robot");
@@ -207,18 +228,23 @@ pub fn a_token_secret_is_filled_for_permitted_users_and_ends_with_its_account(wo
         assert!(stored["tokenDigest"].is_null());
         String::from_utf8(STANDARD.decode(stored["data"]["token"].as_str().unwrap()).unwrap()).unwrap()
     };
+
     let first = filled();
     assert_eq!(review(world, &first, &[])["user"]["username"], "system:serviceaccount:default:robot");
     assert!(is_denied(
         "--as=writer annotate --overwrite secret robot kubernetes.io/service-account.name=default"
     ));
+
     run("--as=writer label secret robot a=b");
     assert_eq!(status_with(world, 0, &first), 200);
+
     run(r#"patch secret robot -p {"data":{"token":null}}"#);
     let second = filled();
     assert_eq!([status_with(world, 0, &first), status_with(world, 0, &second)], [401, 200]);
+
     run("delete serviceaccount robot");
     assert_eq!(status_with(world, 0, &second), 401);
+
     world.until("the Secret is deleted", || world.get(0, "secret", "robot").is_null());
 }
 

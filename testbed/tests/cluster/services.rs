@@ -77,16 +77,19 @@ pub fn pods_that_are_not_ready_have_names_where_their_service_says_so(world: &Wo
     pod["spec"]["subdomain"] = json!("unready");
     pod["spec"]["containers"][0]["readinessProbe"] = json!({"tcpSocket": {"port": 1}});
     world.apply(0, &pod);
+
     let dig = || sh(world, 1, "dig @10.43.0.10 SRV unready.default.svc.cluster.local");
     service(world, "unready", json!({"clusterIP": "None", "publishNotReadyAddresses": true}));
     world.until("it has a name", || dig().contains("0 100 8080 one.unready.default.svc.cluster.local."));
     service(world, "unready", json!({"clusterIP": "None"}));
     world.until("it has none", || dig().contains("NXDOMAIN"));
+
     let said = world.fails(
         0,
         &["skein", "patch", "service/unready", "-p", r#"{"spec": {"externalIPs": ["192.0.2.1"]}}"#],
     );
     assert!(said.contains("spec.externalIPs: Forbidden") && said.contains("address-pool add"), "{said}");
+
     sh(world, 0, "skein delete service/unready pod/unready");
 }
 
@@ -95,6 +98,7 @@ pub fn kubectl_applies_a_tcp_and_a_udp_port_of_one_number(world: &World) {
         let port = |name: &&str| json!({"name": name.to_lowercase(), "port": 53, "protocol": name});
         let ports: Vec<Value> = protocols.iter().map(port).collect();
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "pair"}, "spec": {"ports": ports}});
+
         let apply = world.host(0).command(["kubectl", "--kubeconfig=/srv/kubeconfig", "apply", "-f", "-"]);
         apply.stdin(service.to_string()).ok().unwrap();
         assert_eq!(
@@ -102,6 +106,7 @@ pub fn kubectl_applies_a_tcp_and_a_udp_port_of_one_number(world: &World) {
             protocols.join(" ")
         );
     }
+
     sh(world, 0, "skein delete service/pair");
 }
 
@@ -124,9 +129,11 @@ fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() 
     let world = &World::of(3, "balancer");
     let names = ["host1", "host2", "host3"];
     let at = &format!("{ADDRESS}:80");
+
     for name in names.iter() {
         world.apply(0, &telling(name, "web", name));
     }
+
     let local = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"});
     service(world, "web", local);
     world.until("an event says what to do", || {
@@ -138,12 +145,14 @@ fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() 
             .fails(0, &["skein", "address-pool", "add", "10.77.0.0/25"])
             .contains("the address of node host1")
     );
+
     assert!(world.fails(0, &["skein", "address-pool", "add", &OUTSIDE.to_string()]).contains("a gateway"));
     sh(
         world,
         0,
         "skein wait --for=condition=Ready pod -l app=web && skein address-pool add 10.77.0.200-10.77.0.201",
     );
+
     let first = the_holder(world);
     assert_eq!(from_outside(world, at), Some(format!("{} {OUTSIDE}", names[first])));
     assert!(
@@ -162,21 +171,25 @@ fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() 
         names.into_iter().filter(|name| *name != names[first]).chain(["outside"]).collect();
     world.bed.partition(&[&[names[first]], &others]).unwrap();
     world.until("another one answers", || from_outside(world, at).is_some());
+
     let answers = while_asking(world, at, || {
         world.bed.heal().unwrap();
         world.until("it is back", || {
             sh(world, first, "skein node ls").matches("alive").count() == 3 && holders(world).len() == 1
         });
     });
+
     let second = the_holder(world);
     assert!(second != first && answers == [Some(format!("{} {OUTSIDE}", names[second]))], "{answers:?}");
 
     sh(world, second, &format!("skein delete pod {}", names[second]));
     world.until("it follows its endpoints", || the_holder(world) != second);
+
     for (range, welcome) in [("192.0.2.0/24", false), ("10.77.0.96/28", true)] {
         service(world, "web", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [range]}));
         world.until("the ranges count", || from_outside(world, at).is_some() == welcome);
     }
+
     sh(world, 0, "skein delete service web");
     world.until("nobody has it", || holders(world).is_empty());
 }
@@ -190,6 +203,7 @@ fn while_asking(world: &World, at: &str, act: impl FnOnce() + Send) -> Vec<Optio
             answers.push(from_outside(world, at));
         }
     });
+
     answers.dedup();
     answers
 }

@@ -134,13 +134,17 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         interactive_commands::a_node_port_reaches_host_network_pods_from_every_node,
         store_stream::every_agent_serves_the_store_stream_for_stream_keys_only,
     ];
+
     let wanted = std::env::var(CASE).unwrap_or_default();
     let cases: Vec<_> = cases.into_iter().filter(|(name, _)| name.contains(&wanted)).collect();
     assert!(!cases.is_empty(), "no case has {wanted:?} in its name");
+
     let world = &World::of(3, "shared");
     world.write_kubeconfig();
+
     let left = Mutex::new(cases.into_iter());
     let failed = Mutex::new(Vec::new());
+
     let next = || left.lock().next();
     testbed::clock::threads(|scope| {
         for _ in 0..AT_ONCE {
@@ -152,11 +156,13 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
                     if thread.unwrap().join().is_err() {
                         failed.lock().push(name);
                     }
+
                     eprintln!("{name}: {:.1} s", began.elapsed().as_secs_f64());
                 }
             });
         }
     });
+
     let failed = failed.into_inner().unwrap();
     assert!(failed.is_empty(), "failed, each with its message above:\n{}", failed.join("\n"));
 }

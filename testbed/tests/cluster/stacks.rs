@@ -41,10 +41,12 @@ fn project() -> Value {
         "secrets": {"token": {"name": "shop_token", "file": "/srv/token"}},
         "configs": {"motd": {"name": "shop_motd", "content": "$$5"}},
     });
+
     for service in project["services"].as_object_mut().unwrap().values_mut() {
         service["image"] = service.get("image").cloned().unwrap_or(json!("small:1"));
         service["stop_grace_period"] = json!("1s");
     }
+
     project
 }
 
@@ -78,6 +80,7 @@ fn a_stack_starts_in_order_changes_only_what_differs_and_survives_a_node() {
     let stand_in = r"printf '#!/bin/sh\ncat /srv/project.json\n' > /srv/bin/docker; chmod +x /srv/bin/docker";
     sh(world, 0, &format!("mkdir /srv/bin; {stand_in}; printf one > /srv/token"));
     write(world, &project);
+
     let manifests = sh(world, 0, &DEPLOY.replace("2>&1", "--dry-run -o yaml"));
     assert!(
         manifests.contains("kind: Job") && !sh(world, 0, "skein network ls").contains("shop"),
@@ -86,9 +89,11 @@ fn a_stack_starts_in_order_changes_only_what_differs_and_survives_a_node() {
 
     // The job has one attempt, so it succeeds only if it waits for the database.
     let text = sh(world, 0, DEPLOY);
+
     for words in ["service client: pinned to node host1", "services.client.dns is not supported"] {
         assert!(text.contains(words), "{text}");
     }
+
     assert_eq!(
         sh(world, 0, "skein stack ls").split_whitespace().skip(3).collect::<Vec<_>>(),
         ["shop", "4", "4"]
@@ -99,6 +104,7 @@ fn a_stack_starts_in_order_changes_only_what_differs_and_survives_a_node() {
     assert!(inside(world, "web", "wget -qO- db:8080").starts_with("database "));
     assert!(inside(world, "client", "wget -qO- site:8080").starts_with("shop-web-"));
     assert!(inside(world, "client", "wget -qO- db:8080").contains("bad address"));
+
     let is_served = |host: usize| {
         world.http(&format!("10.77.0.1{host}:8081")).is_some_and(|text| text.contains("shop-web-"))
     };
@@ -110,19 +116,24 @@ fn a_stack_starts_in_order_changes_only_what_differs_and_survives_a_node() {
         changes(world, &project),
         ["secret/shop-token configured", "deployment.apps/shop-web configured"]
     );
+
     project["services"]["setup"]["environment"] = json!({"A": "1"});
     assert_eq!(changes(world, &project), ["job.batch/shop-setup deleted", "job.batch/shop-setup created"]);
+
     let mut wrong = project.clone();
     wrong["services"]["web"]["ports"][0]["published"] = json!("6443");
     refused(world, &wrong, "cannot publish port 6443 on all nodes");
     wrong = project.clone();
+
     wrong["services"]["setup"]["command"] = json!(["sh", "-c", "exit 1"]);
     refused(world, &wrong, "service setup did not complete: it failed");
     wrong = project.clone();
     wrong["services"]["client"]["command"] = json!(["sh", "-c", "sleep 1; exit 7"]);
     write(world, &wrong);
+
     let text = sh(world, 0, &format!("! {}", DEPLOY.replace("40", "9")));
     assert!(text.contains("Waiting for client to"), "{text}");
+
     world.until("the exit code is shown", || sh(world, 0, "skein stack ps shop").contains("exit code 7"));
     changes(world, &project);
 
@@ -131,9 +142,11 @@ fn a_stack_starts_in_order_changes_only_what_differs_and_survives_a_node() {
         let running = all.lines().filter(|line| line.starts_with("web") && line.contains(" Running"));
         running.map(|line| line.split_whitespace().nth(2).unwrap().to_string()).collect::<Vec<_>>()
     };
+
     let victim = nodes().remove(0);
     world.bed.hosts().iter().find(|host| host.name() == victim).unwrap().kill(Kind::Silent).unwrap();
     world.until("the replicas have moved", || matches!(&nodes()[..], all @ [_, _] if !all.contains(&victim)));
+
     let many = "for i in 1 2 3 4 5 6 7 8; do busybox timeout 1 wget -qO- web:8080; done";
     world.until("the name has only live replicas", || {
         inside(world, "client", many).matches("shop-web-").count() == 8
@@ -145,8 +158,10 @@ fn a_stack_starts_in_order_changes_only_what_differs_and_survives_a_node() {
         changes(world, &project),
         ["deployment.apps/shop-client deleted", "configmap/shop-motd deleted"]
     );
+
     let text = sh(world, 0, "skein stack rm shop 2>&1");
     assert!(text.contains("volume shop_data kept"), "{text}");
+
     let rest = sh(world, 0, "skein network ls; skein get deployments,jobs,services,secrets,configmaps");
     assert!(!rest.contains("shop"), "{text}{rest}");
     assert_eq!(sh(world, 0, "skein run --rm -v shop_data:/data small:1 cat /data/starts"), "start\n");

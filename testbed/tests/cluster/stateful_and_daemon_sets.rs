@@ -9,13 +9,16 @@ use crate::world::{World, app};
 pub fn set(kind: &str, name: &str, extra: &Value) -> Value {
     let mut set = app(name, 2);
     set["kind"] = json!(kind);
+
     let spec = set["spec"].as_object_mut().unwrap();
     if kind == "DaemonSet" {
         spec.remove("replicas");
     }
+
     spec.extend(extra.as_object().unwrap().clone());
     set["spec"]["template"]["spec"]["containers"][0]["readinessProbe"] =
         json!({"httpGet": {"port": 8080}, "periodSeconds": 1});
+
     set
 }
 
@@ -32,20 +35,24 @@ pub fn pods_of_a_stateful_set_resolve_each_other_and_survive_a_bad_update(world:
             "spec": {"clusterIP": "None", "selector": {"app": "ring"}, "ports": [{"port": 8080}]},
         }),
     );
+
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     let claims = json!([{"metadata": {"name": "data"}, "spec": claim}]);
     let mut ring =
         set("StatefulSet", "ring", &json!({"serviceName": "ring", "volumeClaimTemplates": claims}));
     let container = &mut ring["spec"]["template"]["spec"]["containers"][0];
+
     // Each pod records where it first started.
     let line = "test -f /data/index.html || echo $(hostname) > /data/index.html; httpd -f -p 8080 -h /data";
     container["command"] = json!(["sh", "-c", line]);
     container["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     world.apply(0, &ring);
+
     let complete = "partitioned roll out complete: 2 new pods";
     says(world, &["rollout", "status", "sts/ring", "--timeout=60s"], complete);
     let ask = ["skein", "exec", "ring-0", "--", "wget", "-q", "-O", "-", "http://ring-1.ring:8080"];
     assert_eq!(world.run(1, &ask), "ring-1\n");
+
     let volume = world.get(0, "pvc", "data-ring-1")["spec"]["volumeName"].clone();
     says(world, &["set", "image", "sts/ring", "c=missing:1"], "image updated");
     world.until("the last one cannot start", || {
@@ -53,11 +60,13 @@ pub fn pods_of_a_stateful_set_resolve_each_other_and_survive_a_bad_update(world:
         let waits = pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();
         pod["spec"]["containers"][0]["image"] == "missing:1" && waits.is_string()
     });
+
     assert_eq!(world.get(0, "pod", "ring-0")["spec"]["containers"][0]["image"], "small:1");
     says(world, &["rollout", "undo", "sts/ring"], "rolled back");
     says(world, &["rollout", "status", "sts/ring", "--timeout=60s"], complete);
     assert_eq!(world.run(1, &ask), "ring-1\n");
     assert_eq!(world.get(0, "pvc", "data-ring-1")["spec"]["volumeName"], volume);
+
     says(world, &["rollout", "history", "sts/ring"], "\n2         <none>\n3         <none>\n");
     says(world, &["scale", "sts/ring", "--replicas=1"], "scaled");
     world.until("the last one is gone", || world.pods(0, "ring") == ["ring-0"]);
@@ -73,20 +82,25 @@ pub fn a_daemon_set_runs_and_is_updated_on_every_node(world: &World) {
         hosts.sort();
         hosts
     };
+
     let rolled = ["rollout", "status", "ds/each", "--timeout=60s"];
     let complete = "daemon set \"each\" successfully rolled out";
     says(world, &rolled, complete);
     assert_eq!(hosts(), ["host1", "host2", "host3"]);
+
     let version = || {
         let pods = world.get_list(0, "pods");
         let own = pods.into_iter().filter(|pod| pod["metadata"]["labels"]["app"] == "each");
         own.map(|pod| pod["spec"]["containers"][0]["env"][0]["value"].clone()).collect::<Vec<_>>()
     };
+
     says(world, &["set", "env", "ds/each", "VERSION=2"], "env updated");
     says(world, &rolled, complete);
     assert_eq!(version(), ["2", "2", "2"]);
+
     says(world, &["rollout", "undo", "ds/each"], "rolled back");
     says(world, &rolled, complete);
     assert_eq!((version(), hosts().len()), (vec![Value::Null; 3], 3));
+
     world.run(0, &["skein", "delete", "daemonset/each"]);
 }

@@ -31,44 +31,53 @@ pub fn every_agent_serves_the_store_stream_for_stream_keys_only(world: &World) {
         for index in 0..3 {
             clients.push(Client::connect(&access, address(index)).await.unwrap());
         }
+
         for (index, client) in clients.iter().enumerate() {
             let key = format!("stream/{index}");
             let answer = client.ask(Ask::Transact(put(&key, "value"))).await.unwrap();
             let Answer::Done { revision } = answer else { panic!("{answer:?}") };
+
             for other in &clients {
                 for read in [Read::Linearizable, Read::AtLeast(revision)] {
                     let answer = other.ask(get(&key, read)).await.unwrap();
                     assert!(matches!(answer, Answer::Entry { entry: Some(_), .. }), "{answer:?}");
                 }
             }
+
             let again = client.ask(Ask::Transact(put(&key, "value"))).await.unwrap();
             assert!(matches!(again, Answer::CompareFailed { index: 0, .. }), "{again:?}");
         }
+
         let start = Key::from("stream/");
         let end = Key::from("stream0");
         let answer =
             clients[1].ask(Ask::Range { start: start.clone(), end, limit: 2, read: Read::Local }).await;
         assert!(matches!(answer, Ok(Answer::Refused(_))), "the end lies outside: {answer:?}");
+
         let range = Ask::Range { start, end: Key::from("stream/~"), limit: 2, read: Read::Linearizable };
         match clients[1].ask(range).await.unwrap() {
             Answer::Entries { entries, more: true, .. } => assert_eq!(entries.len(), 2),
             answer => panic!("{answer:?}"),
         }
+
         for ask in [get("o/core/namespaces/default", Read::Local), Ask::Transact(put("o/x", "y"))] {
             let answer = clients[0].ask(ask).await.unwrap();
             assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
         }
+
         let stranger = Access {
             tls: Arc::new(ours::without_certificate(&access.tls)),
             server_name: access.server_name,
             port: access.port,
         };
+
         let answer = match Client::connect(&stranger, address(0)).await {
             Ok(client) => client.ask(get("stream/0", Read::Local)).await,
             Err(error) => Err(error),
         };
         assert!(answer.is_err(), "{answer:?}");
     };
+
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     world.bed.outside().within(|| runtime().block_on(steps)).unwrap();
 }
@@ -90,6 +99,7 @@ fn a_stream_waits_for_a_future_revision_with_a_timeout() {
         };
         let wanted = Revision(now.0 + AHEAD);
         let mut waits = std::pin::pin!(far.ask(get("stream/last", Read::AtLeast(wanted))));
+
         // A later request is answered while this one is pending.
         let seen = tokio::select! {
             biased;
@@ -97,19 +107,24 @@ fn a_stream_waits_for_a_future_revision_with_a_timeout() {
             answer = far.ask(get("stream/first", Read::Local)) => answer.unwrap(),
         };
         assert!(matches!(seen, Answer::Entry { revision, .. } if revision < wanted), "{seen:?}");
+
         for n in 0..AHEAD {
             near.put(b"stream/last", n.to_string().as_bytes()).await.unwrap();
         }
+
         match waits.await.unwrap() {
             Answer::Entry { revision, entry: Some(_) } => assert!(revision >= wanted, "{revision:?}"),
             answer => panic!("{answer:?}"),
         }
+
         let began = clock::now();
         let answer = far.ask(get("stream/last", Read::AtLeast(Revision(wanted.0 + 1_000_000)))).await;
         assert!(matches!(answer, Ok(Answer::NoLeader(_))), "{answer:?}");
+
         let waited = began.elapsed();
         assert!((2_500..8_000).contains(&waited.as_millis()), "it gave up after {waited:?}");
     };
+
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     world.bed.outside().within(|| runtime().block_on(steps)).unwrap();
 }
@@ -123,16 +138,20 @@ fn a_leader_without_followers_returns_errors_and_recovers() {
         leader = disk::leader(&world, 0);
         leader.is_some()
     });
+
     let leader = leader.unwrap();
     let steps = async {
         let address = SocketAddr::new(world.host(leader).address().into(), access.port);
         let client = Client::connect(&access, address).await.unwrap();
         client.put(b"stream/before", b"value").await.unwrap();
+
         let others = (0..3).filter(|index| *index != leader).map(|index| Paused::new(&world, index));
         let others: Vec<Paused> = others.collect();
         let answer = client.ask(Ask::Transact(put("stream/silence", "value"))).await.unwrap();
         assert!(matches!(answer, Answer::NoLeader(_) | Answer::Unknown(_)), "{answer:?}");
+
         drop(others);
+
         // Until they return, requests fail because there is no leader.
         loop {
             match client.ask(get("stream/before", Read::Linearizable)).await.unwrap() {
@@ -143,6 +162,7 @@ fn a_leader_without_followers_returns_errors_and_recovers() {
             }
         }
     };
+
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     world.bed.outside().within(|| runtime().block_on(steps)).unwrap();
 }
@@ -155,6 +175,7 @@ impl Paused {
         let inside = world.host(index).agent_pid().unwrap().unwrap();
         let paused = Paused(Pid::from_raw(world.host(index).machine_pid(inside).unwrap().unwrap()));
         kill(paused.0, Signal::SIGSTOP).unwrap();
+
         // The signal is asynchronous: the other threads keep running until one thread has received it.
         world.until("all threads of the agent are stopped", || {
             let mut threads = std::fs::read_dir(format!("/proc/{}/task", paused.0)).unwrap().flatten();
@@ -163,6 +184,7 @@ impl Paused {
                 status.is_ok_and(|status| status.contains("State:\tT"))
             })
         });
+
         paused
     }
 }

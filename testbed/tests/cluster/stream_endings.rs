@@ -107,6 +107,7 @@ pub fn a_command_gets_all_input_of_a_client_that_has_left(world: &World) {
             world.until("its exit code is known", || client::docker(world, &inspect, &[])["ExitCode"] == 3);
         }
     }
+
     container.remove();
 }
 
@@ -121,6 +122,7 @@ pub fn a_client_that_half_closes_and_reads_late_gets_all_output(world: &World) {
         container.file(&route.to_string());
         assert!(client.output() == input, "{route}");
     }
+
     container.remove();
 }
 
@@ -190,6 +192,7 @@ pub fn a_forwarded_connection_delivers_everything_whichever_side_ends_first(worl
             assert_eq!(client.output(), checksum(&input).as_bytes(), "{route}: the client half-closes");
         }
     }
+
     container.remove();
 }
 
@@ -214,5 +217,6 @@ pub fn a_copy_completes_after_its_client_has_left(world: &World) {
             assert!(container.file(&name) == content, "{name}");
         }
     }
+
     container.remove();
 }

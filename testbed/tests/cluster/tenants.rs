@@ -30,6 +30,7 @@ impl Ann<'_> {
              -H 'Content-Type: application/{media}' -d @- 'http://localhost{path}'"
         );
         let response = self.world.host(self.host).command(["sh", "-c", &line]).stdin(body.to_string()).ok();
+
         response.unwrap().replace("\\\"", "\"")
     }
 
@@ -66,6 +67,7 @@ impl Ann<'_> {
             &json!({"metadata": {"name": role}, "rules": [rule]}),
         )
         .unwrap();
+
         api.post(&format!("/apis/{group}/v1/clusterrolebindings"), &binding(&role)).unwrap();
     }
 }
@@ -98,10 +100,12 @@ fn a_namespace_admin_stays_within_the_namespace_also_after_the_leader_dies() {
     let ann = Ann { world, host: world.follower() };
     ann.sh("skein create namespace ann && skein network create own && skein network create other");
     ann.sh("skein annotate namespace ann skein.dev/network=own");
+
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/ann/rolebindings";
     world.api(ann.host).post(bindings, &binding("admin")).unwrap();
     world.until("the role is complete", || ann.send("GET", PODS, &json!({})).starts_with("HTTP/1.1 200"));
     pod_security_applies_to_new_pods_only(ann);
+
     other_networks_need_a_grant(ann);
     private_images_need_access(ann);
     images_pulled_by_others_need_credentials(ann);
@@ -113,16 +117,19 @@ fn a_namespace_admin_stays_within_the_namespace_also_after_the_leader_dies() {
     world.until("another node leads", || {
         world.status(ann.host).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
     });
+
     ann.may_not(
         "POST",
         PODS,
         &annotated(pod("p", "true", "Never"), "network", "default"),
         "cannot use network",
     );
+
     ann.may_not("POST", PODS, &of_image("p", "registry.skein:5000/jane/next:1"), "cannot run image");
     ann.may("POST", DEPLOYMENTS, &with_host_pid("late"));
     ann.until_shown(&format!("{DEPLOYMENTS}/late"), "ReplicaFailure");
     assert!(!ann.sh("skein get pods -n ann").contains("late-"));
+
     ann.sh(&format!("skein label namespace ann {ENFORCE}-"));
     ann.until_shown(&format!("{DEPLOYMENTS}/late"), "\"readyReplicas\":1");
 }
@@ -135,6 +142,7 @@ fn pod_security_applies_to_new_pods_only(ann: Ann<'_>) {
     ann.until_shown(&path, "Running");
     ann.sh("skein run -n ann --name ended --pid host small:1 true");
     ann.until_shown(&format!("{PODS}/ended"), "Succeeded");
+
     let report = ann.sh("skein doctor || true");
     let note = report.lines().find(|line| line.contains("user ann (RoleBinding admin)")).expect(&report);
     let labels = json!({"metadata": {"labels": {ENFORCE: "privileged"}}});
@@ -148,27 +156,33 @@ fn pod_security_applies_to_new_pods_only(ann: Ann<'_>) {
     ann.may_not("POST", PODS, &annotated(pod("p", "true", "Never"), "pids-limit", "-1"), "PID limit");
     ann.may("PATCH", &path, &json!({"metadata": {"labels": {"a": "b"}}}));
     ann.may_not("PATCH", &path, &annotated(json!({}), "user", "root"), violation);
+
     let refused = ann.sh("! skein run -n ann --pid host small:1 true");
     assert!(refused.contains(violation), "{refused}");
+
     ann.may_not("POST", "/skein/v1/containers/ann/ended/start", &json!({}), violation);
 
     let response = ann.may("POST", DEPLOYMENTS, &with_host_pid("web"));
     assert_eq!(response.matches("would violate PodSecurity").count(), 1, "{response}");
+
     ann.until_shown(&format!("{NAMESPACE}/events"), "FailedCreate");
     ann.may(
         "PATCH",
         &format!("{DEPLOYMENTS}/web"),
         &json!({"spec": {"template": {"spec": {"hostPID": null}}}}),
     );
+
     ann.until_shown(&format!("{DEPLOYMENTS}/web"), "\"readyReplicas\":1");
 
     ann.sh("skein exec -n ann -u 0 early -- true");
     ann.sh(&format!("skein label --overwrite namespace ann {ENFORCE}=restricted"));
     assert!(ann.sh("! skein exec -n ann -u 0 early -- true").contains("exec as another user"));
+
     ann.sh(&format!(
         "skein label --overwrite namespace ann {ENFORCE}=baseline pod-security.kubernetes.io/audit=restricted"
     ));
     ann.may("POST", PODS, &pod("audited", "true", "Never"));
+
     let log = ann.world.host(ann.host).data_path().join("audit/audit.log");
     ann.world.until("the violation is audited", || {
         std::fs::read_to_string(&log).unwrap().contains("pod-security.kubernetes.io/audit-violations")
@@ -187,30 +201,39 @@ fn other_networks_need_a_grant(ann: Ann<'_>) {
     ann.may("POST", dry_run, &annotated(in_network("own"), "network-aliases", "db.example"));
     ann.may_not("POST", PODS, &in_network("other"), why);
     ann.may_not("POST", PODS, &in_network("default"), "cannot use network \"default\"");
+
     let template = json!({"spec": {"template": annotated(json!({}), "network", "other")}});
     ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &template, why);
+
     let pods = in_network("other");
     let job = json!({"spec": {"template": {"metadata": pods["metadata"], "spec": pods["spec"]}}});
     let cron = json!({"metadata": {"name": "c"}, "spec": {"schedule": "@daily", "jobTemplate": job}});
     ann.may_not("POST", "/apis/batch/v1/namespaces/ann/cronjobs", &cron, why);
     ann.may("POST", SERVICES, &json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}}));
+
     let ports = json!({"spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": 2222}]}});
     let anywhere = annotated(ports, "any-node-port", "true");
     ann.may_not("PATCH", &format!("{SERVICES}/web"), &anywhere, "only an administrator");
+
     for key in ["network", "network-of-pods"] {
         ann.may_not("PATCH", &format!("{SERVICES}/web"), &annotated(json!({}), key, "other"), why);
     }
+
     let sandbox = |pod, settings: Value| annotated(pod, "sandbox", &settings.to_string());
     let both = json!({"networks": [{"network": "own"}, {"network": "other"}]});
     ann.may_not("POST", PODS, &sandbox(in_network("own"), both.clone()), why);
+
     let template = json!({"spec": {"template": sandbox(json!({}), both)}});
     ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &template, why);
+
     // What an administrator has put there stays usable, but gets no new names.
     let placed = ann.world.api(ann.host).post(PODS, &in_network("other")).unwrap();
     let joining = sandbox(pod("q", "true", "Never"), json!({"networkOf": placed["metadata"]["uid"]}));
     ann.may_not("POST", PODS, &joining, why);
+
     let connect = "/skein/v1/containers/ann/p/connect";
     ann.may_not("POST", connect, &json!({"Network": "default"}), "cannot use network \"default\"");
+
     let aliased = json!({"networks": [{"network": "other", "aliases": ["db"]}]});
     ann.may_not("PATCH", &format!("{PODS}/p"), &sandbox(json!({}), aliased), "for the DNS name");
     ann.may("PATCH", &format!("{PODS}/p"), &json!({"metadata": {"labels": {"a": "b"}}}));
@@ -222,9 +245,11 @@ fn other_networks_need_a_grant(ann: Ann<'_>) {
     ann.sh("skein annotate namespace ann skein.dev/network-");
     let named = |key, name| annotated(pod("p", "true", "Never"), key, name);
     ann.may("POST", dry_run, &named("network-aliases", "db"));
+
     for key in ["network-aliases", "name", "hostname"] {
         ann.may_not("POST", PODS, &named(key, "db.other.svc.cluster.local"), "for the DNS name");
     }
+
     ann.sh("skein annotate namespace ann skein.dev/network=own");
 }
 
@@ -254,12 +279,15 @@ fn private_images_need_access(ann: Ann<'_>) {
     let pinned = annotated(of_image("p", "small:1"), "image", &format!("small:1={digest}"));
     let mut init = of_image("p", "small:1");
     init["spec"]["initContainers"] = json!([{"name": "i", "image": PRIVATE}]);
+
     for pod in [of_image("p", PRIVATE), of_image("p", &format!("small@{digest}")), pinned, init] {
         ann.may_not("POST", PODS, &pod, why);
     }
+
     let containers = json!({"spec": {"containers": of_image("p", PRIVATE)["spec"]["containers"]}});
     ann.may_not("PATCH", &format!("{PODS}/audited"), &containers, why);
     ann.may_not("PATCH", &format!("{DEPLOYMENTS}/web"), &json!({"spec": {"template": containers}}), why);
+
     // A bare ID is no image name, so the node does not resolve it.
     ann.may("POST", PODS, &of_image("by-id", &digest));
     ann.until_shown(&format!("{PODS}/by-id"), "ImagePull");
@@ -269,6 +297,7 @@ fn private_images_need_access(ann: Ann<'_>) {
     ann.may_not("POST", PODS, &with_secret(of_image("p", PRIVATE), "wrong"), why);
     ann.may("POST", PODS, &with_secret(of_image("proven", PRIVATE), "right"));
     ann.until_shown(&format!("{PODS}/proven"), "Succeeded");
+
     let dry_run = &format!("{PODS}?dryRun=All");
     ann.sh("skein repository share jane/app --read ann");
     ann.may("POST", dry_run, &of_image("p", PRIVATE));
@@ -281,6 +310,7 @@ fn images_pulled_by_others_need_credentials(ann: Ann<'_>) {
     let world = ann.world;
     let image = "corp.test/jane/corp:1";
     let digest = publish(ann, "corp");
+
     let hosts = "server = \"https://127.0.0.1:5000\"\\nskip_verify = true\\n";
     let line = format!(
         "mkdir -p /etc/skein/certs.d/corp.test && printf '{hosts}' > /etc/skein/certs.d/corp.test/hosts.toml"
@@ -288,16 +318,19 @@ fn images_pulled_by_others_need_credentials(ann: Ann<'_>) {
     for host in 0..3 {
         drop(world.run(host, &["sh", "-c", &line]));
     }
+
     add_pull_secret(ann, "default", "corp", "corp.test", "secret");
     world.apply(ann.host, &with_secret(of_image("first", image), "corp"));
     world.until("the owner's pod has run", || world.phase(ann.host, "first") == "Succeeded");
     ann.may_not("POST", PODS, &of_image("p", &format!("small@{digest}")), "cannot run image");
+
     for policy in ["Never", "Always"] {
         let mut pod = with_secret(of_image(&policy.to_lowercase(), image), "corp");
         pod["spec"]["containers"][0]["imagePullPolicy"] = json!(policy);
         ann.may("POST", PODS, &pod);
         ann.until_shown(&format!("{PODS}/{}", policy.to_lowercase()), "another namespace's credentials");
     }
+
     add_pull_secret(ann, "ann", "corp", "corp.test", "secret");
     ann.until_shown(&format!("{PODS}/never"), "Succeeded");
     ann.until_shown("/apis/skein.dev/v1/images", "\"skein.dev/pulled-by\":\"default,ann\"");
@@ -309,6 +342,7 @@ fn ingresses_stay_within_the_namespace(ann: Ann<'_>) {
         let paths = json!([{"path": format!("/{name}"), "pathType": "Prefix", "backend": backend}]);
         json!({"metadata": {"name": name}, "spec": {"rules": [{"host": host, "http": {"paths": paths}}]}})
     };
+
     ann.may_not("POST", INGRESSES, &ingress("first", "", "web"), "specify a host");
     let mut waiting = ingress("first", "", "web");
     waiting["spec"]["ingressClassName"] = json!("public");
@@ -319,6 +353,7 @@ fn ingresses_stay_within_the_namespace(ann: Ann<'_>) {
     ann.may_not("POST", INGRESSES, &ingress("a", "shop.example", "web"), "is used in another namespace");
     ann.may_not("POST", INGRESSES, &ingress("a", "", "web"), "specify a host");
     ann.may("POST", INGRESSES, &ingress("a", "ann.example", "later"));
+
     let alias =
         |name, to| json!({"metadata": {"name": name}, "spec": {"type": "ExternalName", "externalName": to}});
     let why = "cannot direct an Ingress";

@@ -42,22 +42,28 @@ fn released(release: Release) -> World {
     let commit = release.commit;
     let source = images::cache().join("released").join(commit).join("skein");
     assert!(source.exists(), "there is no binary of the release: run scripts/released.sh {commit}");
+
     let directory =
         PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("upgrade-{}", std::process::id()));
     let mut config = BedConfig::new("upgrade", HOSTS, directory);
     config.binds.push(Bind { source, target: OLD.into(), writable: false });
+
     // Commands too are those of the installed binary.
     config.env.push(("PATH".into(), "/srv/bin:/usr/sbin:/usr/bin:/sbin:/bin".into()));
+
     let world = World { bed: Bed::create(config).unwrap() };
     for index in 0..HOSTS {
         install(&world, index, OLD);
         start(&world, index);
     }
+
     for index in 0..HOSTS {
         world.until_told_nothing(index);
     }
+
     world.unite();
     assert_eq!(world.status(0).unwrap()["version"]["cluster"], release.cluster_version);
+
     world
 }
 
@@ -77,9 +83,11 @@ pub fn start(world: &World, index: usize) {
 fn upgrade(world: &World, index: usize, slow: bool) {
     install(world, index, NEW);
     world.host(index).stop_agent(Signal::SIGTERM).unwrap();
+
     if slow {
         until_vouched_for(world, index);
     }
+
     start(world, index);
     let newest = raft_store::Supported::OURS.newest.0;
     world.until("it runs the new binary", || {
@@ -118,6 +126,7 @@ fn until_vouched_for(world: &World, index: usize) {
                 .any(|one| one["reason"] == "AgentAway")
         });
     }
+
     let line = format!("not dead node={}", world.host(index).name());
     let told = || -> usize {
         let logs = world.bed.hosts().iter().map(|host| world.bed.logs(host.name()).unwrap());
@@ -163,10 +172,12 @@ fn ask(world: &World, stop: &Receiver<()>) -> (usize, Vec<String>) {
         } else {
             failed.push(format!("{} after {:.1?}", world.host(index).name(), began.elapsed()));
         }
+
         if stop.recv_timeout(PAUSE) != Err(RecvTimeoutError::Timeout) {
             break;
         }
     }
+
     (answered, failed)
 }
 
@@ -186,8 +197,10 @@ fn client(world: &World, index: usize, service: &str) -> Value {
     let mut client = pod_on(world, index, &line);
     let spec = &mut client["spec"];
     spec["terminationGracePeriodSeconds"] = json!(60);
+
     spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+
     client
 }
 
@@ -206,9 +219,11 @@ fn start_pods(world: &World) {
         "spec": {"type": "NodePort", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080, "nodePort": 30080}]},
     }));
     world.until("six pods run", || world.running(0, "web").len() == 6);
+
     for index in 0..HOSTS {
         world.until("the node port answers", || serves(world, index));
     }
+
     let service = world.get(0, "service", "web")["spec"]["clusterIP"].as_str().unwrap().to_owned();
     for index in 0..HOSTS {
         world.apply(0, &client(world, index, &service));
@@ -228,6 +243,7 @@ fn objects(world: &World, through: usize) -> Vec<Value> {
         json!({"metadata": metadata, "spec": object["spec"], "data": object["data"]})
     };
     let asked_for = |object: &Value| object["metadata"]["name"] != "kube-root-ca.crt";
+
     paths.flat_map(list).filter(asked_for).map(kept).collect()
 }
 
@@ -245,6 +261,7 @@ fn pods(world: &World, through: usize) -> Vec<Value> {
     let kept = |pod: &Value| {
         let name = pod["metadata"]["name"].as_str().unwrap();
         let mut process = String::new();
+
         // A connection to the agent of before may break first.
         world.until("exec reaches the pod", || {
             let asked =
@@ -253,6 +270,7 @@ fn pods(world: &World, through: usize) -> Vec<Value> {
             process = asked.stdout;
             answered
         });
+
         let container = &pod["status"]["containerStatuses"][0];
         json!({
             "name": name, "uid": pod["metadata"]["uid"], "node": pod["spec"]["nodeName"], "address": pod["status"]["podIP"],
@@ -260,6 +278,7 @@ fn pods(world: &World, through: usize) -> Vec<Value> {
             "process": process.split_whitespace().nth(21),
         })
     };
+
     list["items"]
         .as_array()
         .unwrap()
@@ -276,6 +295,7 @@ fn write_through_all(world: &World, round: usize) {
         let map =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": name}});
         world.apply(through, &map);
+
         for reader in 0..HOSTS {
             let found = world.get(reader, "configmap", &name);
             assert_eq!(found["data"], map["data"], "read at {}", world.host(reader).name());
@@ -290,20 +310,25 @@ fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
     let old = version(0);
     let newest = Some(json!(raft_store::Supported::OURS.newest.0));
     assert_ne!(old, newest, "there is something to raise");
+
     let first = leader(world);
     for (round, index) in (first..first + HOSTS).map(|index| index % HOSTS).enumerate() {
         assert_eq!(version(0), old, "not raised before the last one");
         let said_before: Vec<usize> = (0..HOSTS).map(|client| said(world, index, client).len()).collect();
+
         // Until one voter is upgraded, the first release takes a slow restart for a death.
         upgrade(world, index, round > 0 || release != FIRST);
         write_through_all(world, round);
         assert_eq!(pids(world), pids_before, "round {round}");
+
         world.until("each node shows its own build", || {
             builds(world, index).iter().filter(|build| release.is_build(build)).count() == HOSTS - round - 1
         });
+
         if release != FIRST {
             stateful::assert_job_is_unchanged(world);
         }
+
         for through in 0..HOSTS {
             assert_eq!(pods(world, through), pods_before, "round {round}, by {}", world.host(through).name());
             for (client, before) in said_before.iter().enumerate() {
@@ -319,16 +344,19 @@ fn store_a_binding_and_a_label(world: &World) {
         .api(0)
         .post("/api/v1/namespaces", &json!({"metadata": {"name": "strict", "labels": labels}}))
         .unwrap();
+
     let role = json!({"kind": "ClusterRole", "name": "view"});
     let subject = json!({"kind": "User", "name": "ann"});
     let binding = json!({"metadata": {"name": "ann"}, "roleRef": role, "subjects": [subject]});
     world.api(0).post("/apis/rbac.authorization.k8s.io/v1/namespaces/strict/rolebindings", &binding).unwrap();
+
     // The upgrade notes' commands.
     assert!(
         world
             .run(0, &["skein", "get", "clusterrolebindings,rolebindings", "-A", "-o", "wide"])
             .contains("ann")
     );
+
     assert!(world.run(0, &["skein", "get", "namespaces", "--show-labels"]).contains("pod-security"));
 }
 
@@ -357,15 +385,18 @@ fn assert_they_are_enforced(world: &World) {
 fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     let world = released(release);
     start_pods(&world);
+
     // The first release could not store bindings.
     if release != FIRST {
         store_a_binding_and_a_label(&world);
     }
+
     let stateful_pods = if release == FIRST { 0 } else { stateful::start(&world) };
     let pods_before = pods(&world, 0);
     let pids_before = pids(&world);
     let objects_before = objects(&world, 0);
     assert_eq!(pods_before.len(), 6 + HOSTS + stateful_pods, "{pods_before:?}");
+
     let (answered, failed) = testbed::clock::threads(|scope| {
         let (going, stop) = channel::<()>();
         let world = &world;
@@ -373,34 +404,44 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
         upgrade(world, &pods_before);
         until_version_is_raised(world);
         drop(going);
+
         requests.join().unwrap()
     });
+
     assert_eq!((pods(&world, 0), pids(&world)), (pods_before.clone(), pids_before));
+
     // Traffic is the kernel's: an agent that is away holds up none of it.
     assert!(answered > 0 && failed.is_empty(), "{answered} answered, but not {failed:#?}");
+
     for index in 0..HOSTS {
         let said = said(&world, 0, index);
         assert!(said.iter().all(|line| line == "answered"), "{said:?}");
     }
+
     // An upgrade neither opens nor closes a port on a further address. Before 0.2.0, only the primary one answered.
     world.run(0, &["sh", "-c", "ip addr add 10.77.0.111/24 dev eth0 && skein net check"]);
     assert!(serves(&world, 0));
+
     if release < THIRD {
         assert!(world.http("10.77.0.111:30080").is_none());
     } else {
         world.until("the further address answers", || world.http("10.77.0.111:30080").is_some());
     }
+
     let objects_now = objects(&world, 0);
     for object in objects_before {
         assert!(objects_now.iter().any(|now| holds(now, &object)), "{object} is lost or changed");
     }
+
     for index in 0..HOSTS {
         old_pod_ends_and_new_one_starts(&world, index, &pods_before);
     }
+
     if release != FIRST {
         stateful::assert_nothing_is_lost(&world);
         assert_they_are_enforced(&world);
     }
+
     if release == SECOND {
         assert_the_upgrade_reports_them(&world);
     } else {
@@ -444,6 +485,7 @@ fn from_ab0409d_logs_and_cp_work_with_older_nodes_and_shims() {
     let sh = |line: &str| world.run(0, &["sh", "-ec", &format!("cd /srv; {line}")]);
     let run = "skein run -d --name old -v data:/data small:1 sh -c 'echo out; echo err >&2; sleep 1000'";
     world.run(2, &["sh", "-ec", &format!("{run}; skein run --name ended -v data:/data small:1 touch /own")]);
+
     upgrade(world, 0, false);
     assert_eq!(
         sh("echo one > f; skein cp f old:/data; skein cp old:/data/f g; cat g; skein logs old | sort"),
@@ -451,14 +493,17 @@ fn from_ab0409d_logs_and_cp_work_with_older_nodes_and_shims() {
     );
     assert!(world.fails(0, &["skein", "logs", "--split-streams", "old"]).contains("upgraded"));
     assert!(world.fails(0, &["skein", "cp", "old:/data/f", "-"]).contains("upgraded"));
+
     for index in 1..HOSTS {
         upgrade(world, index, false);
     }
+
     until_version_is_raised(world);
     assert_eq!(
         sh("skein cp ended:/own .; for c in old ended; do skein cp $c:/data/f - | tar xO; done"),
         "one\none\n"
     );
+
     sh("skein restart -t 0 old");
     world.until("both runs are logged", || sh("skein logs --split-streams old") == "out\nout\n");
 }
@@ -469,11 +514,13 @@ fn from_ab0409d_objects_are_applied_server_side_after_the_upgrade() {
     for name in ["by-kubectl", "by-skein"] {
         server_side_apply::apply_client_side(&world, name, "skein");
     }
+
     upgrade(&world, 0, false);
     let maps = "/api/v1/namespaces/default/configmaps";
     let created =
         world.api(0).post(maps, &json!({"metadata": {"name": "mixed"}, "data": {"k": "1"}})).unwrap();
     assert_eq!(created["metadata"].get("managedFields"), None);
+
     let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"k": "2"}}).to_string();
     let apply = || {
         world.api(0).ask(
@@ -483,12 +530,15 @@ fn from_ab0409d_objects_are_applied_server_side_after_the_upgrade() {
             &config,
         )
     };
+
     assert!(apply().unwrap_err().to_string().contains("until every node is upgraded"));
     for index in 1..HOSTS {
         upgrade(&world, index, false);
     }
+
     until_version_is_raised(&world);
     assert!(apply().unwrap_err().to_string().contains("before-first-apply"));
+
     world.write_kubeconfig();
     server_side_apply::assert_migrates(&world, "by-kubectl", "kubectl --kubeconfig /srv/kubeconfig");
     server_side_apply::assert_migrates(&world, "by-skein", "skein");
@@ -512,6 +562,7 @@ fn from_ab0409d_a_node_is_upgraded_and_rolled_back() {
 fn upgrades_one_node_and_rolls_back(release: Release) {
     let world = released(release);
     start_pods(&world);
+
     let before = pods(&world, 0);
     let index = (leader(&world) + 1) % HOSTS;
     let _stand_in =
@@ -519,22 +570,27 @@ fn upgrades_one_node_and_rolls_back(release: Release) {
     upgrade(&world, index, true);
     write_through_all(&world, 0);
     install(&world, index, OLD);
+
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     until_vouched_for(&world, index);
     start(&world, index);
     world.until("the old agent is back", || world.status(index).as_ref().is_some_and(is_whole));
     write_through_all(&world, 1);
     assert_eq!(pods(&world, index), before);
+
     world.until("its node port answers", || serves(&world, index));
     let name = format!("on-{}", world.host(index).name());
     let pod = before.iter().find(|pod| pod["name"] == name).unwrap();
     assert!(has_cgroups(&world, pod));
+
     world.run(index, &["skein", "delete", "pod", &name]);
     world.until("it ends a pod", || world.get(index, "pod", &name).is_null());
+
     // The first release does not know the cgroups into which later agents move shims, and cannot remove them.
     if release != FIRST {
         world.until("the pod's cgroups are removed", || !has_cgroups(&world, pod));
     }
+
     world.apply(index, &pod_on(&world, index, "sleep 1000"));
     world.until("and starts one", || world.phase(index, &name) == "Running");
 }
@@ -552,17 +608,21 @@ fn old_pod_ends_and_new_one_starts(world: &World, index: usize, pods_before: &[V
     let host = world.host(index);
     let old_binaries = host.ok(["sh", "-c", "readlink /proc/[0-9]*/exe | grep 'skein (deleted)'"]).unwrap();
     assert!(!old_binaries.is_empty(), "its pods' shims are of the old binary");
+
     let new = pod_on(world, index, "sleep 1000");
     let name = new["metadata"]["name"].as_str().unwrap();
     let old = pods_before.iter().find(|pod| pod["name"] == name).unwrap();
     let has_traces = || traces(host).iter().any(|line| line.contains(old["uid"].as_str().unwrap()));
     assert!(has_traces() && has_cgroups(world, old));
+
     world.run((index + 1) % HOSTS, &["skein", "delete", "pod", name]);
+
     // Sooner than its grace period ends.
     world
         .until("nothing is left of the old pod", || world.get(index, "pod", name).is_null() && !has_traces());
     world.until("the old pod's cgroups are removed", || !has_cgroups(world, old));
     assert_eq!(std::fs::read_to_string(host.srv_path().join("end")).unwrap(), "told to end\n");
+
     world.apply(index, &new);
     world.until("a new pod runs", || world.phase(index, name) == "Running");
 }

@@ -19,6 +19,7 @@ fn installed(nodes: usize, name: &str) -> World {
         start(&world, index);
         world.until_told_nothing(index);
     }
+
     world.unite();
     world
 }
@@ -32,32 +33,38 @@ fn a_valid_binary_is_installed_on_every_node_and_an_invalid_one_on_none() {
     let world = &installed(2, "rolling");
     world.apply(0, &app("web", 2));
     world.until("they run", || world.running(0, "web").len() == 2);
+
     let containers = || [0, 1].map(|host| sh(world, host, "grep -ls 'h[t]tpd' /proc/[0-9]*/cmdline | sort"));
     let before = containers();
     let version = sh(world, 0, "skein version");
     let commit = version.trim().rsplit_once(") commit ").unwrap().1.replace("unknown", "<unknown>");
     assert_eq!(builds(world, 0), vec![format!("{} {commit}", env!("CARGO_PKG_VERSION")); 2]);
     assert!(sh(world, 0, "skein node ls").lines().next().unwrap().ends_with("PODS"));
+
     sh(
         world,
         0,
         r"cd /srv; printf '#!/bin/sh\n[ $1 = version ] && echo skein 9' > bad; { cat bin/skein; echo newer; } > good",
     );
+
     let upgrade = |words: &str| {
         let line = format!("skein upgrade {words} 2>&1; echo code $?");
         world.host(0).command(["sh", "-c", &line]).limit(Duration::from_secs(150)).ok().unwrap()
     };
     assert!(upgrade("/srv/small.tar").contains("is not a skein binary"));
+
     // The ELF header's machine type: RISC-V.
     sh(world, 0, r"cd /srv; { head -c 18 good; printf '\363'; tail -c +20 good; } > foreign");
     let said = upgrade("/srv/foreign");
     assert!(said.contains("nothing was upgraded: host1 needs a binary for a"), "{said}");
     assert!(upgrade("/srv/good /srv/bin/skein").contains("several files are for"));
+
     let said = upgrade("/srv/bad --timeout 2");
     assert!(
         said.contains("rolled back to the old binary\nStopped after 0 of 2") && said.ends_with("code 1\n"),
         "{said}"
     );
+
     world.until("both are well", || sh(world, 0, "skein node ls").matches("alive").count() == 2);
     let said = upgrade("/srv/good");
     assert!(
@@ -66,10 +73,12 @@ fn a_valid_binary_is_installed_on_every_node_and_an_invalid_one_on_none() {
         ),
         "{said}"
     );
+
     for host in [0, 1] {
         let agent = "$(dirname $(grep -als 'skein.[a]gent' /proc/[0-9]*/cmdline | head -1))";
         assert_eq!(sh(world, host, &format!("tail -c 6 {agent}/exe; ls /srv/bin")), "newer\nskein\n");
     }
+
     assert!(containers() == before && !before[1].is_empty());
     assert!(!sh(world, 0, "skein get pods -A; skein images").contains("upgrade"));
     assert!(!world.get_list(0, "nodes").iter().any(is_marked));
@@ -95,6 +104,7 @@ fn only_the_node_that_is_being_upgraded_survives_a_partition_of_several_seconds(
         let status = world.status(0).unwrap_or_default();
         (0..3).map(|index| status["members"][index]["state"].clone()).collect()
     };
+
     let heal = || {
         world.bed.heal().unwrap();
         world.until("all nodes are alive", || states() == ["alive"; 3]);
@@ -106,6 +116,7 @@ fn only_the_node_that_is_being_upgraded_survives_a_partition_of_several_seconds(
         assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
         heal();
     };
+
     let mut web = app("web", 1);
     web["spec"]["template"]["spec"]["nodeName"] = json!(name(1));
     world.apply(0, &web);
@@ -114,8 +125,10 @@ fn only_the_node_that_is_being_upgraded_survives_a_partition_of_several_seconds(
 
     // The first node leads, so the upgrade starts with the second.
     assert_eq!(world.status(0).unwrap()["leader"], name(0));
+
     std::fs::write(world.host(0).srv_path().join("binary"), HELD).unwrap();
     sh(world, 1, "touch /srv/hold");
+
     let upgrade = world.host(0).spawn(["skein", "upgrade", "/srv/binary"]).unwrap();
     world.until("the upgrade reaches the node", || world.host(1).srv_path().join("held").exists());
     let marks: Vec<bool> = world.get_list(0, "nodes").iter().map(is_marked).collect();
@@ -137,8 +150,10 @@ fn only_the_node_that_is_being_upgraded_survives_a_partition_of_several_seconds(
         (states()[1] == "dead").then_some(())
     });
     assert_eq!(died, None);
+
     heal();
     assert_eq!((world.pods(0, "web"), world.running(0, "web").len()), (pods, 1));
+
     fails_over_quickly(2);
 
     sh(world, 1, "rm /srv/hold");

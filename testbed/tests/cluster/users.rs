@@ -144,13 +144,16 @@ fn a_user_works_from_a_laptop_through_node_failures_until_revoked() {
         world.host(node).start_agent().unwrap();
         world.until_told_nothing(node);
     }
+
     root(world, 0, "skein init");
     for node in 1..NODES {
         world.join(0, node);
     }
+
     world.until("three nodes vote", || world.status(0).is_some_and(|status| status["voters"][2].is_string()));
     world.load_image(0);
     root(world, 0, "skein create namespace shop; skein user add ann --no-password");
+
     let ann = Account::issued(world, 1, "--user ann --default-namespace shop");
     ann.fails("skein get pods", "skein auth can-i --list");
     root(world, 0, "skein create rolebinding ann -n shop --clusterrole admin --user ann");
@@ -166,6 +169,7 @@ fn a_user_works_from_a_laptop_through_node_failures_until_revoked() {
 
 fn a_namespace_admin_uses_the_everyday_commands(ann: &Account<'_>) {
     ann.command("skein apply -f -").stdin(app("web", 1).to_string()).ok().unwrap();
+
     for (line, expected) in [
         ("skein rollout status deployment/web", "successfully rolled out"),
         ("skein auth whoami", "ann"),
@@ -189,6 +193,7 @@ fn a_namespace_admin_uses_the_everyday_commands(ann: &Account<'_>) {
     ] {
         ann.says(line, expected);
     }
+
     let _forward = ann.start("skein port-forward deployment/web 8000:8080");
     ann.says("curl -s --noproxy '*' 127.0.0.1:8000", "hello");
 }
@@ -199,25 +204,31 @@ fn other_commands_and_clusters_fail_with_the_remedy(ann: &Account<'_>) {
     {
         ann.fails(&format!("skein {line}"), "skein auth can-i --list");
     }
+
     for line in ["build .", "upgrade file", "init", "node reset --yes", "kubeconfig"] {
         ann.fails(&format!("skein {line}"), "root on ");
     }
+
     ann.fails("skein run -v /etc:/etc small:1", "not from this machine");
     ann.fails("skein run -P small:1", "specify the ports with -p");
     ann.fails("skein --context other ps", "has no context \"other\"");
     ann.fails("skein --kubeconfig ~/missing ps", "cannot read the kubeconfig");
+
     let mut config = ann.config.clone();
     let ca = agent::identity::pki::Authority::create("other").unwrap().certificate.clone();
     config["clusters"][0]["cluster"]["certificate-authority-data"] =
         json!(base64::engine::general_purpose::STANDARD.encode(ca));
+
     let foreign = Account::with(world, config);
     foreign.fails("skein delete deployment web", "not a skein cluster");
     foreign.says("skein version", "skein");
     foreign.says(&format!("KUBECONFIG=~/missing:{}/.kube/config skein get deployments", ann.home), "web");
+
     // Root on a node uses a kubeconfig only if a flag asks for it.
     std::fs::write(world.host(0).srv_path().join("ann"), ann.config.to_string()).unwrap();
     let whoami = |flags: &str| root(world, 0, &format!("KUBECONFIG=/srv/ann skein auth whoami {flags}"));
     assert!(whoami("").contains("root") && whoami("--context ann@skein").contains("ann"));
+
     for (flags, expected) in [
         ("--user nobody", "skein user add nobody"),
         ("--user ann --ttl 0", "between 1 second"),
@@ -232,9 +243,11 @@ fn a_registry_administrator_has_no_api_rights_and_leaves_no_credential_behind(wo
     root(world, 0, "echo secret | skein user add bob --admin --password-stdin");
     let bob = Account::issued(world, 0, "--user bob");
     assert_eq!(bob.registry_status("POST", "/v2/anyones/blobs/uploads/"), "202");
+
     bob.fails("skein get secrets -A", "forbidden");
     let url = format!("https://{}:6443/api/v1/secrets", world.host(0).address());
     bob.says(&format!("curl -s --noproxy '*' --cacert ~/pem -u bob:secret {url}"), "Unauthorized");
+
     let saved = world.get(0, "user", "bob");
     root(world, 0, "skein user rm bob");
     world.apply(
@@ -242,6 +255,7 @@ fn a_registry_administrator_has_no_api_rights_and_leaves_no_credential_behind(wo
         &json!({"apiVersion": saved["apiVersion"], "kind": "User", "spec": saved["spec"],
         "metadata": {"name": "bob", "uid": saved["metadata"]["uid"]}}),
     );
+
     bob.fails("skein auth whoami", REJECTED);
     assert_eq!(bob.registry_status("GET", "/v2/"), "401");
     assert!(!root(world, 0, "skein credential ls").contains("bob"));
@@ -251,6 +265,7 @@ fn issuing_needs_the_right_to_impersonate(ann: &Account<'_>) {
     let world = ann.world;
     ann.fails("skein kubeconfig --user bob", "cannot create resource \"users/credentials\"");
     grant(world, "ann", "create", "skein.dev", "users/credentials", &[]);
+
     ann.fails("skein kubeconfig --user bob", "cannot impersonate resource \"users\"");
     grant(world, "ann", "impersonate", "", "users", &["bob"]);
     grant(world, "ann", "impersonate", "", "groups", &["a", "b"]);
@@ -258,6 +273,7 @@ fn issuing_needs_the_right_to_impersonate(ann: &Account<'_>) {
         "skein kubeconfig --user bob --group a --group system:masters",
         "cannot impersonate resource \"groups\"",
     );
+
     let bob = Account::with(
         world,
         parse(&ann.command("skein kubeconfig --user bob --group a --group b").ok().unwrap()),
@@ -269,6 +285,7 @@ fn issuing_needs_the_right_to_impersonate(ann: &Account<'_>) {
         (&listed["items"][0]["id"], &listed["items"][0]["issuedBy"]),
         (&json!(bob.id()), &json!("ann"))
     );
+
     root(world, 2, "skein credential revoke --user bob");
     bob.fails("skein auth whoami", REJECTED);
 }
@@ -277,9 +294,11 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     let http = r#"nc -ll -p 8 -e sh -c "printf 'HTTP/1.0 200 OK\r\n\r\nopen'; sleep 1000""#;
     let servers = format!("nc -ll -p 7 -e cat & {http} & echo ready; wait");
     world.run(0, &["skein", "run", "-d", "-n", "shop", "--name", "echo", "small:1", "sh", "-c", &servers]);
+
     let admin = Account::issued(world, 0, "--default-namespace shop");
     let nodes: Vec<Account<'_>> = (0..NODES).map(|node| admin.at(node)).collect();
     let _forward = nodes[0].start("skein port-forward echo 7000:7");
+
     let streams = [
         nodes[0].start("bash -c 'exec 3<>/dev/tcp/127.0.0.1/7000; echo open >&3; cat <&3'"),
         nodes[1].start("kubectl exec echo -- sh -c 'echo open; sleep 1000'"),
@@ -301,19 +320,23 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
 
     // The response arrives although the request revokes its own credential.
     nodes[0].says(&format!("skein credential revoke {}", admin.id()), "revoked");
+
     for stream in streams {
         let output = stream.wait(SOON).unwrap();
         assert!(!output.timed_out, "{} is still open", output.command);
     }
+
     world.until("the store stream is closed", || runtime.block_on(store.put(b"stream/a", b"")).is_err());
     for node in nodes.iter() {
         node.fails("skein get pods", REJECTED);
     }
+
     assert_eq!(admin.registry_status("GET", "/v2/"), "401");
 
     let short = Account::issued(world, 2, "--ttl 6s");
     let ended = short.start("skein get nodes --watch").wait(SOON).unwrap();
     assert!(!ended.timed_out && ended.stderr.contains(REJECTED), "{}", ended.stderr);
+
     let listed = root(world, 0, "skein credential ls");
     assert!(listed.contains("ann") && !listed.contains("skein-admin"), "{listed}");
 }
@@ -354,11 +377,13 @@ fn a_restored_cluster_has_the_users_but_no_credentials(world: &World) {
     for node in [0, 2] {
         world.host(node).stop_agent(Signal::SIGKILL).unwrap();
     }
+
     std::fs::copy(world.host(0).srv_path().join("backup"), world.host(LAPTOP).srv_path().join("backup"))
         .unwrap();
     world.host(LAPTOP).start_agent().unwrap();
     world.until_told_nothing(LAPTOP);
     root(world, LAPTOP, "skein cluster restore /srv/backup");
     assert_eq!(root(world, LAPTOP, "skein credential ls").lines().count(), 1);
+
     Account::issued(world, LAPTOP, "--user ann").says("skein get deployments -n shop", "web");
 }

@@ -38,12 +38,14 @@ impl Database {
         let world = World::of(3, name);
         world.run(0, &["skein", "label", "node", "host1", "db=yes"]);
         world.run(0, &["skein", "label", "node", "host2", "db=yes"]);
+
         let mut spec = pod("db", WRITER, "Always")["spec"].clone();
         spec["terminationGracePeriodSeconds"] = json!(300);
         spec["nodeSelector"] = json!({"db": "yes"});
         spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
         spec["containers"][0]["volumeMounts"] =
             json!(["data", "wal", "srv"].map(|name| json!({"name": name, "mountPath": format!("/{name}")})));
+
         let size = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
         let claims = ["data", "wal"].map(|name| json!({"metadata": {"name": name}, "spec": size}));
         world.apply(0, &json!({
@@ -51,6 +53,7 @@ impl Database {
             "spec": {"selector": {"matchLabels": {"app": "db"}}, "serviceName": "db", "volumeClaimTemplates": claims,
                 "template": {"metadata": {"labels": {"app": "db"}}, "spec": spec}},
         }));
+
         world.until("the database runs", || world.phase(0, "db-0") == "Running");
         Database(world)
     }
@@ -90,6 +93,7 @@ impl Database {
         let world = &self.0;
         let node = self.node();
         assert_eq!(self.place("wal-db-0").0, node, "{case}");
+
         let before = self.acknowledged(node).len();
         world.until(&format!("{case}: the database writes"), || {
             let pod = world.get(WITNESS, "pod", "db-0");
@@ -97,10 +101,12 @@ impl Database {
                 pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] == "Running";
             is_current && self.acknowledged(node).len() > before
         });
+
         let copies = |index| world.run(index, &["sh", "-c", &format!("ls {VOLUMES} | wc -l")]);
         world.until(&format!("{case}: one copy is left"), || {
             copies(node) == "2\n" && copies(1 - node) == "0\n"
         });
+
         let all = [self.acknowledged(0), self.acknowledged(1)].concat();
         let log = fs::read_to_string(self.directory().join("log")).unwrap();
         assert!(log.lines().zip(1..).all(|(line, number)| line == number.to_string()), "{case}: {log}");
@@ -110,6 +116,7 @@ impl Database {
             all.len(),
             "{case}: a write was lost and repeated"
         );
+
         node
     }
 
@@ -130,11 +137,13 @@ impl Database {
         let node = self.0.host(1 - self.node()).name();
         let request = json!({"namespace": "default", "claims": ["data-db-0"], "node": node, "respectsBudgets": respects_budgets});
         let mut started = None;
+
         // A node that has just returned may not be ready yet.
         world.until("the move is accepted", || {
             started = world.api(WITNESS).post(MOVES, &request).ok();
             started.is_some()
         });
+
         format!("{MOVES}/{}", started.unwrap()["id"].as_str().unwrap())
     }
 
@@ -171,17 +180,20 @@ impl Database {
             self.until_blocked(&path);
             return path;
         }
+
         self.hold(source, true);
         let path = self.begin(false);
         self.until(&path, "the move stops the pod", |status| status["phase"] == "Stopping");
         self.0.until("the pod terminates", || {
             self.0.get(WITNESS, "pod", "db-0")["metadata"]["deletionTimestamp"].is_string()
         });
+
         if phase == "Finishing" {
             self.signal_agent(1 - source, Signal::SIGSTOP);
             self.hold(source, false);
             self.until(&path, "the pod has stopped", |status| status["phase"] == "Finishing");
         }
+
         path
     }
 
@@ -206,6 +218,7 @@ fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
     let to = world.host(1 - source).name();
     db.shell(TREE);
     xattr::set(db.directory().join("d/file"), "user.note", b"\0kept").unwrap();
+
     let before = db.shell(LISTING);
     let refused = |words: &[&str], wanted: &str| {
         let said = world.fails(WITNESS, &[&["skein"], words].concat());
@@ -214,6 +227,7 @@ fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
     refused(&["volume", "move", "none", to], "no such volume");
     refused(&["volume", "move", "data-db-0", "host3"], "pod db-0 does not fit there");
     refused(&["volume", "move", "--cancel", "data-db-0"], "is not being moved");
+
     db.skein(&[
         "run",
         "-d",
@@ -227,9 +241,11 @@ fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
         "sleep",
         "999",
     ]);
+
     refused(&["volume", "move", "data-db-0", to], "skein rm -f reader");
     refused(&["node", "drain", from, "--move-volumes"], "skein rm -f reader");
     db.skein(&["rm", "-f", "reader"]);
+
     // A container without volumes also stops the drain, before anything has moved.
     db.skein(&["run", "-d", "--reschedule", "--name", "other", "--node", from, "small:1", "sleep", "999"]);
     refused(&["node", "drain", from, "--move-volumes"], "--reschedule applies only to a failed node");
@@ -241,6 +257,7 @@ fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
     assert_eq!(db.shell(LISTING), before);
     assert_eq!(xattr::get(db.directory().join("hard"), "user.note").unwrap().unwrap(), b"\0kept");
     assert!(fs::metadata(db.directory().join("sparse")).unwrap().blocks() < 1024);
+
     let described = db.skein(&["describe", "pvc", "data-db-0"]);
     assert!(described.contains(&format!("Moved the volume from {from} to {to}")), "{described}");
 
@@ -248,6 +265,7 @@ fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
     let drain = world.host(WITNESS).spawn(["skein", "node", "drain", to, "--move-volumes"]).unwrap();
     world.until("the drain waits", || drain.stderr().contains("a disruption budget protects pod db-0"));
     assert!(db.skein(&["volume", "ls"]).contains(&format!("{to} (moving to {from})")));
+
     db.protect(0);
     drain.wait(std::time::Duration::from_secs(60)).unwrap().ok().unwrap();
     assert_eq!(db.check("drained"), source);
@@ -258,6 +276,7 @@ fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
 fn no_acknowledged_write_is_lost_when_either_node_is_killed_in_any_phase() {
     let db = Database::start("move-kills");
     db.shell("head -c 4M /dev/urandom > ballast");
+
     for phase in ["Copying", "Stopping", "Finishing"] {
         for kills_source in [true, false] {
             let source = db.node();
@@ -265,6 +284,7 @@ fn no_acknowledged_write_is_lost_when_either_node_is_killed_in_any_phase() {
             let victim = if kills_source { source } else { 1 - source };
             let path = db.begin_until(phase);
             db.0.host(victim).kill(Kind::Silent).unwrap();
+
             match (phase, kills_source) {
                 ("Stopping", _) => db.hold(source, false),
                 ("Finishing", true) => db.signal_agent(1 - source, Signal::SIGCONT),
@@ -275,10 +295,12 @@ fn no_acknowledged_write_is_lost_when_either_node_is_killed_in_any_phase() {
                 }
                 _ => {}
             }
+
             db.boot(victim);
             if phase == "Copying" {
                 db.protect(0);
             }
+
             let ended = db.until_ended(&path);
             assert!(phase != "Copying" || ended["phase"] == "Moved", "{case}: it continues: {ended}");
             assert_eq!(db.check(&case) != source, ended["phase"] == "Moved", "{case}: {ended}");
@@ -324,11 +346,14 @@ fn a_write_through_a_mapping_that_is_dirty_already_is_not_missed() {
     let db = Database::start("move-mapped");
     let path = db.directory().join("mapped");
     fs::write(&path, [0; 4096]).unwrap();
+
     let mut page = testbed::SharedPage::map(&path).unwrap();
     page.write(1);
+
     let changed = fs::metadata(&path).unwrap().modified().unwrap();
     // Only then may a pass record the file as sent.
     db.0.until("the file has settled", || changed.elapsed().is_ok_and(|age| age.as_millis() > 2_100));
+
     let source = db.node();
     let status = db.begin_until("Stopping");
     page.write(2);

@@ -36,6 +36,7 @@ fn directory(world: &World, claim: &str) -> PathBuf {
         [0];
     let host = world.bed.hosts().iter().find(|host| host.name() == node.as_str().unwrap()).unwrap();
     let path = volume["spec"]["local"]["path"].as_str().unwrap();
+
     host.data_path().join(path.strip_prefix("/var/lib/skein/").unwrap())
 }
 
@@ -46,6 +47,7 @@ pub fn data_outlives_its_pod_and_goes_with_its_claim(world: &World) {
     };
     world.apply(0, &claim("notes"));
     assert!(kubectl(&["get", "pvc", "notes"]).contains("Pending"));
+
     let mut writes =
         using("notes", "writes", "mkdir /data/sub; echo kept > /data/sub/file; echo done; sleep 999");
     writes["spec"]["securityContext"] = json!({"runAsUser": 1000, "fsGroup": 2000});
@@ -53,15 +55,18 @@ pub fn data_outlives_its_pod_and_goes_with_its_claim(world: &World) {
     says(world, "writes", "done");
     let directory = directory(world, "notes");
     assert_eq!(std::fs::metadata(directory.join("sub/file")).unwrap().gid(), 2000);
+
     let listed = kubectl(&["get", "pvc,pv,sc"]);
     for wanted in ["local-path (default)", "default/notes", "WaitForFirstConsumer", "64Mi", "RWO"] {
         assert!(listed.contains(wanted), "{wanted}: {listed}");
     }
+
     let described = kubectl(&["describe", "pvc", "notes"]);
     assert!(
         described.contains("ProvisioningSucceeded") && described.contains("Used By:       writes"),
         "{described}"
     );
+
     kubectl(&["delete", "pod", "writes"]);
 
     let mut reads = using("notes", "reads", "cat /data/file; touch /data/new || echo refused; sleep 999");
@@ -72,6 +77,7 @@ pub fn data_outlives_its_pod_and_goes_with_its_claim(world: &World) {
     says(world, "reads", "refused");
     kubectl(&["delete", "pvc", "notes", "--wait=false"]);
     assert!(kubectl(&["get", "pvc", "notes"]).contains("Terminating") && directory.exists());
+
     kubectl(&["delete", "pod", "reads"]);
     world.until("claim, volume and directory are gone", || {
         world.get(0, "pvc", "notes").is_null()
@@ -85,6 +91,7 @@ fn a_pod_waits_for_the_dead_machine_that_has_its_data_and_finds_it_there() {
     let world = World::of(3, "volumes");
     let victim = world.follower();
     let name = world.host(victim).name().to_string();
+
     for (data, user) in [("data", "writes"), ("unwanted", "also")] {
         world.apply(0, &claim(data));
         let mut writes = using(data, user, "echo kept > /data/file; sync; echo done; sleep 999");
@@ -92,15 +99,18 @@ fn a_pod_waits_for_the_dead_machine_that_has_its_data_and_finds_it_there() {
         world.apply(0, &writes);
         says(&world, user, "done");
     }
+
     let unwanted = directory(&world, "unwanted");
     world.host(victim).kill(Kind::Silent).unwrap();
     world.until("it is dead", || {
         let members = world.status(0).unwrap_or_default()["members"].clone();
         members.as_array().is_some_and(|members| members.iter().any(|member| member["state"] == "dead"))
     });
+
     world.run(0, &["skein", "delete", "pod", "writes", "also", "--force"]);
     world.run(0, &["skein", "delete", "pvc", "unwanted"]);
     world.apply(0, &using("data", "reads", "cat /data/file; sleep 999"));
+
     let wanted =
         format!("The data of persistentvolumeclaim \"data\" is on node {name}, which is unreachable");
     world.until("the pod says what it waits for", || {
@@ -108,8 +118,10 @@ fn a_pod_waits_for_the_dead_machine_that_has_its_data_and_finds_it_there() {
             .as_str()
             .is_some_and(|text| text.contains(&wanted))
     });
+
     assert!(world.run(0, &["skein", "events"]).contains(&wanted));
     assert!(unwanted.exists());
+
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();
     says(&world, "reads", "kept");

@@ -75,8 +75,10 @@ impl Load<'_> {
                 self.answers.lock().push((testbed::clock::now(), began.elapsed()));
                 began = testbed::clock::now();
             }
+
             std::thread::sleep(Duration::from_millis(50));
         }
+
         self.asking.lock().remove(&client);
     }
 
@@ -92,10 +94,12 @@ impl Load<'_> {
             let answer = self.world.api(index).post(MAPS, &document);
             let is_there =
                 answer.is_ok() || answer.is_err_and(|error| error.to_string().contains("already exists"));
+
             if is_there {
                 self.written.lock().push(name);
                 number += 1;
             }
+
             is_there
         });
     }
@@ -127,17 +131,21 @@ const APART: Duration = Duration::from_secs(10);
 fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_election_each() {
     let world = World::of(7, "dwindle");
     assert_eq!(voters(&world, 0).len(), 5);
+
     let load = Load::of(&world);
     let mut left: Vec<usize> = (0..7).collect();
     testbed::clock::threads(|scope| {
         let end = End(&load);
         let load = &load;
+
         for index in left.iter().copied() {
             drop(scope.spawn(move || load.read(index)));
         }
+
         for index in left.iter().copied() {
             drop(scope.spawn(move || load.write(index)));
         }
+
         let mut elections = 0;
         // The leader dies each time, the hardest case; nobody waits until the voters are whole again.
         let mut since = testbed::clock::now();
@@ -151,6 +159,7 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
                 });
                 seen.get()
             };
+
             let leads = || {
                 let leader = status(left[0])["leader"].clone();
                 left.iter().copied().find(|index| leader == world.host(*index).name())
@@ -160,35 +169,46 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
                 found.set(leads());
                 found.get().is_some()
             });
+
             let Some(victim) = found.get() else { unreachable!("somebody leads") };
             let before = term(left[0]);
             left.retain(|index| *index != victim);
             load.end(victim);
             world.until("its clients have ended", || load.has_ended(victim));
             world.host(victim).kill(Kind::Silent).unwrap();
+
             let killed = testbed::clock::now();
             world.until("another one leads", || {
                 let leader = status(left[0])["leader"].clone();
                 leader.is_string() && leader != world.host(victim).name()
             });
             std::thread::sleep(APART.saturating_sub(killed.elapsed()));
+
             let took = load.longest_since(since);
             since = testbed::clock::now();
+
             let terms = term(left[0]) - before;
             eprintln!("{} machines left: longest without an answer {took:?}, {terms} terms", left.len());
             assert!(took < WITHOUT, "too long without the API");
+
             // One election, which a split vote may repeat, and a handover to who stays a voter.
             assert!(terms <= 3, "{terms} elections for one death");
+
             elections += terms;
         }
+
         // But that is rare.
         assert!(elections <= 5 + 3, "{elections} elections for five deaths");
+
         drop(end);
     });
+
     let written = load.written.into_inner().unwrap();
     assert_eq!(left.len(), 2);
+
     let text = world.run(left[0], &["skein", "cluster", "status"]);
     assert!(text.contains("2 of 3 voters are reachable: one more failure stops writes"), "{text}");
+
     // The last but one: no majority, and the one that is left says why and what to do.
     world.host(left[1]).kill(Kind::Silent).unwrap();
     world.until("the last one says what to do", || {
@@ -196,6 +216,7 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
         text.stdout.contains("1 of 3 voters are reachable, which is not a quorum")
             && text.stdout.contains("skein cluster recover")
     });
+
     let late = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "late"}});
     let apply = world.host(left[0]).command(["skein", "apply", "-f", "-"]).stdin(late.to_string());
     let refused = apply.run().unwrap();
@@ -205,13 +226,16 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
         "{}",
         refused.stderr
     );
+
     assert!(refused.stderr.contains("see 'skein cluster status'"), "{}", refused.stderr);
     let late = world.api(left[0]).get(&format!("{MAPS}/late?resourceVersion=0"));
     assert!(late.is_err_and(|error| error.to_string().contains("404")), "nothing was written");
+
     let list = world.api(left[0]).get(&format!("{MAPS}?resourceVersion=0")).unwrap();
     let items = list["items"].as_array().unwrap();
     let names: BTreeSet<&str> = items.iter().filter_map(|item| item["metadata"]["name"].as_str()).collect();
     assert!(written.len() > 100, "{} were written", written.len());
+
     for name in &written {
         assert!(names.contains(name.as_str()), "{name} is readable without a majority");
     }
@@ -222,8 +246,10 @@ fn a_drain_moves_the_vote() {
     let world = World::of(4, "drain");
     let first = voters(&world, 0);
     assert_eq!(first.len(), 3);
+
     let spare = (0..4).find(|index| !first.contains(&world.host(*index).name().to_string())).unwrap();
     let spare_name = world.host(spare).name().to_string();
+
     let drained = first.iter().find(|name| **name != "host1").unwrap().clone();
     crate::workloads::kubectl_empties_a_machine(&world, &drained);
     world.run(0, &["skein", "node", "drain", &drained]);
@@ -232,10 +258,12 @@ fn a_drain_moves_the_vote() {
         now.contains(&spare_name) && !now.contains(&drained) && now.len() == 3
     });
     assert!(world.run(0, &["skein", "get", "nodes"]).contains("SchedulingDisabled"));
+
     world.run(0, &["skein", "node", "undrain", &drained]);
     world.run(0, &["skein", "cluster", "voters", "1"]);
     world.until("one votes, as pinned", || voters(&world, 0).len() == 1);
     assert!(world.fails(0, &["skein", "cluster", "voters", "2"]).contains("auto, 1, 3, 5 or 7"));
+
     world.run(0, &["skein", "cluster", "voters", "auto"]);
     world.until("three again", || voters(&world, 0).len() == 3);
 }
@@ -250,6 +278,7 @@ fn a_reboot_within_three_machines_changes_nothing() {
     world.until("it is dead", || state_of(&world, 0, &name) == "dead");
     write(&world, 0, "meanwhile");
     assert_eq!(voters(&world, 0), before);
+
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();
     world.until("it is back", || state_of(&world, 0, &name) == "alive");
@@ -264,16 +293,19 @@ fn voters_move_to_the_zones_that_nodes_are_labelled_with() {
     let world = World::of(4, "zones");
     let first = voters(&world, 0);
     let spare = (1..=4).map(|n| format!("host{n}")).find(|name| !first.contains(name)).unwrap();
+
     let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_string();
     let others: Vec<&String> = first.iter().filter(|name| **name != leader).collect();
     let label = |name: &str, zone: &str| {
         let patch = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zone}}});
         world.api(0).merge(&format!("/api/v1/nodes/{name}"), &patch).unwrap();
     };
+
     // Two voters in one zone, and nobody in that of the spare.
     for (name, zone) in [(&leader, "a"), (others[0], "a"), (others[1], "b"), (&spare, "c")] {
         label(name, zone);
     }
+
     world.until("one votes in each zone", || {
         let now = voters(&world, 0);
         now.len() == 3 && now.contains(&spare) && now.contains(others[1])

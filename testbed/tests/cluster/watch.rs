@@ -56,6 +56,7 @@ fn fill_history(world: &World) {
             assert!(matches!(answer, Answer::Done { .. }), "{answer:?}");
         }
     };
+
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     world.bed.outside().within(|| runtime().block_on(steps)).unwrap();
 }
@@ -77,15 +78,18 @@ fn read(events: Events, first: u64, last: u64) -> (u64, Vec<Value>) {
                 continue;
             }
         }
+
         assert!(end.iter().all(|event| event["type"] == "BOOKMARK"), "a change after {end:?}");
         end.clear();
         let number: u64 = event["object"]["data"]["n"].as_str().unwrap().parse().unwrap();
         assert_eq!(number, expected, "no change is left out, none comes twice");
+
         expected += 1;
         if number == last {
             break;
         }
     }
+
     (expected, end)
 }
 
@@ -93,19 +97,24 @@ fn read(events: Events, first: u64, last: u64) -> (u64, Vec<Value>) {
 fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that_they_cannot() {
     let world = World::bare(1, "slow-watch");
     world.run(0, &["skein", "init"]);
+
     let api = world.api(0);
     api.post(MAPS, &json!({"metadata": {"name": "m"}, "data": {"n": "0"}})).unwrap();
+
     // The history is full before anything is measured.
     fill_history(&world);
     fill_history(&world);
+
     let before = resident(&world);
     let mut watchers = Vec::new();
+
     // Of each change, by its number.
     let mut revisions = vec![0];
     for turn in 0..WATCHERS {
         if turn > 0 {
             fill_history(&world);
         }
+
         let first = turn * CHANGES + 1;
         let list = api.get(MAPS).unwrap();
         let from = revision(&list);
@@ -114,9 +123,11 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
         watchers.push((first, api.watch(&path).unwrap()));
         revisions.extend(change(&api, first, first + CHANGES));
     }
+
     let after = resident(&world);
     eprintln!("resident {before} KB before, {after} KB after");
     assert!(after < before + COST, "{before} KB before, {after} KB after");
+
     let last = WATCHERS * CHANGES;
     let mut whole = 0;
     let mut cut = 0;
@@ -126,18 +137,22 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
             whole += 1;
             continue;
         }
+
         cut += 1;
         assert_eq!(end.len(), 2, "a bookmark, then the error: {end:?}");
         assert_eq!(end[0]["type"], "BOOKMARK");
+
         let bookmark = &end[0]["object"];
         let error = &end[1]["object"];
         assert_eq!(
             (&end[1]["type"], &error["code"], &error["reason"]),
             (&json!("ERROR"), &json!(410), &json!("Expired"))
         );
+
         let seen = revision(bookmark);
         assert!(error["message"].as_str().unwrap().contains(&seen.to_string()), "{error}");
         assert!(next > first, "it got what had been made for it");
+
         let missing = revisions[next as usize];
         assert!(
             seen < missing,
@@ -145,6 +160,7 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
         );
         assert!(seen >= revisions[next as usize - 1], "it does not fall behind what was told");
     }
+
     eprintln!("{whole} watchers saw all, {cut} were cut at a bookmark");
     assert!(whole >= 1 && cut >= 1, "{whole} whole, {cut} cut");
 }
@@ -152,6 +168,7 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
 pub fn a_watch_begins_with_what_there_is_page_by_page_and_no_change_is_lost_between(world: &World) {
     let api = world.api(0);
     let maps = world.own_maps("watched");
+
     // With the one that every namespace has.
     let count = 151;
     for n in 0..count - 1 {
@@ -159,14 +176,17 @@ pub fn a_watch_begins_with_what_there_is_page_by_page_and_no_change_is_lost_betw
             json!({"metadata": {"name": format!("m{n:03}")}, "data": {"n": "0", "pad": "x".repeat(2_000)}});
         api.post(&maps, &body).unwrap();
     }
+
     let path = format!(
         "{maps}?watch=1&allowWatchBookmarks=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&timeoutSeconds=600"
     );
     let events = api.watch(&path).unwrap();
+
     // While the first pages wait to be read: a map of the last page changes, one goes, one comes.
     api.merge(&format!("{maps}/m149"), &json!({"data": {"n": "1"}})).unwrap();
     api.delete(&format!("{maps}/m148")).unwrap();
     api.post(&maps, &json!({"metadata": {"name": "new"}})).unwrap();
+
     let seen: Vec<(String, String)> = events
         .map(|event| {
             let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -174,10 +194,12 @@ pub fn a_watch_begins_with_what_there_is_page_by_page_and_no_change_is_lost_betw
         })
         .take(count + 1 + 3)
         .collect();
+
     let initial: Vec<&str> = seen[..count].iter().map(|(_, name)| name.as_str()).collect();
     let own = (0..count - 1).map(|n| format!("m{n:03}"));
     assert_eq!(initial, std::iter::once("kube-root-ca.crt".into()).chain(own).collect::<Vec<String>>());
     assert_eq!(seen[count].0, "BOOKMARK");
+
     let rest: Vec<(&str, &str)> =
         seen[count + 1..].iter().map(|(kind, name)| (kind.as_str(), name.as_str())).collect();
     assert_eq!(rest, [("MODIFIED", "m149"), ("DELETED", "m148"), ("ADDED", "new")]);

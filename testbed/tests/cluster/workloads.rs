@@ -15,18 +15,22 @@ pub fn each_pod_of_an_indexed_job_finds_its_index(world: &World) {
         "spec": {"completions": 3, "completionMode": "Indexed", "template": {"spec": {
             "restartPolicy": "Never", "containers": [{"name": "c", "image": "small:1", "command": say}]}}},
     }));
+
     let job = || world.get(0, "job", "indexed");
     world.until("each index has succeeded", || job()["status"]["completedIndexes"] == "0-2");
     world.until("the job is complete", || job()["status"]["conditions"].to_string().contains("\"Complete\""));
+
     let pods = world.get_list(0, "pods");
     for index in 0..3 {
         let begins = format!("indexed-{index}-");
         let names = pods.iter().filter_map(|pod| pod["metadata"]["name"].as_str());
         let own: Vec<&str> = names.filter(|name| name.starts_with(&begins)).collect();
         assert_eq!(own.len(), 1, "one pod for index {index}");
+
         let text = world.run(1, &["skein", "logs", own[0]]);
         assert_eq!(text, format!("index={index} on indexed-{index}\n"));
     }
+
     world.run(0, &["skein", "delete", "job/indexed"]);
 }
 
@@ -35,16 +39,20 @@ pub fn a_cron_job_runs_every_minute_and_when_somebody_asks(world: &World) {
         ["create", "cronjob", "tick", "--image=small:1", "--schedule=* * * * *", "--", "echo", "ticked"];
     let (code, text) = kubectl(world, &schedule, "");
     assert_eq!(code, 0, "{text}");
+
     let (code, text) = kubectl(world, &["create", "job", "tick-now", "--from=cronjob/tick"], "");
     assert_eq!(code, 0, "{text}");
+
     let jobs = || {
         let jobs = world.get_list(0, "jobs").into_iter();
         let ours = jobs.filter(|job| job["metadata"]["ownerReferences"][0]["name"] == "tick");
         ours.filter_map(|job| job["metadata"]["name"].as_str().map(String::from)).collect::<Vec<_>>()
     };
+
     let minute = Duration::from_secs(90);
     testbed::clock::poll(minute, Duration::from_millis(200), || (jobs().len() == 2).then_some(()))
         .expect("a job when a minute begins");
+
     let status = || world.get(0, "cronjob", "tick")["status"].clone();
     world.until("its run has ended", || {
         let status = status();
@@ -52,11 +60,14 @@ pub fn a_cron_job_runs_every_minute_and_when_somebody_asks(world: &World) {
             && !status["lastScheduleTime"].is_null()
             && !status["lastSuccessfulTime"].is_null()
     });
+
     for job in jobs() {
         assert_eq!(world.run(1, &["skein", "logs", &format!("job/{job}")]), "ticked\n");
     }
+
     let (_, text) = kubectl(world, &["get", "cj", "tick"], "");
     assert!(text.contains("* * * * *   <none>     False     0"), "{text}");
+
     world.run(0, &["skein", "delete", "cronjob/tick"]);
     world.until("its jobs went with it", || jobs().is_empty());
 }
@@ -68,11 +79,14 @@ pub fn of_two_evictions_at_once_a_budget_lets_one_through(world: &World) {
         one["metadata"]["labels"] = json!({"app": "pair"});
         world.apply(0, &one);
     }
+
     let budget = ["create", "poddisruptionbudget", "pair", "--selector=app=pair", "--min-available=1"];
     let (code, text) = kubectl(world, &budget, "");
     assert_eq!(code, 0, "{text}");
+
     let status = || world.get(0, "poddisruptionbudget", "pair")["status"].clone();
     world.until("both are healthy", || status()["disruptionsAllowed"] == 1);
+
     let evict = |index: usize| {
         let path = format!("/api/v1/namespaces/default/pods/{}/eviction", names[index]);
         world.api(index).post(&path, &json!({}))
@@ -83,8 +97,10 @@ pub fn of_two_evictions_at_once_a_budget_lets_one_through(world: &World) {
     let refused: Vec<String> =
         answers.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
     assert!(refused.len() == 1 && refused[0].starts_with("429"), "{refused:?}");
+
     let (code, text) = kubectl(world, &["delete", "pods", "-l", "app=pair", "--now"], "");
     assert_eq!(code, 0, "{text}");
+
     world.run(0, &["skein", "delete", "poddisruptionbudget/pair"]);
 }
 
@@ -96,14 +112,17 @@ pub fn pods_that_want_to_be_apart_have_hosts_of_their_own(world: &World) {
         json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
     world.apply(0, &apart);
     world.until("three of four run", || world.running(0, "apart").len() == 3);
+
     let mut hosts = world.running(0, "apart");
     hosts.sort();
     assert_eq!(hosts, ["host1", "host2", "host3"]);
+
     let pods = world.get_list(0, "pods");
     let waits =
         |pod: &&Value| pod["metadata"]["labels"]["app"] == "apart" && pod["spec"]["nodeName"].is_null();
     let waiting = pods.iter().find(waits).unwrap()["status"]["conditions"].to_string();
     assert!(waiting.contains("3 node(s) didn't match pod anti-affinity rules"), "{waiting}");
+
     world.run(0, &["skein", "delete", "deployment/apart"]);
 }
 
@@ -113,9 +132,11 @@ pub fn pods_reach_the_clusters_api_by_its_name(world: &World) {
     world.until("it was reached", || world.phase(0, "asks") == "Succeeded");
     let said = world.run(0, &["skein", "logs", "asks"]);
     assert!(said.ends_with("at 10.43.0.1\n"), "{said}");
+
     let uid = || world.get(0, "service", "kubernetes")["metadata"]["uid"].clone();
     let first = uid();
     world.run(0, &["skein", "delete", "service", "kubernetes"]);
+
     let service = "/api/v1/namespaces/default/services/kubernetes";
     world.until("it is there again", || {
         world.api(0).get(service).is_ok_and(|found| found["metadata"]["uid"] != first)
@@ -130,44 +151,54 @@ pub fn a_service_without_selector_leads_where_somebody_says(world: &World) {
     let host = addresses.as_array().unwrap().iter().find(|found| found["type"] == "InternalIP").unwrap();
     let port = json!({"port": 443, "targetPort": 6443});
     world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "said"}, "spec": {"ports": [port]}}));
+
     let subset = json!({"addresses": [{"ip": host["address"]}], "ports": [{"port": 6443}]});
     world.apply(
         0,
         &json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "said"}, "subsets": [subset]}),
     );
+
     let address = world.get(0, "service", "said")["spec"]["clusterIP"].as_str().unwrap().to_owned();
     let url = format!("https://{address}/livez");
     let ask = |index: usize| world.host(index).run(["curl", "-sk", "-m", "2", &url]).unwrap().stdout;
     for index in 0..3 {
         world.until("it leads there", || ask(index) == "ok");
     }
+
     let (_, text) = kubectl(world, &["get", "endpoints", "said", "kubernetes"], "");
     assert!(text.matches(":6443").count() == 4, "{text}");
+
     world.run(0, &["skein", "delete", "service/said", "endpoints/said"]);
 }
 
 pub fn what_is_applied_again_unchanged_is_not_written(world: &World) {
     let mut lazy = app("lazy", 0);
     lazy["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": 1}});
+
     let ports = |names: &[&str]| {
         let ports = names
             .iter()
             .map(|name| json!({"name": name.to_lowercase(), "port": 53, "protocol": name, "targetPort": 0}));
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "names"}, "spec": {"ports": ports.collect::<Vec<_>>()}})
     };
+
     let read = |kind: &str, name: &str| world.get(0, kind, name);
     let kubectl_applies = || kubectl(world, &["apply", "-f", "-"], &lazy.to_string());
     assert_eq!(kubectl_applies().0, 0);
+
     let first = read("deployment", "lazy");
     assert_eq!(kubectl_applies().0, 0);
     assert_eq!(read("deployment", "lazy")["metadata"], first["metadata"]);
+
     world.apply(0, &ports(&["UDP"]));
     world.apply(0, &ports(&["UDP", "TCP"]));
     let both = read("service", "names");
     assert_eq!(both["spec"]["ports"].as_array().unwrap().len(), 2, "{both}");
     assert_eq!(both["spec"]["ports"][1]["targetPort"], 53);
+
     world.apply(0, &ports(&["UDP", "TCP"]));
     assert_eq!(read("service", "names"), both);
+
     world.run(0, &["skein", "delete", "deployment/lazy", "service/names"]);
 }
 
@@ -176,9 +207,11 @@ pub fn kubectl_empties_a_machine(world: &World, name: &str) {
     world.write_kubeconfig();
     world.apply(0, &app("moved", 4));
     world.apply(0, &set("DaemonSet", "stays", &json!({})));
+
     let mut alone = pod("alone", "sleep 1000", "Never");
     alone["spec"]["nodeName"] = json!(name);
     world.apply(0, &alone);
+
     let daemons = || world.running(0, "stays");
     world.until("all run", || {
         let moved = world.running(0, "moved").len();
@@ -190,25 +223,34 @@ pub fn kubectl_empties_a_machine(world: &World, name: &str) {
         world.api(0).post("/api/v1/namespaces/default/pods/alone/eviction", &body)
     };
     assert_eq!(evict(json!({"dryRun": ["All"]})).unwrap()["code"], 201);
+
     let error = evict(json!({"preconditions": {"uid": "another"}})).unwrap_err().to_string();
     assert!(error.starts_with("409"), "{error}");
     assert!(world.get(0, "pod", "alone")["metadata"]["deletionTimestamp"].is_null());
+
     // One of the four may be missing at a time: kubectl waits, and goes on.
     let budget = json!({"minAvailable": 3, "selector": {"matchLabels": {"app": "moved"}}});
     world.apply(0, &json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "moved"}, "spec": budget}));
+
     let allowed = || world.get(0, "poddisruptionbudget", "moved")["status"]["disruptionsAllowed"].clone();
     world.until("one may go", || allowed() == 1);
+
     let words = ["drain", name, "--ignore-daemonsets", "--delete-emptydir-data", "--grace-period=1"];
     let (code, said) = kubectl(world, &words, "");
     assert!(code == 1 && said.contains("use --force to override"), "{said}");
+
     let (code, said) = kubectl(world, &[&words[..], &["--force"]].concat(), "");
     assert!(code == 0 && said.contains("pod/alone evicted") && said.contains("drained"), "{said}");
+
     let there = |pod: &Value| pod["spec"]["nodeName"] == name && pod["metadata"]["labels"]["app"] != "stays";
     assert!(!world.get_list(0, "pods").iter().any(there), "{said}");
     assert!(daemons().iter().any(|host| host == name), "{said}");
+
     world.until("others run instead", || world.running(0, "moved").len() == 4);
     assert!(!world.get_list(0, "pods").iter().any(there), "nothing new is placed there");
+
     let (code, said) = kubectl(world, &["uncordon", name], "");
     assert!(code == 0 && world.get(0, "node", name)["spec"]["unschedulable"].is_null(), "{said}");
+
     world.run(0, &["skein", "delete", "deployment/moved", "daemonset/stays", "poddisruptionbudget/moved"]);
 }

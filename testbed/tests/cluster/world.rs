@@ -29,9 +29,11 @@ impl World {
         for host in world.bed.hosts() {
             host.start_agent().unwrap();
         }
+
         for index in 0..hosts {
             world.until_told_nothing(index);
         }
+
         world
     }
 
@@ -61,13 +63,16 @@ impl World {
     pub fn unite(&self) {
         let hosts = self.bed.hosts().len();
         self.run(0, &testbed::cluster::init_command());
+
         for index in 1..hosts {
             self.join(0, index);
         }
+
         let voters = raft_store::autopilot::wanted_voters(hosts, None);
         self.until("the voters vote", || {
             self.status(0).is_some_and(|status| status["voters"].as_array().map_or(0, Vec::len) == voters)
         });
+
         for index in 0..hosts {
             let wanted = json!(hosts);
             self.until("every host knows all members", || {
@@ -75,6 +80,7 @@ impl World {
                     .is_some_and(|status| json!(status["members"].as_array().map_or(0, Vec::len)) == wanted)
             });
         }
+
         self.load_image(0);
     }
 
@@ -213,6 +219,7 @@ impl World {
         let mut stream = stream.map_err(|error| format!("connect: {error}"))?;
         stream.set_read_timeout(Some(timeout)).unwrap();
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").map_err(|error| format!("write: {error}"))?;
+
         let mut text = String::new();
         stream.read_to_string(&mut text).map_err(|error| format!("read: {error}"))?;
         Ok(text)

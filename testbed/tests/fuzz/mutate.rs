@@ -36,6 +36,7 @@ pub fn changed(bytes: &[u8], other: &[u8], rng: &mut SmallRng) -> Vec<u8> {
     if new.is_empty() {
         return other.to_vec();
     }
+
     let at = rng.random_range(0..new.len());
     match rng.random_range(0..12) {
         0..2 => new[at] ^= 1 << rng.random_range(0..8),
@@ -65,6 +66,7 @@ pub fn changed(bytes: &[u8], other: &[u8], rng: &mut SmallRng) -> Vec<u8> {
             new.extend_from_slice(&other[from..]);
         }
     }
+
     new
 }
 
@@ -104,6 +106,7 @@ fn varint(bytes: &mut Vec<u8>, at: usize, rng: &mut SmallRng) {
         }
         raw.push(number as u8);
     }
+
     bytes.splice(at..=at, raw);
 }
 
@@ -114,6 +117,7 @@ fn decimal(bytes: &mut Vec<u8>, at: usize, rng: &mut SmallRng) {
             .to_string(),
         _ => edge(rng, bytes.len()).to_string(),
     };
+
     let end =
         bytes[at..].iter().position(|byte| !byte.is_ascii_digit()).map_or(bytes.len(), |length| at + length);
     bytes.splice(at..end, text.into_bytes());

@@ -124,15 +124,18 @@ impl Claims {
                 return User { uid: account_uid.clone(), ..User::service_account(namespace, account) };
             }
         };
+
         let mut facts = vec![("credential-id".to_string(), self.credential_id().unwrap_or_default())];
         for (kind, object) in [("pod", &subject.pod), ("node", &subject.node)] {
             if let Some(Reference { name, uid }) = object.clone() {
                 facts.extend([(format!("{kind}-name"), name), (format!("{kind}-uid"), uid)]);
             }
         }
+
         let facts = facts.into_iter().filter(|(_, value)| !value.is_empty());
         let extra = facts.map(|(key, value)| (format!("authentication.kubernetes.io/{key}"), vec![value]));
         let Reference { name, uid } = &subject.serviceaccount;
+
         User { uid: uid.clone(), extra: extra.collect(), ..User::service_account(&subject.namespace, name) }
     }
 }

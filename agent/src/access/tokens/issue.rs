@@ -66,18 +66,21 @@ impl TokenSpec {
     pub fn claims(&self, view: &View, now: Timestamp, id: String) -> Result<Claims, ApiError> {
         let account = self.find(view, ServiceAccount::KIND, &self.account)?;
         self.check_lifetime()?;
+
         let namespace = self.namespace.clone();
         let serviceaccount = reference(&account);
         let mut subject = Subject { namespace, serviceaccount, ..Subject::default() };
         if let Some((kind, wanted)) = &self.bound_to {
             self.bind(view, *kind, wanted, &mut subject)?;
         }
+
         let now_s = now.as_second();
         let mut lifetime_s = self.lifetime_s;
         if subject.pod.is_some() && lifetime_s == AUTOMOUNT_LIFETIME_S && self.audiences == [ISSUER] {
             subject.warnafter = Some(now_s + lifetime_s);
             lifetime_s = EXTENDED_LIFETIME_S;
         }
+
         Ok(Claims::Bound(BoundClaims {
             aud: self.audiences.clone(),
             exp: now_s + lifetime_s,
@@ -94,6 +97,7 @@ impl TokenSpec {
         if LIFETIMES_S.contains(&self.lifetime_s) {
             return Ok(());
         }
+
         let why = service_accounts::LIFETIME_RULE;
         Err(ApiError::Invalid {
             kind: "TokenRequest".into(),
@@ -131,9 +135,11 @@ impl TokenSpec {
             BoundKind::Secret => subject.secret = Some(reference(&object)),
             BoundKind::Node => subject.node = Some(reference(&object)),
         }
+
         if wanted.uid.is_empty() || wanted.uid == object.uid() {
             return Ok(());
         }
+
         let why = format!("the object's uid is not {}: it was deleted and recreated", wanted.uid);
         Err(ApiError::Conflict { resource: kind.kind().kind.into(), name: wanted.name.clone(), why })
     }
@@ -156,17 +162,20 @@ pub async fn issue(keyring: &KeyAccess, view: &View, spec: &TokenSpec) -> Result
         let why = "service account tokens are unavailable until every node is upgraded to this release";
         return Err(ApiError::Unavailable(why.into()));
     }
+
     let claims = spec.claims(view, clock::agreed(), clock::uuid())?;
     let ring = Ring::in_view(view).ok_or_else(|| unavailable(&OpenError::Absent))?;
     if ring.held().contains_key(&keyring.cluster.me()) {
         return sign(keyring, &ring, &claims);
     }
+
     let request = SignRequest { spec: spec.clone(), revision: view.revision().0 };
     let request = Request::SignToken(serde_json::to_vec(&request).unwrap_or_default());
     let suspects = keyring.cluster.suspects();
     let leader = keyring.cluster.store.leader();
     let mut holders: Vec<NodeId> = ring.held().into_keys().collect();
     holders.sort_by_key(|holder| (suspects.contains(holder), Some(*holder) != leader));
+
     let mut failure = unavailable(&"no node that can open the keyring is reachable");
     for holder in holders {
         match keyring.cluster.mesh.request(holder, request.clone()).await {
@@ -175,6 +184,7 @@ pub async fn issue(keyring: &KeyAccess, view: &View, spec: &TokenSpec) -> Result
             _ => {}
         }
     }
+
     Err(failure)
 }
 
@@ -195,11 +205,14 @@ pub async fn handle_request(keyring: &KeyAccess, from: NodeId, bytes: &[u8]) -> 
         let cluster = &keyring.cluster;
         // A stream can outlive its member's removal.
         cluster.roster.get(from).ok_or_else(|| unavailable(&"the node is not a cluster member"))?;
+
         let request: SignRequest = serde_json::from_slice(bytes).map_err(|error| unavailable(&error))?;
         let view = cluster.store.at_least(Revision(request.revision)).await;
         let view = view.ok_or_else(|| unavailable(&"the voter has not caught up"))?;
         let claims = request.spec.claims(&view, clock::agreed(), clock::uuid())?;
+
         sign(keyring, &Ring::in_view(&view).ok_or_else(|| unavailable(&OpenError::Absent))?, &claims)
     };
+
     signed.await.map_or_else(|error| Response::Refused(error.to_string()), Response::Token)
 }

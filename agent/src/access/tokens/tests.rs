@@ -47,9 +47,11 @@ impl Fixture {
         let (key, ring) = new_key();
         let mut fixture = Fixture { bed: Bed::new(&["a"]), key, verifier: Verifier::default() };
         fixture.bed.write(vec![Op::Put { key: keyring::KEY.into(), value: ring.into() }]);
+
         for kind in ["ServiceAccount", "Secret", "Pod"] {
             fixture.create(kind);
         }
+
         fixture
     }
 
@@ -79,13 +81,16 @@ fn a_token_ends_with_its_account_and_its_bound_object() {
         let mut fixture = Fixture::new();
         let token = fixture.token(&spec(bound, 600));
         assert_eq!(fixture.check(&token, 0), Ok(()));
+
         fixture.bed.change(kind, "a", |object| {
             object.set(&["metadata", "deletionTimestamp"], json!("1970-01-01T00:00:30Z"))
         });
         let gone = Err(Rejection::Gone(kind));
         assert_eq!([fixture.check(&token, 90), fixture.check(&token, 91)], [Ok(()), gone]);
+
         let recreated = fixture.create(kind);
         assert_eq!(fixture.check(&token, 0), gone);
+
         fixture.bed.remove(&recreated);
         assert_eq!(fixture.check(&token, 0), gone);
     }
@@ -96,6 +101,7 @@ fn only_an_automounted_token_outlasts_its_requested_lifetime() {
     let fixture = Fixture::new();
     let automounted = spec(Some(BoundKind::Pod), 3607);
     assert_eq!(fixture.check(&fixture.token(&automounted), 300 * 86_400), Ok(()));
+
     let foreign = TokenSpec { audiences: vec!["vault".into()], ..automounted };
     for spec in [spec(None, 3607), spec(Some(BoundKind::Pod), 3608), foreign] {
         let token = fixture.token(&spec);
@@ -125,15 +131,18 @@ fn truncated_modified_unsigned_and_foreign_tokens_are_rejected() {
     let first = fixture.verifier.verify(&token, &fixture.bed.view(), at(0)).unwrap();
     let second = fixture.verifier.verify(&token, &fixture.bed.view(), at(0)).unwrap();
     assert!(Arc::ptr_eq(&first, &second), "the signature is verified once");
+
     let payload = token.split('.').nth(1).unwrap();
     let mut invalid = vec![format!("{}.{payload}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#))];
     for at in (0..token.len()).step_by(13) {
         let other = if token[at..].starts_with('A') { "B" } else { "A" };
         invalid.extend([token[..at].to_string(), [&token[..at], other, &token[at + 1..]].concat()]);
     }
+
     for token in invalid {
         assert_eq!(fixture.check(&token, 0), Err(Rejection::Signature), "{token}");
     }
+
     fixture.bed.write(vec![Op::Put { key: keyring::KEY.into(), value: new_key().1.into() }]);
     assert_eq!(fixture.check(&token, 0), Err(Rejection::Signature));
 }
@@ -142,6 +151,7 @@ fn truncated_modified_unsigned_and_foreign_tokens_are_rejected() {
 fn a_request_must_match_its_objects() {
     let mut fixture = Fixture::new();
     fixture.bed.create("ServiceAccount", json!({"metadata": {"name": "b"}}));
+
     let of_pod = spec(Some(BoundKind::Pod), 600);
     let bound =
         |name: &str, uid: &str| Some((BoundKind::Pod, Reference { name: name.into(), uid: uid.into() }));

@@ -113,6 +113,7 @@ impl Binding {
             Identity::Digest(digest) => stored.token_digest.as_ref() == Some(digest),
         };
         let deletion = stored.metadata.deletion_timestamp.and_then(|time| time.parse::<Timestamp>().ok());
+
         is_same.then(|| deletion.map_or(i64::MAX, Timestamp::as_second))
     }
 }
@@ -130,10 +131,12 @@ impl Verified {
                     (Secret::KIND, subject.secret),
                     (Node::KIND, node),
                 ];
+
                 let bindings = objects.into_iter().filter_map(|(kind, object)| {
                     let Reference { name, uid } = object?;
                     Some(Binding::new(kind, &subject.namespace, &name, Identity::Uid(uid)))
                 });
+
                 Verified { user, audiences: claims.aud, expires_s: claims.exp, bindings: bindings.collect() }
             }
             Claims::Secret(own) => {
@@ -147,6 +150,7 @@ impl Verified {
                     ),
                     Binding::new(Secret::KIND, &own.namespace, &own.secret, digest),
                 ];
+
                 Verified { user, audiences: vec![ISSUER.into()], expires_s: i64::MAX, bindings }
             }
         }
@@ -205,6 +209,7 @@ impl Verifier {
         if now_s - LEEWAY_S > verified.expires_s {
             return Err(Rejection::Expired);
         }
+
         let gone = verified.bindings.iter().find(|binding| !binding.holds(view, now_s));
         gone.map(|binding| Rejection::Gone(binding.kind)).map_or(Ok(verified), Err)
     }
@@ -212,18 +217,23 @@ impl Verifier {
     fn signed(&self, token: &str, view: &View) -> Result<Arc<Verified>, Rejection> {
         let mut cache = self.cache();
         cache.follow(view);
+
         if let Some(verified) = cache.get(token) {
             return Ok(verified);
         }
+
         let key = cache.key.clone().ok_or(Rejection::NoKey)?;
         // Other requests do not wait for the signature check.
         drop(cache);
+
         let verified =
             Arc::new(Verified::new(token, Claims::verified(token, &key).ok_or(Rejection::Signature)?));
+
         let mut cache = self.cache();
         if token.len() <= CACHED_LENGTH && cache.key == Some(key) {
             cache.insert(token, &verified);
         }
+
         Ok(verified)
     }
 
@@ -242,10 +252,12 @@ mod tests {
         let mut cache = Cache::default();
         let verified = Arc::new(Verified { user, audiences: Vec::new(), expires_s: 0, bindings: Vec::new() });
         cache.insert("used", &verified);
+
         for number in 0..5 * CACHED_TOKENS {
             cache.insert(&number.to_string(), &verified);
             assert!(cache.get("used").is_some());
         }
+
         assert!(cache.recent.len() + cache.older.len() <= 2 * CACHED_TOKENS && cache.get("0").is_none());
     }
 }

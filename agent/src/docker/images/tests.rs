@@ -34,6 +34,7 @@ fn a_prune_spares_an_image_that_is_used_or_rebuilt_meanwhile() {
         |bed| add_pod(bed, &format!("other@{}", digest("1")), json!({})),
         |bed| drop(add_image(bed, "app:1", "2")),
     ];
+
     for (index, write) in writes.into_iter().enumerate() {
         let mut bed = Bed::upgraded();
         let record = add_image(&mut bed, "app:1", "1");

@@ -79,6 +79,7 @@ pub fn diagnose(
     };
     let firewall =
         |hook| known.firewall.then(|| "fix the firewall fault above".into()).or_else(|| suspects(hook));
+
     let forward = || firewall(Hook::Forward).unwrap_or_else(|| "run 'skein net check'".into());
     let mut findings = vec![Finding::of(
         TOPIC,
@@ -88,6 +89,7 @@ pub fn diagnose(
             _ => Ok("pods reach each other and a Service address on this node".into()),
         },
     )];
+
     findings.push(dns_finding(dns, layout, || firewall(Hook::Input)));
     let mut reached = Vec::new();
     for ((name, result), has_fault) in remote.into_iter().zip(&known.paths) {
@@ -102,14 +104,17 @@ pub fn diagnose(
                 } else {
                     remote_advice(&name, how, layout, || firewall(Hook::Forward))
                 };
+
                 let text = format!("pods cannot reach pods on {name} ({how}): {advice}");
                 findings.push(Finding::of(TOPIC, Err(text)));
             }
         }
     }
+
     if !reached.is_empty() {
         findings.push(Finding::of(TOPIC, Ok(format!("pods reach pods on {}", reached.join(", ")))));
     }
+
     findings
 }
 
@@ -123,6 +128,7 @@ fn dns_finding(
         "stop any other program that 'ss -lnup sport = :53' shows on 0.0.0.0, and see 'journalctl -u skein'"
             .into()
     };
+
     let found = match result {
         Ok(()) => Ok(format!("pods resolve names at {server}")),
         Err(DnsFailure::NoResponse) => {
@@ -130,6 +136,7 @@ fn dns_finding(
         }
         Err(DnsFailure::NoAnswer) => Err(format!("{server} does not know the cluster's names: {}", other())),
     };
+
     Finding::of("dns", found)
 }
 

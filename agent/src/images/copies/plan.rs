@@ -201,6 +201,7 @@ pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
         let unlisted: Vec<String> = nodes.0.keys().filter(|name| !holders.contains(name)).cloned().collect();
         holders.extend(inventory.confirmed(&unlisted, blobs));
     }
+
     let confirmed = inventory.confirmed(&holders, blobs);
     let has_sources = blobs.iter().all(|(digest, _)| inventory.sources(digest).next().is_some());
     let targets = if has_sources && nodes.missing(&confirmed) > 0 {
@@ -208,5 +209,6 @@ pub fn plan(nodes: &Nodes, inventory: &Inventory, record: &Record) -> Plan {
     } else {
         Vec::new()
     };
+
     Plan { holders, confirmed, targets }
 }

@@ -60,16 +60,19 @@ pub async fn place(
     if !holders.iter().any(|name| name == cluster.name()) {
         holders.insert(0, cluster.name().into());
     }
+
     // A node that has just joined knows no members before its state arrives.
     let view = cluster.store.view();
     let view = if view.is_empty() { cluster.store.linearizable().await.unwrap_or(view) } else { view };
     let nodes = nodes(&view, &cluster.suspects());
+
     let sourced: Vec<_> = blobs.iter().map(|blob| (*blob, vec![cluster.me()])).collect();
     for target in nodes.candidates(&holders, blobs) {
         if nodes.missing(&holders) > 0 && copy(images, nodes.id(&target), &sourced).await.is_ok() {
             holders.push(target);
         }
     }
+
     let nodes = nodes_now(cluster);
     match nodes.may_acknowledge(&holders) {
         true => Ok(nodes.to_record(holders)),
@@ -97,8 +100,10 @@ async fn copy(images: &Images, target: NodeId, blobs: &[(Blob, Vec<NodeId>)]) ->
                 break;
             }
         }
+
         copied
     };
+
     // One blob is transferred while another is synced.
     stream::iter(blobs.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_BLOBS, one).await
 }
@@ -108,6 +113,7 @@ async fn copy_blob(images: &Images, target: NodeId, source: NodeId, blob: Blob) 
     if target == images.cluster.me() {
         return images.fetch(source, &digest, size).await.map_err(|error| error.to_string());
     }
+
     let request = Request::KeepBlob { digest: digest.to_string(), size, from: source.0 };
     let timeout = IDLE_TIMEOUT + Duration::from_secs(CONCURRENT_BLOBS as u64 * size / SLOWEST);
     match tokio::time::timeout(timeout, images.cluster.mesh.request_bulk(target, request)).await {
@@ -125,21 +131,25 @@ async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, 
     let nodes = nodes_now(&images.cluster);
     let mut plan = plan(&nodes, &survey.inventory, record);
     let mut failures = Vec::new();
+
     let mut sourced = Vec::new();
     for blob in &record.blobs {
         let sources = survey.inventory.sources(&blob.0).filter_map(|name| nodes.0.get(name));
         sourced.push((*blob, sources.filter(|node| node.is_up).map(|node| node.id).collect()));
     }
+
     for target in std::mem::take(&mut plan.targets) {
         if nodes.missing(&plan.confirmed) == 0 {
             break;
         }
+
         let id = nodes.id(&target);
         let mut suspects = images.cluster.suspects.clone();
         let copied = tokio::select! {
             copied = copy(images, id, &sourced) => copied,
             _ = suspects.wait_for(|suspects| suspects.contains(&id)) => Err("it is unreachable".into()),
         };
+
         match copied {
             Ok(()) if plan.holders.contains(&target) => plan.confirmed.push(target),
             Ok(()) => {
@@ -152,6 +162,7 @@ async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, 
             }
         }
     }
+
     (plan, failures)
 }
 
@@ -159,8 +170,10 @@ async fn replicate(images: &Images, survey: &Survey, record: &Record) -> (Plan, 
 async fn write(cluster: &Cluster, view: &View, key: &str, holders: &[String], state: Option<State>) -> bool {
     let Some(entry) = view.get(key.as_bytes()) else { return true };
     let Ok(old) = Object::from_slice(entry.value()) else { return true };
+
     let mut new = old.clone();
     Image::edit(&mut new).status().holders().set_json(holders);
+
     match state {
         Some(State::Replicated) if old.annotation(REPORTED).is_some() => {
             new.edit_meta().annotations().key(REPORTED).remove();
@@ -168,12 +181,15 @@ async fn write(cluster: &Cluster, view: &View, key: &str, holders: &[String], st
         Some(State::Replicated) | None => {}
         Some(state) => new.set_annotation(REPORTED, &format!("{state:?}")),
     }
+
     if new == old {
         return true;
     }
+
     let change =
         TransactionBuilder::new().expect_revision(key, entry.mod_revision().0).put(key, new.to_vec());
     let Ok(revision) = cluster.store.transact(change.build(), None).await else { return false };
+
     cluster.store.at_least(revision).await;
     let reference = [Image::of(&old).spec().reference().to_string()];
     if let Some(state) = state.filter(|_| new.annotation(REPORTED) != old.annotation(REPORTED))
@@ -181,6 +197,7 @@ async fn write(cluster: &Cluster, view: &View, key: &str, holders: &[String], st
     {
         Report::warning(images(), &new, &format!("Image{state:?}"), &message).send(cluster).await;
     }
+
     true
 }
 
@@ -200,8 +217,10 @@ async fn correct(cluster: &Cluster, survey: &Survey) -> bool {
             let state = plan.targets.is_empty().then(|| survey.nodes.state(&plan.holders));
             writes.push(async move { write(cluster, &survey.view, key, &plan.holders, state).await });
         }
+
         is_done &= !join_all(writes).await.contains(&false);
     }
+
     is_done
 }
 
@@ -215,7 +234,9 @@ async fn repair(images: &Images) -> bool {
     if !survey.records.iter().any(|(_, record)| needs_copy(&survey, record)) {
         return is_done;
     }
+
     survey = Survey::of(images, cluster.store.view()).await;
+
     for (key, record) in &survey.records {
         if !plan(&survey.nodes, &survey.inventory, record).targets.is_empty() {
             let (plan, _) = replicate(images, &survey, record).await;
@@ -225,6 +246,7 @@ async fn repair(images: &Images) -> bool {
             is_done &= nodes.missing(&plan.confirmed) == 0;
         }
     }
+
     is_done
 }
 
@@ -233,12 +255,14 @@ pub async fn keep(images: &Images) {
     let cluster = &images.cluster;
     let mut suspects = cluster.suspects.clone();
     let node_prefix = keys::prefix(Node::KIND, None);
+
     let mut changes = cluster
         .store
         .subscribe()
         .kinds(&[Node::KIND, Image::KIND])
         .prefix(roster::PREFIX)
         .prefix(RESET_PREFIX);
+
     let mut node_changes = PrefixChanges::below([roster::PREFIX, &node_prefix, RESET_PREFIX]);
     let mut records = ObjectCache::of(Image::KIND, |image| Record::deserialize(&image.0).ok());
     let mut failures = 0;
@@ -250,6 +274,7 @@ pub async fn keep(images: &Images) {
         let known = nodes(&view, &down);
         records.follow(&view, |_, _, _| {});
         failures = if repair(images).await { 0 } else { failures + 1 };
+
         let mut retry = std::pin::pin!(tokio::time::sleep(until_next_pass(failures)));
         delay = loop {
             let view = changes.view();
@@ -259,6 +284,7 @@ pub async fn keep(images: &Images) {
             if images_need_pass(&mut records, &view, &known) {
                 break IMAGE_DELAY;
             }
+
             tokio::select! {
                 () = &mut retry => break Duration::ZERO,
                 Ok(()) = suspects.changed() => break SUSPICION_DELAY,
@@ -276,6 +302,7 @@ fn images_need_pass(records: &mut ObjectCache<Record>, view: &View, nodes: &Node
         is_written |= now.is_some();
         is_short |= now.is_some_and(|record| nodes.missing(&record.holders) > 0);
     });
+
     is_short || is_written && records.all().any(|record| nodes.safe_copies(&record.holders) == 0)
 }
 
@@ -296,6 +323,7 @@ pub async fn drain(images: &Images, view: View, node: &str) -> DrainProgress {
             ..DrainProgress::default()
         };
     }
+
     let mut progress = DrainProgress::default();
     let end = clock::millis() + DRAIN_ROUND_MS;
     for (key, record) in &survey.records {
@@ -304,6 +332,7 @@ pub async fn drain(images: &Images, view: View, node: &str) -> DrainProgress {
         {
             continue;
         }
+
         if progress.copied == 0 || clock::millis() < end {
             match drain_image(images, &survey, key, record).await {
                 Ok(true) => {
@@ -314,9 +343,11 @@ pub async fn drain(images: &Images, view: View, node: &str) -> DrainProgress {
                 Err(failure) => progress.failures.push(failure),
             }
         }
+
         progress.remaining += 1;
         progress.remaining_bytes += record.blobs.iter().map(|(_, size)| size).sum::<u64>();
     }
+
     progress
 }
 
@@ -333,6 +364,7 @@ async fn drain_image(
     if nodes.missing(&plan.confirmed) == 0 {
         return Ok(is_written);
     }
+
     let reason = if !failures.is_empty() {
         failures.join("; ")
     } else if plan.confirmed.is_empty() {
@@ -340,6 +372,7 @@ async fn drain_image(
     } else {
         "no schedulable node is reachable".into()
     };
+
     Err(CopyFailure {
         image: record.reference.clone(),
         reason,

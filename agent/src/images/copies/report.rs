@@ -37,6 +37,7 @@ impl ImageHealth {
                 State::Lost => health.lost.push(record.reference),
             }
         }
+
         health
     }
 
@@ -47,6 +48,7 @@ impl ImageHealth {
             (&self.unavailable, State::Unavailable),
             (&self.under_replicated, State::UnderReplicated),
         ];
+
         let found = kinds.into_iter().filter(|(images, _)| !images.is_empty());
         found
             .filter_map(|(images, state)| Some((problem(images, state)?, state != State::UnderReplicated)))
@@ -71,11 +73,13 @@ pub(super) fn problem(images: &[String], state: State) -> Option<String> {
             "No node has a copy: push, load, build or pull again, or remove the name with 'skein rmi'",
         ),
     };
+
     let mut names = images[..images.len().min(NAMES_SHOWN)].join(", ");
     if images.len() > NAMES_SHOWN {
         names +=
             &format!(" and {} more ('skein cluster status -o json' lists all)", images.len() - NAMES_SHOWN);
     }
+
     let count = if images.len() == 1 { "1 image is".into() } else { format!("{} images are", images.len()) };
     Some(format!("{count} {what}: {names}. {advice}"))
 }
@@ -104,6 +108,7 @@ impl LastCopies {
                 list.push(record.reference.clone());
             }
         }
+
         last
     }
 
@@ -123,6 +128,7 @@ impl LastCopies {
                 "has the only copy of these volumes; the data stays on its disk, and pods that use them cannot run on another node",
             ),
         ];
+
         let found = lists.into_iter().filter(|(names, _)| !names.is_empty());
         found.map(|(names, what)| format!("\"{node}\" {what}:\n  {}", names.join("\n  "))).collect()
     }
@@ -131,6 +137,7 @@ impl LastCopies {
 fn volumes(view: &View, node: &str) -> Vec<String> {
     let prefix = keys::prefix(PersistentVolume::KIND, None);
     let all = view.prefix(prefix.as_bytes(), None).filter_map(|entry| Object::from_slice(entry.value()).ok());
+
     let describe = |volume: Object| {
         let spec = PersistentVolume::of(&volume).spec();
         let path = [spec.local().path(), spec.host_path().path()].concat();
@@ -139,6 +146,7 @@ fn volumes(view: &View, node: &str) -> Vec<String> {
             (namespace, claim) => format!("{namespace}/{claim} ({}, {path})", volume.name()),
         }
     };
+
     all.filter(|volume| directory::volume_node(volume) == Some(node)).map(describe).collect()
 }
 

@@ -36,6 +36,7 @@ pub fn nodes(view: &View, suspects: &BTreeSet<NodeId>) -> Nodes {
         let node = Node { id, is_up: !suspects.contains(&id), is_cordoned: is_cordoned(&member.name) };
         (node.is_up || view.get(reset_key(id).as_bytes()).is_none()).then_some((member.name, node))
     });
+
     Nodes(nodes.collect())
 }
 
@@ -90,6 +91,7 @@ impl Survey {
                 queries.entry(holder.clone()).or_default().extend(record.blobs.iter().map(|blob| blob.0));
             }
         }
+
         let silent = survey.query(stores, queries).await;
         let mut wanted = BTreeSet::new();
         for (_, record) in &survey.records {
@@ -97,11 +99,13 @@ impl Survey {
                 wanted.extend(record.blobs.iter().map(|blob| blob.0));
             }
         }
+
         if !wanted.is_empty() {
             let everyone = survey.nodes.0.keys().filter(|name| !silent.contains(name));
             let queries = everyone.map(|name| (name.clone(), wanted.clone())).collect();
             survey.query(stores, queries).await;
         }
+
         survey
     }
 
@@ -117,6 +121,7 @@ impl Survey {
                 requests.push(async move { (name, stores.has(node.id, Vec::from_iter(digests)).await) });
             }
         }
+
         let mut silent = Vec::new();
         for (name, answers) in join_all(requests).await {
             match answers {
@@ -124,6 +129,7 @@ impl Survey {
                 None => silent.push(name),
             }
         }
+
         silent
     }
 }
@@ -133,6 +139,7 @@ impl Stores<'_> {
         if node == self.me {
             return Some(digests.into_iter().map(|digest| (digest, self.local.has(&digest))).collect());
         }
+
         let mut answers = Vec::new();
         for batch in digests.chunks(BATCH) {
             let request = Request::HaveBlobs(batch.iter().map(Digest::to_string).collect());
@@ -141,6 +148,7 @@ impl Stores<'_> {
             };
             answers.extend(batch.iter().copied().zip(has));
         }
+
         Some(answers)
     }
 }

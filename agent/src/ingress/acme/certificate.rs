@@ -96,16 +96,19 @@ impl Leader {
         let _permit = self.lookups.acquire().await?;
         let token = &self.self_check_token;
         let proof = self.self_check_proof.as_bytes();
+
         let key = format!("{PROOFS}{token}");
         if self.cluster.store.view().get(key.as_bytes()).is_none() {
             self.put(&key, proof, SELF_CHECK_PROOF_LIFETIME).await?;
         }
+
         let http = Http::new(Proxies::of_environment()?, tls::without_verification()?);
         for name in names {
             if let Err(error) = acme::self_check(&http, name, token, proof).await {
                 return Ok(Err(error));
             }
         }
+
         Ok(Ok(()))
     }
 }
@@ -131,6 +134,7 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
         self_check_failing_since: None,
         reported: Default::default(),
     };
+
     let mut changes = leader.cluster.store.subscribe().key(task.secret_key());
     loop {
         drop(changes.view());
@@ -141,6 +145,7 @@ pub async fn maintain(leader: Arc<Leader>, desired: DesiredCertificate) {
             );
             now() + RETRY_S
         });
+
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { return },
             () = sleep_until(next) => {}
@@ -156,26 +161,31 @@ impl Task<'_> {
         if desired.names.is_empty() || desired.secret.is_empty() {
             return Err("spec.tls must specify hosts and a secretName".into());
         }
+
         let issuer = desired.issuer.as_ref().map_err(String::clone)?;
         let server = Acme::new(&issuer.acme).server();
         let revision = self.secret_revision();
         let current = read(&leader.objects, self.place).await?;
+
         let current = current.and_then(|secret| Certificate::of(&secret, &desired.names, server));
         if let Some(current) = &current
             && let Some(next) = self.wait_for_renewal(issuer, current).await
         {
             return Ok(next);
         }
+
         if let Some(name) = desired.names.iter().find(|name| name.starts_with('*')) {
             let why =
                 "requires the DNS-01 challenge, which skein does not support: list each host name instead";
             return Err(format!("{name} {why}").into());
         }
+
         let mut history = self.history(issuer);
         if now() < history.next_order_at() {
             self.report_back_off(&history)?;
             return Ok(history.next_order_at().min(now() + REPORT_INTERVAL_S));
         }
+
         if issuer.has_self_check
             && let Err(error) = leader.self_check(&desired.names).await?
             && let next = self.self_check_failed(&error)
@@ -183,11 +193,14 @@ impl Task<'_> {
         {
             return Ok(next);
         }
+
         self.self_check_failing_since = None;
         let _turn = leader.ordering.lock().await;
+
         if self.secret_revision() == revision {
             self.attempt(issuer, current.as_ref(), &mut history).await?;
         }
+
         Ok(now())
     }
 
@@ -197,6 +210,7 @@ impl Task<'_> {
         if self.renewal.0 != *id {
             self.renewal = (id.clone(), RenewalInfo::default());
         }
+
         if now() >= self.renewal.1.refresh_at {
             let _permit = self.leader.lookups.acquire().await;
             let fetched = match client(issuer).await {
@@ -204,6 +218,7 @@ impl Task<'_> {
                 // The order will report it.
                 Err(_) => RenewalInfo { window: None, refresh_at: now() + REPORT_INTERVAL_S },
             };
+
             let is_urgent = fetched.window.as_ref().is_some_and(|window| window.end.as_second() <= now());
             if is_urgent && now() < current.renews_at(None) {
                 let secret = self.place.name;
@@ -211,9 +226,11 @@ impl Task<'_> {
                     format!("The CA asks to renew Secret {secret} now; its certificate may be revoked");
                 self.warn("RenewalRequested", message);
             }
+
             self.renewal.1 =
                 RenewalInfo { window: fetched.window.or(self.renewal.1.window.take()), ..fetched };
         }
+
         let due = current.renews_at(self.renewal.1.window.as_ref());
         (now() < due).then_some(due.min(self.renewal.1.refresh_at))
     }
@@ -229,6 +246,7 @@ impl Task<'_> {
         let placeholder = json!({"tls.crt": "AA==", "tls.key": "AA=="});
         write_acme(&self.leader.objects, self.place, Acme::new(&issuer.acme).server(), &placeholder, true)
             .await?;
+
         let session = Session::new(client(issuer).await?);
         let outcome = match self.account(issuer, session.clone()).await {
             Ok(account) => {
@@ -242,10 +260,12 @@ impl Task<'_> {
                 Err(why)
             }
         };
+
         match outcome {
             Ok(new) => history.issued(&new, now()),
             Err(why) => history.explain(why.to_string(), session.retry_after(), now()),
         }
+
         self.save(history, current).await
     }
 
@@ -257,6 +277,7 @@ impl Task<'_> {
         if let Some(data) = new {
             write_acme(objects, place, acme.server(), &data, false).await?;
         }
+
         Ok(account)
     }
 
@@ -268,21 +289,25 @@ impl Task<'_> {
     ) -> Result<Certificate, Failure> {
         let leader = self.leader;
         let names = &self.desired.names;
+
         let server = Acme::new(&issuer.acme).server();
         let publish = |token, proof: String| async move {
             leader.put(&format!("{PROOFS}{token}"), proof, LONGEST_ORDER).await
         };
+
         let data = account.order(names, current.and_then(|current| current.id.as_deref()), publish).await?;
         let new = Certificate::of(&Object(json!({"data": data})), names, server);
         let new = new.filter(|new| now() < new.renews_at(None)).ok_or(
             "the new certificate is for other names or is already due for renewal: check this node's clock",
         )?;
         write_acme(&leader.objects, self.place, server, &data, false).await?;
+
         let message = format!(
             "Secret {} has a new certificate; it will be renewed at {}, or when the CA suggests",
             self.place.name,
             jiff::Timestamp::from_second(new.renews_at(None))?
         );
+
         Report::normal(Ingress::KIND, &self.desired.ingress, "Issued", &message).send(&leader.cluster).await;
         Ok(new)
     }
@@ -307,6 +332,7 @@ impl Task<'_> {
         let digest = |inputs: Value| hex(&Sha256::digest(inputs.to_string())[..8]);
         let subject = digest(json!([Acme::new(&issuer.acme).server(), self.desired.names]));
         let settings = digest(json!([issuer.acme, issuer.has_self_check, self.desired.retry]));
+
         stored.unwrap_or_default().continued(subject, settings, now())
     }
 
@@ -322,12 +348,14 @@ impl Task<'_> {
         } else {
             format!("; to retry now, set the annotation {ACME_RETRY} to a new value")
         };
+
         let secret = self.place.name;
         let reason = &history.reason;
         let message = format!(
             "Failed to obtain a certificate for Secret {secret:?}: {reason}. Retrying at {time}{advice}"
         );
         self.warn("OrderFailed", message);
+
         Ok(())
     }
 
@@ -338,6 +366,7 @@ impl Task<'_> {
              cannot, annotate the Ingress or its issuer with {ACME_SELF_CHECK}=false",
             self.place.name
         );
+
         self.warn("SelfCheckFailed", message);
         now() + acme::self_check_delay_s(now() - *self.self_check_failing_since.get_or_insert(now()))
     }

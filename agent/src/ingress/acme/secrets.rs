@@ -35,6 +35,7 @@ pub async fn write_acme(
             Secret::edit(secret).data().key("ca.crt").remove();
         }
     };
+
     write(objects, place, data, dry_run, describe).await.map(drop)
 }
 
@@ -55,6 +56,7 @@ pub async fn write(
         }
         secret
     };
+
     match objects.change(place, options, |old| Ok(filled(old.clone()))).await {
         Err(ApiError::NotFound { .. }) if !data.is_empty() => {
             let of = if data.get("tls.crt").is_none() { "Opaque" } else { "kubernetes.io/tls" };

@@ -86,12 +86,15 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
     let built_in = |kind| if is_taken_over(kind, view) { Vec::new() } else { all(view, kind, None) };
     let mut tasks = Vec::new();
     let mut owners = BTreeMap::<Place, usize>::new();
+
     for kind in super::ISSUERS {
         let issuers = built_in(kind).into_iter();
         tasks.extend(issuers.filter_map(|one| Some(Desired::new(kind, &one, None, Ok(authority_of(&one)?)))));
     }
+
     let mut certificates = built_in(Certificate::KIND);
     certificates.sort_by_key(|one| one.meta().creation_timestamp().timestamp());
+
     for one in certificates {
         let spec = Certificate::of(&one).spec();
         let kind = issuer_kind(spec.issuer_ref().kind());
@@ -105,18 +108,23 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
                 "skein orders ACME certificates only for Ingresses: annotate the Ingress with the issuer, or install cert-manager".into()
             }),
         };
+
         if authority.is_ok() {
             owners.insert(place, tasks.len());
         }
+
         tasks.push(Desired::new(Certificate::KIND, &one, Some(spec.json().clone()), authority));
     }
+
     for one in ingresses {
         let Some((kind, name)) = api::ingress::issuer(one).map(|(kind, name)| (issuer_kind(kind), name))
         else {
             continue;
         };
+
         let issuer = issuer_in(view, kind, one.namespace(), name).filter(|_| !is_taken_over(kind, view));
         let Some(authority) = issuer.and_then(|issuer| authority_of(&issuer)) else { continue };
+
         let listed = Ingress::of(one).spec().tls();
         if listed.is_empty()
             || listed.clone().any(|tls| tls.hosts().is_empty() || tls.secret_name().is_empty())
@@ -124,12 +132,14 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
             let why = "spec.tls must specify hosts and a secretName".into();
             tasks.push(Desired::new(Ingress::KIND, one, Some(json!({})), Err(why)));
         }
+
         for tls in listed.filter(|tls| !tls.hosts().is_empty() && !tls.secret_name().is_empty()) {
             let index = *owners.entry((one.namespace().into(), tls.secret_name().into())).or_insert_with(|| {
                 let spec = json!({"secretName": tls.secret_name(), "issuerRef": {"kind": kind.kind, "name": name}, "usages": ["signing", "server auth"]});
                 tasks.push(Desired::new(Ingress::KIND, one, Some(spec), Ok(authority.clone())));
                 tasks.len() - 1
             });
+
             if let Desired { kind, spec: Some(spec), .. } = &mut tasks[index]
                 && *kind == Ingress::KIND
             {
@@ -139,12 +149,14 @@ pub fn desired(ingresses: &[&Object], view: &View) -> BTreeMap<(String, String),
             }
         }
     }
+
     let signer = |index: &usize| owners.get(tasks[*index].authority.as_ref().ok()?.as_ref()?).copied();
     let is_circular = |index: &usize| std::iter::successors(Some(*index), signer).nth(MAX_CHAIN).is_some();
     for index in owners.values().copied().filter(is_circular).collect::<Vec<_>>() {
         tasks[index].authority =
             Err("its chain of CAs is circular: start it with a selfSigned issuer".into());
     }
+
     tasks
         .into_iter()
         .map(|task| ((task.subject.uid().into(), task.place().unwrap_or_default().1), task))
@@ -156,6 +168,7 @@ pub async fn maintain(leader: Arc<Leader>, desired: Desired) {
     let mut changes = leader.cluster.store.subscribe();
     let places = desired.place().into_iter().chain(desired.authority.clone().unwrap_or_default());
     changes.set_keys(places.map(|(namespace, name)| keys::object(Secret::KIND, &namespace, &name)));
+
     let mut reported = (String::new(), 0);
     let mut issued_at = 0;
     loop {
@@ -165,12 +178,14 @@ pub async fn maintain(leader: Arc<Leader>, desired: Desired) {
             None => why.to_string(),
         });
         let is_published = publish(&leader, &desired, &outcome).await.is_ok();
+
         if let Err(why) = &outcome
             && (reported.0 != *why || now() >= reported.1 + REPORT_INTERVAL_S)
         {
             Report::warning(desired.kind, &desired.subject, "IssueFailed", why).send_later(&leader.cluster);
             reported = (why.clone(), now());
         }
+
         let next = match outcome {
             Ok((_, next)) if is_published => next,
             _ => now() + RETRY_S,
@@ -199,8 +214,10 @@ async fn step(
         }
         None => (None, i64::MAX),
     };
+
     let Some(spec) = desired.spec.as_ref().map(CertificateSpec::new) else { return Ok((None, expiry)) };
     let place = secret(desired.subject.namespace(), spec.secret_name());
+
     let old = read(&leader.objects, place).await?;
     let current = old.as_ref().and_then(|old| signing::current(spec, authority.as_ref(), old));
     let is_due = current.is_none_or(|current| current.renews_at <= now());
@@ -211,10 +228,12 @@ async fn step(
     } else {
         json!({})
     };
+
     let written =
         write(&leader.objects, place, &data, false, |secret| describe(secret, spec, desired)).await?;
     let validity =
         signing::current(spec, authority.as_ref(), &written).ok_or("the Secret was changed meanwhile")?;
+
     if is_due {
         let message = format!(
             "Secret {} has a new certificate; it will be renewed at {}",
@@ -223,6 +242,7 @@ async fn step(
         );
         Report::normal(desired.kind, &desired.subject, "Issued", &message).send(&leader.cluster).await;
     }
+
     Ok((Some(validity), validity.renews_at.min(expiry)))
 }
 
@@ -231,9 +251,11 @@ fn describe(secret: &mut Object, spec: CertificateSpec<'_>, desired: &Desired) {
     for (key, value) in spec.secret_template().labels().iter() {
         secret.set_label(key, value);
     }
+
     for (key, value) in spec.secret_template().annotations().iter() {
         secret.set_annotation(key, value);
     }
+
     let name = if desired.kind == Certificate::KIND { desired.subject.name() } else { spec.secret_name() };
     secret.set_annotation("cert-manager.io/certificate-name", name);
     secret.set_annotation("cert-manager.io/issuer-name", spec.issuer_ref().name());
@@ -254,11 +276,13 @@ async fn publish(
     if desired.kind == Ingress::KIND {
         return Ok(());
     }
+
     let (state, reason, message) = match outcome {
         Ok((Some(_), _)) => ("True", "Ready", "The certificate is up to date"),
         Ok((None, _)) => ("True", "IsReady", "The issuer can sign certificates"),
         Err(why) => ("False", "Failed", why.as_str()),
     };
+
     let with_status = |old: &Object| {
         let same = AnyObject::of(old).status().conditions().find(|one| one.status().as_str() == state);
         let since = same.map_or_else(|| time(now()), |one| one.last_transition_time().as_str().into());
@@ -266,6 +290,7 @@ async fn publish(
             "type": "Ready", "status": state, "reason": reason, "message": message,
             "lastTransitionTime": since, "observedGeneration": desired.subject.generation(),
         }]});
+
         if let Ok((Some(Validity { not_before, not_after, renews_at }), _)) = outcome {
             for (field, at) in
                 [("notBefore", not_before), ("notAfter", not_after), ("renewalTime", renews_at)]
@@ -273,12 +298,15 @@ async fn publish(
                 status[field] = time(*at).into();
             }
         }
+
         let mut new = old.clone();
         AnyObject::edit(&mut new).status().set_json(status);
         Ok(new)
     };
+
     let target =
         Target { kind: desired.kind, namespace: desired.subject.namespace(), name: desired.subject.name() };
     let options = WriteOptions { part: Part::Status, ..WriteOptions::default() };
+
     Ok(leader.objects.change(target, options, with_status).await.map(drop)?)
 }

@@ -32,13 +32,16 @@ fn random_ingress(rng: &mut Rng) -> Value {
     };
     let mut spec = json!({"ingressClassName": pick(rng, &["", "", "skein", "other"])});
     spec["rules"] = (0..rng.below(3)).map(|_| rule(rng)).collect();
+
     if rng.below(3) == 0 {
         spec["defaultBackend"] = backend(rng);
     }
+
     if rng.below(3) == 0 {
         let hosts: Vec<&str> = (0..rng.below(3)).map(|_| pick(rng, &HOSTS[..5])).collect();
         spec["tls"] = json!([{"hosts": hosts, "secretName": pick(rng, &["k0", "k1"])}]);
     }
+
     let created = format!("2026-01-01T00:00:0{}Z", rng.below(3));
     json!({"metadata": {"name": format!("i{}", rng.below(6)), "creationTimestamp": created}, "spec": spec})
 }
@@ -61,6 +64,7 @@ fn random_ingress_change(bed: &mut Bed, rng: &mut Rng) {
         }
         _ => bed.create("Ingress", random_ingress(rng)),
     };
+
     if rng.below(4) == 0 {
         bed.remove(&object);
     }
@@ -80,6 +84,7 @@ fn whole(groups: &Groups, view: &View) -> Proxy {
         .map(|one| groups.backends.endpoints(one, &mut BTreeSet::new()).unwrap_or_default());
     let proxy = proxy();
     proxy.update(&[], vec![(routes.clone(), endpoints.collect())]);
+
     proxy
 }
 
@@ -89,20 +94,24 @@ fn incremental_routes_equal_a_full_rebuild_after_any_changes() {
         let mut bed = Bed::new(&["host1", "host2", "host3"]);
         let mut rng = Rng(seed);
         let mut groups = Groups::new();
+
         let proxy = proxy();
         let mut suspected = BTreeSet::new();
         for round in 0..80 {
             for _ in 0..rng.below(4) {
                 random_change(&mut bed, &mut rng);
             }
+
             for _ in 0..rng.below(3) {
                 random_ingress_change(&mut bed, &mut rng);
             }
+
             match rng.below(20) {
                 0 => bed.forget_history(),
                 1 => suspected = &suspected ^ &BTreeSet::from(["host2".into()]),
                 _ => {}
             }
+
             let view = bed.view();
             let mut fresh = Groups::new();
             let update = advance(&mut groups, &view, &suspected);
@@ -111,6 +120,7 @@ fn incremental_routes_equal_a_full_rebuild_after_any_changes() {
             let faults = |groups: &Groups| groups.faults().cloned().collect::<BTreeSet<_>>();
             assert_eq!(faults(&groups), faults(&fresh), "seed {seed}, round {round}");
             assert_eq!(groups.readers.len(), fresh.readers.len(), "seed {seed}, round {round}");
+
             let whole = whole(&fresh, &view);
             for host in ["a.test", "b.test", "c.test", "d.other", "e.test", "e.other"] {
                 for path in ["/", "/x", "/x/y/z"] {
@@ -138,9 +148,11 @@ fn a_change_replaces_only_its_group() {
         let update = advance(&mut groups, &bed.view(), &BTreeSet::new());
         (update.removed.len(), update.added.len())
     };
+
     for name in ["a", "b", "c"] {
         assert_eq!(cost("Ingress", ingress(name)), (0, 1));
     }
+
     assert_eq!(cost("Service", json!({"metadata": {"name": "b"}, "spec": {}})), (0, 1));
     assert_eq!(cost("Service", json!({"metadata": {"name": "unused"}, "spec": {}})), (0, 0));
 }

@@ -122,10 +122,12 @@ impl Setting {
     /// The setting after a user's request. A request for the current target changes nothing.
     pub fn request(&self, action: EncryptionAction, port: Option<u16>) -> Result<Setting, Refusal> {
         use EncryptionAction::{Cancel, Off, On, Rotate};
+
         let used = self.generations().next().map(|generation| generation.first_port);
         if let Some(used) = used.filter(|used| port.is_some_and(|port| port != *used)) {
             return Err(Refusal::OtherPort(used));
         }
+
         let id = self.serial + 1;
         let begin = |to| Ok(self.then(Phase::Prepare { from: self.target(), to }));
         match (action, self.accepts().as_slice()) {
@@ -269,6 +271,7 @@ mod tests {
         let off = Setting::default();
         let on = Setting::encrypted();
         let rotating = on.request(Rotate, None).unwrap();
+
         assert_eq!(off.request(Rotate, None), Err(Refusal::Off));
         assert_eq!(on.request(Cancel, None), Err(Refusal::NothingToCancel));
         assert_eq!(on.request(On, Some(9000)), Err(Refusal::OtherPort(DEFAULT_PORT)));

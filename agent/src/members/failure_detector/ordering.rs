@@ -82,6 +82,7 @@ impl Detector {
         if self.has_lost_write {
             self.queued.clear();
         }
+
         effects.extend(self.queued.pop_front().map(Effect::Store));
         effects
     }

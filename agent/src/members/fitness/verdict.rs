@@ -220,6 +220,7 @@ impl Timers {
             None if is_working => self.trial = Some(Trial { since: now, index: leader_applied }),
             None => {}
         }
+
         false
     }
 

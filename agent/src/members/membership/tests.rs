@@ -28,10 +28,12 @@ impl World {
             packets: 0,
             suspicions: 0,
         };
+
         let ids: Vec<u64> = (1..=count as u64).collect();
         for at in 0..count {
             world.deliver(at, Input::Members(ids.clone()));
         }
+
         world
     }
 
@@ -66,6 +68,7 @@ impl World {
                 _ => break,
             }
         }
+
         self.now = end;
     }
 
@@ -78,11 +81,14 @@ impl World {
 fn a_silent_member_is_suspected_within_a_second_by_all() {
     let mut world = World::new(5);
     world.run_until(3_000);
+
     for at in 0..5 {
         assert_eq!(world.suspects(at), Vec::<u64>::new(), "no node is suspected while all respond");
     }
+
     world.cores[2] = None;
     world.run_until(4_500);
+
     for at in [0, 1, 3, 4] {
         assert_eq!(world.suspects(at), [3], "seen by member {}", at + 1);
     }
@@ -95,6 +101,7 @@ fn a_member_that_comes_back_with_its_next_boot_is_trusted_again() {
     world.cores[2] = None;
     world.run_until(8_000);
     assert_eq!(world.suspects(0), [3]);
+
     world.cores[2] = Some(Membership::new(NodeId(3), 2, 77));
     world.deliver(2, Input::Members(vec![1, 2, 3]));
     world.run_until(12_000);
@@ -114,12 +121,14 @@ fn malformed_input_is_ignored() {
 fn an_exchange_repairs_what_gossip_missed() {
     let mut world = World::new(3);
     world.run_until(3_000);
+
     // The second node receives nothing meanwhile and sends no probes, so only the exchange can tell it of the failure.
     let mut isolated = world.cores[1].take().unwrap();
     world.cores[2] = None;
     world.run_until(8_000);
     assert!(world.suspects(0).contains(&3));
     assert!(isolated.suspects.is_empty());
+
     let known = world.cores[0].as_ref().unwrap().state();
     let effects = isolated.handle(Input::Exchange(known));
     let third = BTreeSet::from([NodeId(3)]);
@@ -132,12 +141,14 @@ fn a_member_that_was_never_met_is_suspected_until_it_responds() {
     let mut world = World::new(3);
     world.cores[2] = None;
     world.queue.clear();
+
     let ids = vec![1, 2, 3];
     for second in 1..=4 {
         world.deliver(0, Input::Members(ids.clone()));
         world.deliver(1, Input::Members(ids.clone()));
         world.run_until(second * 1_000);
     }
+
     assert_eq!(world.suspects(0), [3], "it died before this node started, so no gossip mentions it");
     world.cores[2] = Some(Membership::new(NodeId(3), 2, 9));
     world.deliver(2, Input::Members(ids));
@@ -157,18 +168,23 @@ fn all_members_reconnect_after_a_total_network_outage() {
                 world.deliver(at, Input::Members(ids.clone()));
             }
         };
+
         for _ in 0..3 {
             second(&mut world);
         }
+
         world.partitioned = true;
         for _ in 0..20 {
             second(&mut world);
         }
+
         assert!((0..count).all(|at| world.suspects(at).len() == count - 1), "each node is isolated");
         world.partitioned = false;
+
         for _ in 0..10 {
             second(&mut world);
         }
+
         assert!((0..count).all(|at| world.suspects(at).is_empty()), "{count} nodes");
     }
 }
@@ -180,12 +196,15 @@ fn the_timeout_factor_prevents_suspicions_on_slow_links_that_lose_packets() {
         for core in world.cores.iter_mut().flatten() {
             core.set_timeout_factor(factor);
         }
+
         world.run_until(3_000);
         world.delay_ms = 50;
         world.loss_percent = 1;
         world.run_until(3_600_000);
+
         world.suspicions
     };
+
     assert!(suspicions_in_an_hour(1) > 100);
     assert_eq!(suspicions_in_an_hour(4), 0);
 }

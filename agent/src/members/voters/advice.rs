@@ -16,6 +16,7 @@ pub fn advice(view: &View, alive: &BTreeSet<NodeId>, leader: bool) -> Option<Str
         found.map_or_else(|| id.to_string(), |member| member.name.clone())
     };
     let members = view.members();
+
     Votes { voters: &members.voters, outgoing: &members.voters_outgoing, alive }.advice(
         eligible(view),
         leader,
@@ -49,6 +50,7 @@ impl Votes<'_> {
         let names = |ids: BTreeSet<NodeId>| ids.into_iter().map(&name).collect::<Vec<_>>().join(" or ");
         let is_changing = !self.outgoing.is_empty();
         let up = self.up(self.voters);
+
         if let Some(set) = self.sets().find(|set| self.up(set) * 2 <= set.len()) {
             let during = if is_changing { " during a change of voters" } else { "" };
             return Some(format!(
@@ -60,6 +62,7 @@ impl Votes<'_> {
                 set.len()
             ));
         }
+
         match self.voters {
             _ if !leader => Some("no leader at the moment; an election takes about a second".into()),
             _ if is_changing => Some(match self.indispensable() {

@@ -133,9 +133,11 @@ fn preferring_holders(
         let preferred = held.contains_key(&id) && (voters == [leader] || voters.contains(&id));
         preferred && member.may_vote && !member.dead && !member.avoid_as_voter && is_available(id)
     };
+
     let step_aside = !held.contains_key(&leader) && members.iter().any(fit);
     let avoid_as_voter =
         |member: &Candidate| member.avoid_as_voter || (step_aside && !held.contains_key(&member.id));
+
     members
         .iter()
         .map(|member| Candidate { avoid_as_voter: avoid_as_voter(member), ..member.clone() })

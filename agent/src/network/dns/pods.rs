@@ -61,10 +61,12 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
     if addresses.is_empty() || fields.has_ended() {
         return None;
     }
+
     let sandbox = Sandbox::of(pod).unwrap_or_default();
     let report = Report::of(pod).unwrap_or_default();
     let is_container = containers::is(pod, containers::CONTAINER);
     let is_hosts = fields.spec().host_network();
+
     let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(fields.spec().hostname());
     let named = addresses.iter().map(|address| {
         // In the default network pods have the names that Kubernetes gives them, and no more.
@@ -74,21 +76,25 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
         let own = [containers::names::shown(&pod.0), hostname].into_iter().filter(|_| is_named);
         let names =
             own.chain(aliases.iter().map(String::as_str)).filter(|name| network::is_name(name) && !is_hosts);
+
         NamedPod {
             namespace: pod.namespace().into(),
             address: *address,
             names: names.map(str::to_lowercase).collect(),
         }
     });
+
     let resolver =
         (!is_hosts && (is_container || addresses.len() > 1 || !sandbox.links.is_empty())).then(|| {
             let own = fields.spec().dns_config();
             let cluster = settings.dns_addresses().map(IpAddr::V4);
+
             let servers = own.nameservers().filter_map(|text| text.parse().ok());
             let links =
                 sandbox.links.iter().map(|link| (link.alias.to_lowercase(), link.container.to_lowercase()));
             let namespace = is_container.then(|| pod.namespace().into());
             let search = resolv_conf::own_search(own);
+
             Box::new(Resolver {
                 client: Client { namespace, search, links: links.collect(), ..Client::default() },
                 servers: servers.filter(|server| is_container && !cluster.contains(server)).collect(),
@@ -96,6 +102,7 @@ pub fn of(pod: &Object, settings: &ClusterNetwork) -> Option<Pod> {
                 node: fields.spec().node_name().into(),
             })
         });
+
     Some(Pod { named: named.collect(), resolver, rank: rank(pod) })
 }
 
@@ -115,6 +122,7 @@ impl Pod {
         let upstream = resolver.upstream(server, &first.namespace);
         let client =
             is_present.then(|| Client { networks: networks.collect(), upstream, ..resolver.client.clone() });
+
         for one in self.named.iter() {
             records.set_client(one.address, &resolver.uid, client.clone());
         }
@@ -128,6 +136,7 @@ impl Resolver {
         if self.servers.is_empty() {
             return Upstream::Node;
         }
+
         let netns = (self.node == server.node).then(|| server.run.join("netns").join(&self.uid));
         let is_outside = |address: &IpAddr| match *address {
             IpAddr::V4(address) => {
@@ -137,10 +146,12 @@ impl Resolver {
             }
             IpAddr::V6(_) => false,
         };
+
         let may_ask =
             |address: &&IpAddr| netns.is_some() || is_outside(address) && !(server.has_policies)(namespace);
         let servers =
             self.servers.iter().filter(may_ask).map(|address| SocketAddr::new(*address, 53)).collect();
+
         Upstream::Own { servers, netns }
     }
 }

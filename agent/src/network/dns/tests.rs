@@ -25,15 +25,18 @@ fn random_naming_change(bed: &mut Bed, rng: &mut Rng) {
                 json!([{"type": "Ready", "status": if rng.below(2) == 0 { "True" } else { "False" }}]);
             let status = json!({"podIP": format!("10.{}.1.{}", 42 + 2 * rng.below(2), rng.below(3)), "conditions": ready});
             let spec = json!({"nodeName": "host2", "dnsConfig": {"nameservers": ["192.0.2.53"]}});
+
             (
                 "Pod",
                 json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec, "status": status}),
             )
         }
     };
+
     if kind == "Pod" && rng.below(2) == 0 {
         object["metadata"]["annotations"][api::containers::CONTAINER] = json!("true");
     }
+
     let object = bed.create(kind, object);
     if rng.below(3) == 0 {
         bed.remove(&object);
@@ -51,12 +54,15 @@ fn incremental_names_equal_a_full_rebuild_after_any_changes() {
             for _ in 0..rng.below(3) {
                 random_change(&mut bed, &mut rng);
             }
+
             for _ in 0..rng.below(3) {
                 random_naming_change(&mut bed, &mut rng);
             }
+
             if rng.below(20) == 0 {
                 bed.forget_history();
             }
+
             names.follow(&bed.view(), &published);
             let fresh = watch::Sender::default();
             Names::new(Default::default()).follow(&bed.view(), &fresh);

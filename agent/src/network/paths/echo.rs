@@ -26,10 +26,12 @@ impl Echo {
         let socket =
             UdpSocket::from(socket(AddressFamily::Inet, SockType::Raw, flags, SockProtocol::Icmp).ok()?);
         let id = (clock::random_u64() as u32).to_be_bytes();
+
         for address in addresses {
             // A request that cannot be sent gets no reply.
             let _ = socket.send_to(&request(id), (address, 0));
         }
+
         Some(Echo { socket, id })
     }
 
@@ -47,6 +49,7 @@ impl Echo {
                 answered.insert(from);
             }
         }
+
         answered
     }
 }
@@ -58,6 +61,7 @@ fn request(id: [u8; 4]) -> [u8; 8] {
         sum + u16::from(carry)
     });
     let [high, low] = (!sum).to_be_bytes();
+
     [REQUEST, 0, high, low, id[0], id[1], id[2], id[3]]
 }
 

@@ -65,6 +65,7 @@ impl Tracker {
                 path.has_worked = true;
                 path.successes = path.successes.saturating_add(1);
             }
+
             if !probe.is_healthy || path.successes >= REPORT_AFTER {
                 path.reported = None;
                 path.unexplained = 0;
@@ -72,6 +73,7 @@ impl Tracker {
                 path.reported = probe.fault;
                 path.was_blocked |= probe.fault == Some(Cause::Overlay);
             }
+
             self.0.insert(probe.node, Path { name: probe.name, ..path });
         }
     }
@@ -101,6 +103,7 @@ pub fn describe(broken: &Broken, vxlan_port: u16) -> (&'static str, String) {
             broken.iter().filter(|(_, cause)| **cause == wanted).map(|(name, _)| name.as_str()).collect();
         (!names.is_empty()).then(|| names.join(", "))
     };
+
     let network = names(Cause::Network).map(|names| {
         format!("this node cannot reach {names}, although other nodes can: check routes and firewalls")
     });
@@ -109,6 +112,7 @@ pub fn describe(broken: &Broken, vxlan_port: u16) -> (&'static str, String) {
     });
     let reason = if network.is_some() { "NoConnectivity" } else { "OverlayBlocked" };
     let causes: Vec<String> = network.into_iter().chain(overlay).collect();
+
     (
         reason,
         format!("{}. Services avoid pods there if they have others; run 'skein doctor'", causes.join("; ")),
@@ -129,6 +133,7 @@ mod tests {
             tracker.round(
                 [Probe { node: NodeId(2), name: "b".into(), fault, is_healthy, is_suspected }].into_iter(),
             );
+
             match (tracker.unreachable().is_empty(), tracker.broken().is_empty()) {
                 (true, true) => '.',
                 (false, true) => 'a',
@@ -136,6 +141,7 @@ mod tests {
                 (true, false) => 'r',
             }
         };
+
         rounds.chars().map(round).collect()
     }
 
@@ -161,12 +167,15 @@ mod tests {
                 is_healthy,
                 is_suspected: false,
             };
+
             for round in rounds.chars() {
                 let fault = (round != '.').then_some(Cause::Overlay);
                 tracker.round([probe(2, fault, round != 'd'), probe(3, other, true)].into_iter());
             }
+
             tracker.lost().contains(&NodeId(2))
         };
+
         assert!(is_lost(".dd", Some(Cause::Overlay)), "it answered earlier");
         assert!(is_lost("dd", None), "it was down from the start, and another node answers");
         assert!(!is_lost("dd", Some(Cause::Overlay)), "no node answers");

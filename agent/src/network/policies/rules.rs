@@ -87,6 +87,7 @@ impl Peers {
                 blocks.extend(block(peer.ip_block()).unwrap_or_default());
             }
         }
+
         Arc::new(Peers { identity, namespace: namespace.into(), blocks, selectors, port_name })
     }
 
@@ -141,17 +142,20 @@ impl Peers {
             }
             return vec![all];
         };
+
         let mut by_number: BTreeMap<u16, Vec<Range>> = BTreeMap::new();
         for (pod, number) in pods.filter_map(|pod| Some((pod, number(pod, name)?))) {
             let is_selected = self.selects(pod, namespaces.labels(&pod.namespace));
             let addresses = pod.addresses.iter().filter(|address| is_selected || self.is_in_block(address));
             by_number.entry(number).or_default().extend(addresses.map(|address| *address..=*address));
         }
+
         let allowed = |(number, peers)| Allowed {
             peers,
             proxies: false,
             ports: Some(vec![(*protocol, number..=number)]),
         };
+
         by_number.into_iter().map(allowed).collect()
     }
 }
@@ -195,9 +199,11 @@ impl Policy {
         let spec = typed::NetworkPolicy::of(policy).spec();
         let mut spec = if spec.exists() { spec.into() } else { json!({}) };
         api::defaults::apply("networking.v1.NetworkPolicySpec", &mut spec);
+
         let spec = NetworkPolicySpec::new(&spec);
         let namespace = policy.namespace();
         let has = |wanted| spec.policy_types().any(|one| one == wanted);
+
         let ingress = spec.ingress().flat_map(|one| rule(one.from(), one.ports(), namespace, false));
         let egress = spec.egress().flat_map(|one| rule(one.to(), one.ports(), namespace, true));
         Policy {
@@ -221,6 +227,7 @@ fn rule<'a>(
     if ports.is_empty() {
         return vec![(peers, Port::All)];
     }
+
     let number = |number: Option<i64>| u16::try_from(number?).ok();
     let parsed = ports.filter_map(|port| {
         let protocol = protocol_number(port.protocol())?;
@@ -235,8 +242,10 @@ fn rule<'a>(
                 Port::Range(protocol, first, number(port.end_port()).unwrap_or(first).max(first))
             }
         };
+
         Some((peers.clone(), port))
     });
+
     parsed.collect()
 }
 
@@ -258,12 +267,14 @@ pub(super) fn of_pod<'a>(pod: &Pod, policies: impl Iterator<Item = &'a Policy>) 
                     Port::Range(protocol, first, last) => Some((*protocol, *first, *last)),
                     Port::Own(name) => number(pod, name).map(|number| (name.0, number, number)),
                 };
+
                 if let Some(ports) = all.entry(peers.clone()).or_insert_with(|| Some(BTreeSet::new())) {
                     ports.extend(range);
                 }
             }
         }
     }
+
     both
 }
 
@@ -276,6 +287,7 @@ fn block(block: typed::IPBlock<'_>) -> Option<Vec<Range>> {
         let parts = left.into_iter().map(Range::into_inner).flat_map(|(first, last)| {
             [below.map(|edge| first..=last.min(edge)), above.map(|edge| first.max(edge)..=last)]
         });
+
         Some(parts.flatten().filter(|part| !part.is_empty()).collect())
     })
 }

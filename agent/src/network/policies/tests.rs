@@ -29,11 +29,13 @@ fn rules(rng: &mut Rng, side: &str) -> Value {
         let pods = selector(rng);
         let namespaces = selector(rng);
         let both = json!({"podSelector": pods, "namespaceSelector": namespaces});
+
         pick(
             rng,
             json!([{"podSelector": pods}, {"namespaceSelector": namespaces}, both, {"ipBlock": {"cidr": "10.42.1.0/31"}}]),
         )
     };
+
     let port = |rng: &mut Rng| {
         pick(rng, json!([{"port": 80}, {"port": 81, "endPort": 82}, {"port": "web"}, {"protocol": "UDP"}]))
     };
@@ -41,6 +43,7 @@ fn rules(rng: &mut Rng, side: &str) -> Value {
         let peers: Value = (0..rng.below(3)).map(|_| peer(rng)).collect();
         json!({side: peers, "ports": (0..rng.below(3)).map(|_| port(rng)).collect::<Value>()})
     };
+
     (0..rng.below(3)).map(|_| rule(rng)).collect()
 }
 
@@ -48,6 +51,7 @@ fn random_change(bed: &mut Bed, rng: &mut Rng) {
     let space = rng.below(2);
     let index = rng.below(3);
     let labels = pick(rng, json!([{}, {"k": "a"}, {"k": "b"}]));
+
     let namespace = format!("n{space}");
     let (kind, name, mut object) = match rng.below(7) {
         0 => (typed::Namespace::KIND, namespace.clone(), json!({})),
@@ -62,6 +66,7 @@ fn random_change(bed: &mut Bed, rng: &mut Rng) {
                 json!([[], [{"name": "web", "containerPort": 80}], [{"name": "web", "containerPort": 83}]]),
             );
             let status = json!({"podIP": format!("10.42.{space}.{index}"), "phase": pick(rng, json!(["Running", "Running", "Failed"]))});
+
             (
                 Pod::KIND,
                 format!("p{index}"),
@@ -69,9 +74,11 @@ fn random_change(bed: &mut Bed, rng: &mut Rng) {
             )
         }
     };
+
     let uid = format!("{space}-{index}-{}", rng.below(8) / 7);
     object["metadata"] = json!({"name": name, "namespace": namespace, "uid": uid, "labels": labels});
     api::defaults::apply(kind.type_name, &mut object);
+
     let key = keys::object(kind, &namespace, &name).into();
     bed.write(vec![if rng.below(4) == 0 {
         Op::Delete { key }
@@ -87,6 +94,7 @@ fn is_allowed(view: &View, pod: &Object, direction: Direction, peer: &Object, po
         Direction::Ingress => ("Ingress", "ingress", "from", pod),
         Direction::Egress => ("Egress", "egress", "to", peer),
     };
+
     let namespace = crate::objects::guards::all(view, typed::Namespace::KIND, None)
         .into_iter()
         .find(|one| one.name() == peer.namespace());
@@ -98,12 +106,14 @@ fn is_allowed(view: &View, pod: &Object, direction: Direction, peer: &Object, po
                 && matches(&one["podSelector"], peer.labels())
         }
     };
+
     let is_port = |one: &Value| match one["port"].as_i64() {
         Some(first) => (first..=one["endPort"].as_i64().unwrap_or(first)).contains(&port),
         None => {
             one["port"] == "web" && server.0["spec"]["containers"][0]["ports"][0]["containerPort"] == port
         }
     };
+
     let any = |list: &Value, test: &dyn Fn(&Value) -> bool| {
         list[0].is_null() || list.as_array().unwrap().iter().any(test)
     };
@@ -114,6 +124,7 @@ fn is_allowed(view: &View, pod: &Object, direction: Direction, peer: &Object, po
     specs.retain(|spec| {
         spec["policyTypes"].to_string().contains(kind) && matches(&spec["podSelector"], pod.labels())
     });
+
     let mut rules = specs.iter().flat_map(|spec| spec[field].as_array().unwrap());
     specs.is_empty() || rules.any(|rule| any(&rule[side], &is_peer) && any(&rule["ports"], &is_port))
 }
@@ -140,9 +151,11 @@ fn incremental_filters_equal_a_full_rebuild_and_follow_the_policies() {
             for _ in 0..=rng.below(2) {
                 random_change(&mut bed, &mut rng);
             }
+
             if rng.below(20) == 0 {
                 bed.forget_history();
             }
+
             let view = bed.view();
             let moves = rng.below(8) == 0;
             if moves {
@@ -151,12 +164,15 @@ fn incremental_filters_equal_a_full_rebuild_and_follow_the_policies() {
                     .map(|(space, index)| local(format!("{space}-{index}-0"), [10, 42, space, index].into()))
                     .collect();
             }
+
             if policies.follow(&view) || moves {
                 filters = policies.filters(&pods, DNS);
             }
+
             let mut fresh = Policies::default();
             fresh.follow(&view);
             assert_eq!(filters, fresh.filters(&pods, DNS), "seed {seed}, round {round}");
+
             if round % 4 == 0 {
                 check_meaning(&view, &pods, &filters);
             }
@@ -168,6 +184,7 @@ fn check_meaning(view: &View, local: &[LocalPod], filters: &[Filter]) {
     let address = |pod: &Object| Pod::of(pod).status().pod_ip().parse::<Ipv4Addr>().unwrap();
     let mut pods = all(view, Pod::KIND, None);
     pods.retain(|pod| !has_ended(Pod::of(pod)));
+
     for pod in pods.iter().filter(|pod| local.iter().any(|one| one.uid.0 == pod.uid())) {
         for direction in [Direction::Ingress, Direction::Egress] {
             let filter = filters.iter().find(|one| (one.pod, one.direction) == (address(pod), direction));
@@ -178,6 +195,7 @@ fn check_meaning(view: &View, local: &[LocalPod], filters: &[Filter]) {
                             all.iter().any(|(protocol, range)| *protocol == 6 && range.contains(&port))
                         })
                 };
+
                 let passes = filter.is_none_or(|filter| filter.allowed.iter().any(admits));
                 assert_eq!(
                     passes,
@@ -194,6 +212,7 @@ fn many_policies_make_one_rule_and_unrelated_pods_change_nothing() {
     let mut bed = Bed::new(&[]);
     let pod = |name: &str, app: &str| json!({"metadata": {"name": name, "labels": {"app": app}}, "spec": {}, "status": {"podIP": "10.42.0.2"}});
     let own = [local(bed.create("Pod", pod("own", "a")).uid().into(), [10, 42, 0, 2].into())];
+
     for port in 1..50 {
         let rule =
             json!({"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": [{"port": port}]});
@@ -202,11 +221,14 @@ fn many_policies_make_one_rule_and_unrelated_pods_change_nothing() {
             json!({"metadata": {"name": format!("p{port}")}, "spec": {"podSelector": {}, "ingress": [rule]}}),
         );
     }
+
     let mut policies = Policies::default();
     policies.follow(&bed.view());
     assert_eq!(policies.filters(&own, DNS)[0].allowed.len(), 1);
+
     bed.create("Pod", pod("other", "b"));
     assert!(!policies.follow(&bed.view()));
+
     bed.create("Pod", pod("peer", "a"));
     assert!(policies.follow(&bed.view()));
 }

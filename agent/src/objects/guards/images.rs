@@ -45,17 +45,21 @@ impl Objects {
             added.extend(pins(write.new).map(Wanted::Pin));
             known.extend(write.old.into_iter().flat_map(pins).map(Wanted::Pin));
         }
+
         let needs = added
             .difference(&known)
             .filter_map(|image| Some((*image, repositories(write.view, write.new.namespace(), *image)?)));
+
         let mut needs: Vec<(Wanted<'_>, Vec<String>)> = needs.collect();
         if needs.is_empty() || may_use(caller, Repository::KIND, "") {
             return Ok(());
         }
+
         let is_readable = |user: &User, path: &str| self.repositories.is_readable(write.view, user, path);
         let is_granted =
             |path: &String| is_readable(&caller.user, path) || may_use(caller, Repository::KIND, path);
         needs.retain(|(_, paths)| !paths.iter().any(is_granted));
+
         let keys = if needs.is_empty() { Vec::new() } else { self.pull_keys(write, new).await? };
         let mut verified = 0;
         for key in &keys {
@@ -63,11 +67,13 @@ impl Objects {
             if verified == MAX_PASSWORDS || !needs.iter().any(|(_, paths)| paths.iter().any(fits)) {
                 continue;
             }
+
             verified += 1;
             if let Some(user) = self.repositories.user(write.view, key).await {
                 needs.retain(|(_, paths)| !paths.iter().any(|path| fits(path) && is_readable(&user, path)));
             }
         }
+
         let Some((Wanted::Name(image) | Wanted::Pin(image), _)) = needs.first() else { return Ok(()) };
         Err(write.denied(format!(
             "User {:?} cannot run image {image:?}: ask an administrator to share it ('skein repository share'), or \
@@ -86,11 +92,13 @@ impl Objects {
             Some(account) => ServiceAccount::of(account).image_pull_secrets(),
             None => spec.image_pull_secrets(),
         };
+
         let names: BTreeSet<String> =
             secrets.map(|secret| keys::object(Secret::KIND, write.new.namespace(), secret.name())).collect();
         if names.is_empty() {
             return Ok(Vec::new());
         }
+
         let opener = self.opener(Secret::KIND).await?;
         let secrets = names.iter().filter_map(|key| opener.read(write.view.get(key.as_bytes())?).ok());
         Ok(secrets.filter_map(|secret| keys_of(&secret)).flatten().collect())
@@ -111,6 +119,7 @@ fn repositories(view: &View, namespace: &str, image: Wanted<'_>) -> Option<Vec<S
         let records = if open.is_empty() { closed } else { open };
         records.iter().map(|record| reference_of(record).to_string()).collect::<Vec<_>>()
     };
+
     let names = match image {
         // A digest without a record could name an image that is still on a node's disk.
         Wanted::Pin(digest) => holders(digest),
@@ -122,10 +131,12 @@ fn repositories(view: &View, namespace: &str, image: Wanted<'_>) -> Option<Vec<S
                 (None, Some(digest)) => holders(digest),
                 (None, None) => Vec::new(),
             };
+
             // The image may be pushed later.
             if found.is_empty() { vec![name.into()] } else { found }
         }
     };
+
     // An image that was deleted from the registry, and is kept for a container, is in no repository.
     let repository = |name: &String| {
         Reference::parse(name)
@@ -133,6 +144,7 @@ fn repositories(view: &View, namespace: &str, image: Wanted<'_>) -> Option<Vec<S
             .filter(|name| name.registry() == OWN_REGISTRY)
             .map(|name| name.path().into())
     };
+
     names.iter().filter(|name| !name.starts_with(UNTAGGED)).map(repository).collect()
 }
 
@@ -160,6 +172,7 @@ mod tests {
             record("docker.io/library/nginx:1".into(), "2"),
             record(format!("{UNTAGGED}{}", digest("3")), "3"),
         ]);
+
         let paths = |image: Wanted<'_>| repositories(&view, "n", image).map(|paths| paths.join(" "));
         for (name, expected) in [
             (format!("{OWN_REGISTRY}/jane/app:1"), Some("jane/app")),
@@ -174,6 +187,7 @@ mod tests {
         ] {
             assert_eq!(paths(Wanted::Name(&name)).as_deref(), expected, "{name}");
         }
+
         for (digit, expected) in [("1", Some("jane/app")), ("2", None), ("3", Some("")), ("4", Some(""))] {
             assert_eq!(paths(Wanted::Pin(&digest(digit))).as_deref(), expected, "{digit}");
         }

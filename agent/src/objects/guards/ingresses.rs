@@ -27,6 +27,7 @@ pub(super) fn check(
         Service::ID if check_service(caller, write)? => plan.put(LOCK, view.revision().0.to_string()),
         _ => return Ok(plan),
     };
+
     Ok(plan.expect_unchanged(LOCK, view.get(LOCK.as_bytes())))
 }
 
@@ -82,11 +83,13 @@ fn check_service(caller: &Caller, write: Write<'_>) -> Result<bool, ApiError> {
     if name.is_empty() || write.old.map(external_name) == Some(name) {
         return Ok(false);
     }
+
     let is_served = is_served(write);
     let ingresses = all(write.view, Ingress::KIND, Some(write.new.namespace()));
     if ingresses.iter().any(|one| is_served(one) && backends(one).contains(write.new.name())) {
         check_backend(caller, write, write.new)?;
     }
+
     Ok(true)
 }
 
@@ -99,6 +102,7 @@ fn check_backend(caller: &Caller, write: Write<'_>, service: &Object) -> Result<
     {
         return Ok(());
     }
+
     Err(write.denied(format!(
         "User {:?} cannot direct an Ingress to {name:?} through Service {:?}: an external name outside the \
          namespace needs the permission to create endpoints",

@@ -24,6 +24,7 @@ fn request<'a>(write: Write<'_>, object: &'a Object) -> Option<(&'a str, &'a Val
         }
         _ => return None,
     };
+
     (issuer_kind(kind) == ClusterIssuer::KIND).then_some((name, asked))
 }
 
@@ -31,17 +32,21 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     let old = write.old.and_then(|old| request(write, old));
     let new = request(write, write.new);
     let Some((name, _)) = new.filter(|new| Some(new) != old.as_ref()) else { return Ok(()) };
+
     let issuer =
         write.view.get(keys::object(ClusterIssuer::KIND, "", name).as_bytes()).and_then(shared_object);
+
     // One that does not exist yet may turn out to be a CA.
     let state = match issuer {
         Some(issuer) if !ClusterIssuer::of(&issuer).spec().ca().exists() => return Ok(()),
         Some(_) => "is a CA",
         None => "does not exist",
     };
+
     if is_taken_over(ClusterIssuer::KIND, write.view) || may_use(caller, ClusterIssuer::KIND, name) {
         return Ok(());
     }
+
     Err(write.denied(format!(
         "User {:?} cannot use ClusterIssuer {name:?}, which {state}: that needs the verb \"use\" on \
          clusterissuers.cert-manager.io, granted by a ClusterRoleBinding",

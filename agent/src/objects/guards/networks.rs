@@ -19,6 +19,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     if templates.is_none() && !matches!(write.kind.id(), Namespace::ID | Service::ID) {
         return Ok(());
     }
+
     let require = |network: &str, purpose: &str| {
         if may_use(caller, Network::KIND, network) {
             Ok(())
@@ -30,40 +31,47 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
             )))
         }
     };
+
     if write.kind == Namespace::KIND {
         let [old, new] = [write.old, Some(write.new)]
             .map(|namespace| namespace.and_then(network::named_by).unwrap_or(DEFAULT));
         return if old == new { Ok(()) } else { require(new, "") };
     }
+
     let namespace = namespace_in(write.view, write.new.namespace());
     let own = namespace.as_deref().and_then(network::named_by).unwrap_or(DEFAULT);
     let (old, new) = match templates {
         Some((old, new)) => (old.map(PodTemplateSpec::metadata), new.metadata()),
         None => (write.old.map(|old| old.meta()), write.new.meta()),
     };
+
     // A Service without endpoints is in the network that its pods were last seen in.
     for key in [NETWORK, FOUND_IN] {
         let added =
             named(new, key).filter(|name| *name != own && old.and_then(|old| named(old, key)) != Some(name));
         added.map_or(Ok(()), |name| require(name, ""))?;
     }
+
     let Some((old_pod, new_pod)) = templates else { return Ok(()) };
     let pod = |template: PodTemplateSpec<'_>| Object(template.json().clone());
     let old_pod = old_pod.map(pod);
     let new_pod = pod(new_pod);
     let known = old_pod.as_ref().map(|old| networks(write, old, own)).unwrap_or_default();
     let names = dns_names(&new_pod, &networks(write, &new_pod, own));
+
     // A pod can use the networks of those whose namespaces it joins.
     if write.old.is_none() && write.kind == Pod::KIND {
         let theirs =
             neighbours(write.view, write.new).into_iter().flat_map(|other| networks(write, &other, own));
         theirs.filter(|name| name != own).try_for_each(|name| require(&name, ""))?;
     }
+
     let listed = |pod: &Object| Sandbox::of(pod).unwrap_or_default().endpoints(pod, own);
     let before = old_pod.as_ref().map(listed).unwrap_or_default();
     let entered =
         listed(&new_pod).into_iter().filter(|new| before.iter().all(|old| old.network != new.network));
     entered.filter(|new| new.network != own).try_for_each(|new| require(&new.network, ""))?;
+
     let known = old_pod.map(|old| dns_names(&old, &known)).unwrap_or_default();
     // Everyone resolves the names of the default network, where one with a dot could replace any domain.
     let is_foreign =
@@ -97,5 +105,6 @@ fn dns_names(pod: &Object, networks: &BTreeSet<String>) -> BTreeSet<(String, Str
         let names = sandbox.aliases_in(pod, network).into_iter().chain(everywhere.clone().map(String::from));
         names.filter(|name| !name.is_empty()).map(|name| (network.clone(), name))
     });
+
     all.collect()
 }

@@ -17,19 +17,23 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     let old = write.old.map(|old| exports(write, old)).unwrap_or_default();
     let mut added = exports(write, write.new);
     added.retain(|export| !old.contains(export));
+
     if added.is_empty() {
         return Ok(());
     }
+
     if write.view.version() < features::NFS {
         let why = "NFS volumes require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }
+
     // A pod that may have a hostPath volume gains nothing from an nfs one.
     let is_privileged = write.templates().is_some()
         && pod_security::policy(write.view, write.new.namespace()).enforce.level < Level::Baseline;
     if is_privileged || caller.may(&Attributes::kind("create", PersistentVolume::KIND)) {
         return Ok(());
     }
+
     Err(write.denied(format!(
         "User {:?} cannot name an NFS export without permission to create persistentvolumes: ask an administrator for a PersistentVolume, and claim it",
         caller.user.name
@@ -45,10 +49,12 @@ fn exports<'a>(write: Write<'_>, object: &'a Object) -> Vec<&'a Value> {
         StatefulSet::ID => object.list("/spec/volumeClaimTemplates").iter().map(options).collect(),
         _ => Vec::new(),
     };
+
     let template = api::pod_security::template(write.kind, object);
     for volume in template.into_iter().flat_map(|pod| pod.spec().volumes()).map(|volume| volume.json()) {
         all.extend([&volume["nfs"], options(&volume["ephemeral"]["volumeClaimTemplate"])]);
     }
+
     all.retain(|export| !export.is_null());
     all
 }

@@ -18,6 +18,7 @@ fn unusual(service: &Object) -> Vec<(u16, bool)> {
         .spec()
         .ports()
         .filter(|port| port.node_port() != 0 && !NODE_PORTS.contains(&port.node_port()));
+
     ports
         .filter_map(|port| Some((port.node_port().try_into().ok()?, port.protocol() == Protocol::UDP)))
         .collect()
@@ -27,6 +28,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     if write.kind != Service::KIND {
         return Ok(());
     }
+
     let known = write.old.map(unusual).unwrap_or_default();
     for (number, is_udp) in unusual(write.new).into_iter().filter(|port| !known.contains(port)) {
         let why = if !caller.user.is_admin() {
@@ -42,8 +44,10 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
         } else {
             continue;
         };
+
         return Err(write.denied(format!("cannot publish port {number} on all nodes: {why}")));
     }
+
     Ok(())
 }
 
@@ -55,10 +59,12 @@ fn user(write: Write<'_>, number: u16, is_udp: bool) -> Option<String> {
     if error.is_some_and(|error| error.kind() == ErrorKind::AddrInUse) {
         return Some("skein or another program on the node".into());
     }
+
     let pod = all(write.view, Pod::KIND, None).into_iter().find(|pod| {
         let mut ports = Pod::of(pod).spec().ports();
         ports
             .any(|port| port.host_port() == i64::from(number) && (port.protocol() == Protocol::UDP) == is_udp)
     })?;
+
     Some(format!("pod {}/{}", pod.namespace(), pod.name()))
 }

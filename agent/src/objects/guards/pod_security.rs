@@ -26,6 +26,7 @@ pub fn check_exec_user(view: &View, namespace: &str, pod: &str) -> Result<(), Ap
     if enforced.level < Level::Restricted {
         return Ok(());
     }
+
     let why = format!("violates PodSecurity \"{enforced}\": exec as another user (omit --user)");
     Err(denied(pod, why))
 }
@@ -59,23 +60,28 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
 fn check_pod(caller: &Caller, write: Write<'_>, pod: PodTemplateSpec<'_>) -> Result<(), ApiError> {
     let policy = policy(write.view, write.new.namespace());
     let is_pod = write.kind == Pod::KIND;
+
     if policy == Policy::default() {
         return Ok(());
     }
+
     let violation = |standard: pod_security::Standard| {
         let applies = !is_pod || write.old.is_none_or(|old| standard.applies_to_update(old, write.new));
         applies.then(|| standard.violation(pod)).flatten()
     };
     let annotate = |key, text| caller.notes().annotations.insert(format!("{PREFIX}{key}"), text);
+
     if let Some(found) = violation(policy.audit) {
         annotate("audit-violations", format!("would violate {found}"));
     }
+
     if is_pod {
         annotate("enforce-policy", policy.enforce.to_string());
         if let Some(found) = violation(policy.enforce) {
             return Err(write.denied(format!("violates {found}")));
         }
     }
+
     warn(caller, violation(policy.warn).map(|found| format!("would violate {found}")));
     Ok(())
 }
@@ -84,27 +90,33 @@ fn check_namespace(caller: &Caller, Write { view, kind, old, new, .. }: Write<'_
     let is_changed =
         |key: &&str| key.starts_with(PREFIX) && old.and_then(|old| old.label(key)) != new.label(key);
     let changed = new.meta().labels().iter().map(|(key, _)| key).filter(is_changed);
+
     if view.version() < features::ACCESS_CONTROL {
         let why = "has no effect until all nodes are upgraded: see 'skein cluster status'";
         warn(caller, changed.map(|key| format!("the label {key} {why}")));
         return Ok(());
     }
+
     let why = "has no effect: use enforce, audit or warn, or one of them with the suffix -version";
     warn(
         caller,
         changed.filter(|key| !pod_security::is_label(key)).map(|key| format!("the label {key} {why}")),
     );
+
     let mut causes = pod_security::invalid_labels(new);
     let known = old.map(pod_security::invalid_labels);
     causes.retain(|cause| known.as_ref().is_none_or(|known| !known.contains(cause)));
+
     if !causes.is_empty() {
         let group = kind.group.into();
         let name = new.name().into();
         return Err(ApiError::Invalid { kind: kind.kind.into(), group, name, causes });
     }
+
     if old.is_some_and(|old| Policy::of(new).enforce.may_be_stricter_than(Policy::of(old).enforce)) {
         warn(caller, existing_pods(view, new));
     }
+
     Ok(())
 }
 

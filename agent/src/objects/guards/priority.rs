@@ -24,6 +24,7 @@ pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     if !is_reserved || may_use(caller, PriorityClass::KIND, name) {
         return Ok(());
     }
+
     Err(write.denied(format!(
         "User {:?} cannot use priority class {name:?}: that needs the verb \"use\" on \
          priorityclasses.scheduling.k8s.io, granted by a ClusterRoleBinding",
@@ -47,5 +48,6 @@ pub(super) fn warn(caller: &Caller, write: Write<'_>) {
         }
         _ => return,
     };
+
     pod_security::warn(caller, [warning]);
 }

@@ -16,16 +16,19 @@ use crate::store::shared_object;
 pub(super) fn check(caller: &Caller, write: Write<'_>) -> Result<(), ApiError> {
     let Some((old, new)) = write.templates() else { return Ok(()) };
     let text = |pod: PodTemplateSpec<'_>| pod.metadata().annotations().get(SANDBOX).map(String::from);
+
     if old.is_none() && write.kind == Pod::KIND {
         pod_security::warn(caller, unpublished(write));
     }
     if old.and_then(text) == text(new) {
         return Ok(());
     }
+
     if write.view.version() < features::CONTAINERS && text(new).is_some() {
         let why = "several networks, fixed addresses and shared namespaces require all nodes to be upgraded: 'skein cluster status' shows which are not";
         return Err(ApiError::Unavailable(why.into()));
     }
+
     let of = |pod: PodTemplateSpec<'_>| Sandbox::of(&Object(pod.json().clone()));
     let old = old.map(|old| of(old).unwrap_or_default());
     of(new).and_then(|sandbox| check_change(write, old, &sandbox, new)).map_err(ApiError::BadRequest)
@@ -41,23 +44,27 @@ fn check_change(
     if pod.spec().host_network() && (new.networks.is_some() || new.network_of.is_some()) {
         return Err("a container on the host's network cannot have other networks".into());
     }
+
     let fixed =
         new.networks.iter().flatten().filter_map(|endpoint| Some((&endpoint.network, endpoint.address?)));
     for (name, address) in fixed {
         // The node reports a missing network.
         network(write, name).map_or(Ok(()), |network| network.check_fixed(address))?;
     }
+
     if write.kind != Pod::KIND && new.neighbours().next().is_some() {
         return Err(format!(
             "a pod template cannot join the namespaces of another pod: remove that from {SANDBOX}"
         ));
     }
+
     let rest = |sandbox: Sandbox| Sandbox { networks: None, links: Vec::new(), ..sandbox };
     if write.kind == Pod::KIND && old.is_some_and(|old| rest(old) != rest(new.clone())) {
         return Err(format!(
             "only the networks and links in {SANDBOX} can be changed: recreate the container"
         ));
     }
+
     Ok(())
 }
 
@@ -72,10 +79,12 @@ fn network(write: Write<'_>, name: &str) -> Option<Network> {
 fn unpublished(write: Write<'_>) -> Option<String> {
     let mut ports = Pod::of(write.new).spec().ports();
     ports.find(|port| port.host_port() != 0)?;
+
     let namespace = super::namespace_in(write.view, write.new.namespace());
     let usual = namespace.as_deref().and_then(api::network::named_by).unwrap_or(api::network::DEFAULT);
     let all = Sandbox::of(write.new).ok()?.endpoints(write.new, usual);
     let is_internal = |name: &str| network(write, name).is_some_and(|network| network.is_internal);
+
     (!all.is_empty() && all.iter().all(|endpoint| is_internal(&endpoint.network)))
         .then(|| "ports are not published while the container has only internal networks".into())
 }

@@ -39,9 +39,11 @@ impl Model {
             "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata,
             "spec": {"replicas": desired.as_i64().unwrap_or(0)}, "status": {"replicas": current.as_i64().unwrap_or(0)},
         });
+
         if !selector.is_empty() {
             scale["status"]["selector"] = selector.into();
         }
+
         scale
     }
 
@@ -58,6 +60,7 @@ impl Model {
         };
         let paths = [desired, current].into_iter().filter(|_| self.kind.subresources.contains(&"scale"));
         let wrong = paths.filter(|path| !is_count(at(object, path)));
+
         wrong.map(|path| Cause::invalid(path, at(object, path), "should be a non-negative integer")).collect()
     }
 }

@@ -24,6 +24,7 @@ impl Model {
                 custom.relabel(&mut object, &self.kind.api_version());
             }
         }
+
         object
     }
 
@@ -54,12 +55,14 @@ impl Model {
         if version == self.kind.version {
             return Ok(Cow::Borrowed(object));
         }
+
         let mut object = object.clone();
         let wanted = format!("{}/{version}", self.kind.group);
         match custom.webhook() {
             Some(_) => custom.call(vec![&mut object], &wanted).await?,
             None => custom.relabel(&mut object, &wanted),
         }
+
         Ok(Cow::Owned(object))
     }
 }
@@ -76,6 +79,7 @@ impl Custom {
         else {
             return;
         };
+
         version.schema.prune(&mut object.0);
         if with_defaults {
             version.schema.default(&mut object.0);
@@ -98,15 +102,18 @@ impl Custom {
         let review =
             crate::webhooks::call(&self.store, webhook.client_config().json(), &request, WEBHOOK_TIMEOUT)
                 .await;
+
         review.and_then(|review| conversion::accept(review, &uid, wanted, &mut objects)).map_err(|why| {
             ApiError::Internal(format!(
                 "conversion webhook for {} failed: {why}",
                 self.definition.summary.name()
             ))
         })?;
+
         for object in objects {
             self.conform(object, false);
         }
+
         Ok(())
     }
 }

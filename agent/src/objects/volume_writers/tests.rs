@@ -34,6 +34,7 @@ fn create(bed: &Bed, kind: &Kind, object: &Object) -> Result<TransactionBuilder,
 fn the_second_writer_is_refused_in_either_order() {
     let mut exited = compose(false);
     exited.set(&["status", "phase"], json!("Succeeded"));
+
     let mut unstarted = compose(false);
     containers::lifecycle::leave_unstarted(&mut unstarted);
 

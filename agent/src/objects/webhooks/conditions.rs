@@ -17,10 +17,12 @@ pub async fn check(kind: &Kind, configuration: &Object) -> Result<(), ApiError> 
             expressions.push((field, condition.expression().to_string()));
         }
     }
+
     let causes = compute(move || Ok(custom_resources::conditions::check(&expressions))).await?;
     if causes.is_empty() {
         return Ok(());
     }
+
     Err(ApiError::Invalid {
         kind: kind.kind.into(),
         group: kind.group.into(),
@@ -35,6 +37,7 @@ pub async fn hold(webhook: Webhook<'_>, request: &Value) -> Result<bool, String>
     if expressions.is_empty() {
         return Ok(true);
     }
+
     let request = request.clone();
     compute(move || Ok(custom_resources::conditions::hold(&expressions, &request)))
         .await

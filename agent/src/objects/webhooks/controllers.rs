@@ -23,6 +23,7 @@ impl Objects {
         let Request { owner, kind, object: original, .. } = request;
         let model = Model::builtin(kind);
         let view = self.store.view();
+
         let user = user_of(owner.kind);
         let admission = self.admission(&model, Operation::Create, original.namespace(), options);
         let admission = Admission { user: Some(&user), ..admission };
@@ -36,8 +37,10 @@ impl Objects {
                     model.validate(None, &new, Part::Main).await?;
                 }
             }
+
             admission.run_validating(&view, new.name(), None, Some(&new)).await
         };
+
         admitted.await.map_err(|error| error.to_string())?;
         Ok(new)
     }
@@ -51,6 +54,7 @@ fn user_of(owner: &str) -> User {
         "Pod" => "ephemeral-volume".into(),
         other => other.to_lowercase(),
     };
+
     User::service_account("kube-system", &format!("{name}-controller")).with_group(AUTHENTICATED)
 }
 
@@ -60,6 +64,7 @@ fn restore(view: &View, original: &Object, new: &mut Object) -> Result<(), ApiEr
         let why = "a mutating webhook changed the name or the controller of the object: exclude these fields from its patch";
         return Err(ApiError::Forbidden(why.into()));
     }
+
     let metadata = new.metadata_mut();
     for field in [
         "uid",
@@ -73,12 +78,15 @@ fn restore(view: &View, original: &Object, new: &mut Object) -> Result<(), ApiEr
         metadata.remove(field);
         metadata.extend(original.0["metadata"].get(field).map(|value| (field.into(), value.clone())));
     }
+
     Pod::edit(new).status().remove();
     Pod::edit(new).status().set_if_present(Pod::of(original).status());
+
     let [before, after] = [original, &*new].map(|pod| Pod::of(pod).spec().priority_class_name().to_string());
     if before != after {
         let class = priority::class(view, &after);
         api::priority::resolve(new, class.as_deref());
     }
+
     Ok(())
 }

@@ -64,6 +64,7 @@ impl Review {
                 json!({"group": group, "version": version, "kind": object["kind"]})
             }
         };
+
         let resource_of =
             |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
         let mut request = json!({
@@ -72,6 +73,7 @@ impl Review {
             "requestKind": kind_of(admission.requested), "requestResource": resource_of(admission.requested),
             "userInfo": admission.user.map(|user| user.info()), "options": options(admission),
         });
+
         let subresource = admission.subresource.as_str();
         // A Namespace counts as being in itself.
         let namespace = if kind == api::typed::Namespace::KIND { name } else { admission.namespace };
@@ -85,11 +87,14 @@ impl Review {
                 request[field] = value.into();
             }
         }
+
         request["object"] = object;
         request["oldObject"] = old;
+
         let version = webhook.admission_review_versions().find(|version| REVIEW_VERSIONS.contains(version));
         let mut body = json!({"apiVersion": format!("admission.k8s.io/{}", version.unwrap_or("v1")), "kind": "AdmissionReview"});
         body["request"] = request;
+
         Review { kind, body, response: Value::Null }
     }
 
@@ -107,15 +112,18 @@ impl Review {
         if !review["response"].is_object() {
             return Err("the AdmissionReview has no response".into());
         }
+
         if is_strict && ["apiVersion", "kind"].iter().any(|field| review[field] != self.body[field]) {
             return Err(
                 "the response must have apiVersion admission.k8s.io/v1 and kind AdmissionReview".into()
             );
         }
+
         let response = review["response"].take();
         if is_strict && response["uid"] != self.request()["uid"] {
             return Err("response.uid is not that of the request".into());
         }
+
         let has_patch = is_strict && response["patch"].as_str().is_some_and(|patch| !patch.is_empty());
         if has_patch && !may_patch {
             return Err("a validating webhook must not return a patch: register it as a mutating one".into());
@@ -123,6 +131,7 @@ impl Review {
         if has_patch && response["patchType"] != "JSONPatch" {
             return Err("a response with a patch must have patchType JSONPatch".into());
         }
+
         self.response = response;
         Ok(())
     }
@@ -141,6 +150,7 @@ impl Review {
         if self.response["allowed"] == true {
             return Ok(());
         }
+
         let status = &self.response["status"];
         let text = |field: &str| -> String {
             status[field].as_str().unwrap_or("").chars().take(MAX_MESSAGE_CHARS).collect()
@@ -148,6 +158,7 @@ impl Review {
         let why = [text("message"), text("reason")].into_iter().find(|text| !text.is_empty());
         let why = why.map_or_else(|| " without explanation".into(), |why| format!(": {why}"));
         let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok());
+
         Err(ApiError::Webhook {
             code: code.filter(|code| (400..600).contains(code)).unwrap_or(400),
             reason: text("reason"),
@@ -167,9 +178,11 @@ impl Review {
         } else {
             serde_json::from_slice(&bytes).map_err(|error| invalid(&error))?
         };
+
         if operations.is_null() || operations.as_array().is_some_and(Vec::is_empty) {
             return Ok(None);
         }
+
         let mut object = self.request()["object"].clone();
         patch::apply(
             self.kind,
@@ -179,6 +192,7 @@ impl Review {
             &mut object,
         )
         .map_err(|error| invalid(&error))?;
+
         Ok((object != self.request()["object"]).then_some(Object(object)))
     }
 }
@@ -190,10 +204,12 @@ fn options(admission: &Admission<'_>) -> Value {
         Operation::Delete => "DeleteOptions",
         Operation::Connect => return Value::Null,
     };
+
     let mut options = json!({"apiVersion": "meta.k8s.io/v1", "kind": kind});
     if admission.dry_run {
         options["dryRun"] = json!(["All"]);
     }
+
     options
 }
 

@@ -16,6 +16,7 @@ impl Objects {
             let definition = self.catalog.get(&self.store.view(), kind.group, kind.plural);
             return definition.map(|definition| definition.kinds.clone()).unwrap_or_default();
         }
+
         let older = OLDER.iter().filter(|older| older.newer() == Some(kind));
         [kind].into_iter().chain(older).collect()
     }
@@ -53,6 +54,7 @@ impl Admission<'_> {
         } else {
             older::renewed(version, patched.0, Some(&current.0))?
         };
+
         let (mut object, _) = self.model.decode(Document::from(value), FieldValidation::Ignore)?;
         self.model.default(&mut object);
         Ok(object)

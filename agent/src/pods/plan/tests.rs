@@ -11,6 +11,7 @@ fn pod(policy: &str, extra: Value) -> Object {
             pod.0[key] = value.clone();
         }
     }
+
     pod
 }
 
@@ -35,6 +36,7 @@ fn sandbox_first_then_containers_in_order() {
     assert_eq!(next(Some(&pod), &Facts::default()), Step::Sandbox);
     assert_eq!(next(Some(&pod), &facts(vec![], 0)), start("a", 0));
     assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, UP)], 0)), start("b", 0));
+
     let both = vec![fact("a", 0, UP), fact("b", 0, UP)];
     assert_eq!(next(Some(&pod), &facts(both, 0)), Step::Wait { until: None });
 }
@@ -51,6 +53,7 @@ fn the_first_restart_is_immediate_and_later_ones_back_off() {
     assert_eq!(next(Some(&pod), &facts(exited(0), 1_000)), start("a", 1));
     assert_eq!(next(Some(&pod), &facts(exited(1), 1_000)), Step::Wait { until: Some(11_000) });
     assert_eq!(next(Some(&pod), &facts(exited(1), 11_000)), start("a", 2));
+
     let reported = |attempt| backing_off(&pod, &facts(exited(attempt), 1_000)).count();
     assert_eq!((reported(0), reported(1)), (0, 1));
     assert_eq!(next(Some(&pod), &facts(exited(3), 1_000)), Step::Wait { until: Some(41_000) });
@@ -100,9 +103,11 @@ fn a_created_container_is_prepared_once_and_gets_no_sandbox() {
     let mut pod = container();
     lifecycle::leave_unstarted(&mut pod);
     assert_eq!(next(Some(&pod), &Facts::default()), Step::Create);
+
     let prepared = Facts { known: true, prepared: true, ..Facts::default() };
     assert_eq!(next(Some(&pod), &prepared), Step::Wait { until: None });
     assert_eq!(next(Some(&container()), &prepared), Step::Sandbox);
+
     let interrupted = facts(vec![fact("a", 0, ContainerState::Stale)], 0);
     assert_eq!(next(Some(&container()), &interrupted), start("a", 0), "its files are not discarded");
 }
@@ -116,6 +121,7 @@ fn a_pause_applies_to_one_attempt_and_does_not_delay_a_stop() {
     assert_eq!(next(Some(&pod), &up(1, true)), Step::Wait { until: None });
     assert_eq!(next(Some(&pod), &up(2, false)), Step::Wait { until: None });
     assert_eq!(next(Some(&container()), &up(1, true)), Step::Pause(false));
+
     pod.set_annotation(containers::STOPPED, "3");
     assert!(matches!(next(Some(&pod), &up(1, true)), Step::Stop { .. }));
 }
@@ -145,6 +151,7 @@ fn a_changed_image_restarts_the_container_regardless_of_policy() {
 fn init_containers_run_one_by_one_before_the_others() {
     let mut pod = pod("Always", json!({}));
     pod.set(&["spec", "initContainers"], json!([{"name": "i"}, {"name": "j"}]));
+
     let init = |name: &str| Step::Start { container: name.into(), attempt: 0 };
     let ok = ContainerState::Exited { code: 0, started: 0, finished: 0 };
     assert_eq!(next(Some(&pod), &facts(vec![], 0)), init("i"));
@@ -158,6 +165,7 @@ fn a_sidecar_starts_before_and_stops_after_the_main_containers() {
     let mut pod = pod("Never", json!({}));
     pod.set(&["spec", "initContainers"], json!([{"name": "s", "restartPolicy": "Always"}, {"name": "i"}, {"name": "t", "restartPolicy": "Always"}]));
     pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
+
     let init = |name: &str, attempt| Step::Start { container: name.into(), attempt };
     let stop = |name: &str| Step::Stop { containers: vec![name.into()], grace_seconds: 7 };
     let exited = |code| ContainerState::Exited { code, started: 0, finished: 0 };
@@ -165,22 +173,30 @@ fn a_sidecar_starts_before_and_stops_after_the_main_containers() {
     let probed = ContainerFact { started: false, ..fact("s", 0, UP) };
     assert_eq!(after(&[]), init("s", 0));
     assert_eq!(after(&[probed]), Step::Wait { until: None }, "its startup probe has not succeeded");
+
     let mut all = vec![fact("s", 0, UP)];
     assert_eq!(after(&all), init("i", 0));
+
     all.push(fact("i", 0, exited(0)));
     assert_eq!(after(&all), init("t", 0));
+
     all.push(fact("t", 0, UP));
     assert_eq!(after(&all), start("a", 0));
+
     all.extend([fact("a", 0, UP), fact("b", 0, UP)]);
     all[0].state = exited(1);
     assert_eq!(after(&all), init("s", 1), "whatever the pod's policy");
+
     all[0] = fact("s", 1, UP);
     all[3].state = exited(0);
     assert_eq!(after(&all), Step::Wait { until: None });
+
     all[4].state = exited(0);
     assert_eq!(after(&all), stop("t"), "the last first");
+
     all[2].state = exited(143);
     assert_eq!(after(&all), stop("s"));
+
     all[0].state = exited(143);
     assert_eq!(after(&all), Step::Wait { until: None });
 }
@@ -192,6 +208,7 @@ fn sidecars_of_a_deleted_pod_stop_last_within_the_remaining_grace_period() {
         json!({"metadata": {"deletionTimestamp": "1970-01-01T00:01:40Z", "deletionGracePeriodSeconds": 30}}),
     );
     pod.set(&["spec", "initContainers"], json!([{"name": "s", "restartPolicy": "Always"}]));
+
     let stop = |name: &str, grace_seconds| Step::Stop { containers: vec![name.into()], grace_seconds };
     let both = vec![fact("s", 0, UP), fact("a", 0, UP)];
     let last = vec![fact("s", 0, UP)];
@@ -207,14 +224,18 @@ fn a_terminated_pod_is_released_once_and_not_restarted() {
     let wait = Step::Wait { until: None };
     let running = pod("Never", json!({"status": {"phase": "Running"}}));
     assert_eq!(next(Some(&running), &ended), wait, "the status is written first");
+
     let lost = Facts { sandboxed: false, ..ended.clone() };
     assert_eq!(next(Some(&running), &lost), wait, "no new sandbox for what will not run");
+
     let mut succeeded = pod("Never", json!({"status": {"phase": "Succeeded"}}));
     succeeded.set(&["spec", "terminationGracePeriodSeconds"], json!(30));
     assert_eq!(next(Some(&succeeded), &ended), Step::Release);
+
     let released = Facts { sandboxed: false, released: true, ..ended };
     assert_eq!(next(Some(&succeeded), &released), wait);
     assert_eq!(next(None, &released), Step::Remove);
+
     let evicted = facts(vec![fact("a", 0, UP)], 0);
     let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 30 };
     assert_eq!(next(Some(&succeeded), &evicted), stop);
@@ -225,11 +246,14 @@ fn a_terminated_pod_is_released_once_and_not_restarted() {
 fn a_node_that_shuts_down_stops_its_pods_and_starts_none() {
     let mut pod = pod("Always", json!({}));
     pod.set(&["spec", "terminationGracePeriodSeconds"], json!(7));
+
     let down = |containers| Facts { shutdown: true, ..facts(containers, 0) };
     let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 7 };
     assert_eq!(next(Some(&pod), &down(vec![fact("a", 0, UP)])), stop);
+
     let ended = ContainerState::Exited { code: 143, started: 0, finished: 0 };
     assert_eq!(next(Some(&pod), &down(vec![fact("a", 0, ended)])), Step::Wait { until: None });
+
     let fresh = Facts { shutdown: true, ..Facts::default() };
     assert_eq!(next(Some(&pod), &fresh), Step::Wait { until: None });
 }
@@ -242,6 +266,7 @@ fn a_deleted_pod_stops_then_is_removed_then_forgotten() {
     );
     let stop = Step::Stop { containers: vec!["a".into()], grace_seconds: 5 };
     assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, UP)], 0)), stop);
+
     let ended = ContainerState::Exited { code: 0, started: 0, finished: 0 };
     assert_eq!(next(Some(&pod), &facts(vec![fact("a", 0, ended)], 0)), Step::Remove);
     assert_eq!(next(Some(&pod), &Facts::default()), Step::Forget);

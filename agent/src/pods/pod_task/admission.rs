@@ -26,6 +26,7 @@ impl PodTask {
         if state.is_none() && self.shared.replaced.remove(&self.uid) {
             self.shared.wake_all();
         }
+
         if let Some(pod) =
             stored.as_ref().filter(|_| !self.is_saved && state.is_some_and(|state| state.sandboxed))
         {
@@ -35,6 +36,7 @@ impl PodTask {
                 warn!(pod = %self.title(), %error, "cannot save the pod's object");
             }
         }
+
         self.is_saved = state.is_some_and(|state| state.sandboxed);
         self.shared.replaced.get(&self.uid).or(stored).map(|pod| self.with_full_grace(pod))
     }
@@ -62,9 +64,11 @@ impl PodTask {
         if std::mem::replace(&mut self.thaws, thaws) >= thaws {
             return;
         }
+
         (self.probe_ended, self.ended_probes) = mpsc::unbounded_channel();
         self.results.clear();
         self.probed = None;
+
         if let Some(pod) = pod {
             let message =
                 "The pod was frozen because its node could not renew its lease. It is running again";

@@ -38,6 +38,7 @@ impl PodTask {
             reason: Reason::CreateContainerError,
             message,
         };
+
         let spec = self.unstarted_spec(pod, name).await?;
         let mut sandbox = PodSpec::new(self.uid.clone(), pod.namespace(), pod.name());
         self.set_limits(pod, &mut sandbox).await.map_err(|error| problem(error.to_string()))?;
@@ -46,6 +47,7 @@ impl PodTask {
             .create_container(sandbox, spec)
             .await
             .map_err(|error| problem(error.to_string()))?;
+
         self.waiting.remove(name);
         Ok(())
     }
@@ -65,6 +67,7 @@ impl PodTask {
         let runtime = &self.host.runtime;
         let is_always = containers::said(pod, RESTART) == Some("always");
         let Some(known) = state.filter(|_| is_always && !runtime.is_boot_marked(&self.uid)) else { return };
+
         // A stop that was requested while the node was down has not been reported yet, and remains in effect.
         let was_stopped = containers::stopped(pod).is_some() && has_ended(pod) && !pod.is_deleting();
         if was_stopped && !known.sandboxed && status::first(pod, state).is_some() {
@@ -79,6 +82,7 @@ impl PodTask {
                 }
             }
         }
+
         if let Err(error) = runtime.mark_boot(&self.uid) {
             warn!(pod = %self.title(), %error, "cannot record that the container's restart policy was applied");
         }
@@ -88,6 +92,7 @@ impl PodTask {
     pub(super) async fn remove_object(&mut self, pod: &Object) {
         // Volumes first: the pod records that they are still to be removed.
         claims::remove_anonymous(&self.host.objects, pod).await;
+
         let target = Target { kind: Pod::KIND, namespace: pod.namespace(), name: pod.name() };
         let options = DeleteOptions { uid: Some(pod.uid().into()), ..DeleteOptions::default() };
         if let Err(error) = self.host.objects.delete(target, &options).await {

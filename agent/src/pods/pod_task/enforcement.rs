@@ -56,6 +56,7 @@ pub(super) fn watch(
                         let _ = sender.try_send(message);
                     }
                 }
+
                 for Limit { volume, bytes, text } in &limits {
                     if runtime.volume_bytes(&uid, volume).await > *bytes {
                         // The kubelet's message, including the trailing space.
@@ -67,6 +68,7 @@ pub(super) fn watch(
             }
         });
     }
+
     excess
 }
 
@@ -86,6 +88,7 @@ impl PodTask {
         let Some(pod) = pod.filter(|pod| containers::is(pod, containers::CONTAINER)) else {
             return Some(message);
         };
+
         let key = keys::object(Pod::KIND, pod.namespace(), pod.name());
         let view = self.cluster.store.view();
         let entry = view.get(key.as_bytes())?;
@@ -94,6 +97,7 @@ impl PodTask {
             let old = current.clone();
             current.set_annotation(containers::STOPPED, &containers::grace(pod).to_string());
             api::managed::system::record(Pod::KIND, &old, &mut current, crate::clock::wall());
+
             let write = TransactionBuilder::new()
                 .expect_revision(&key, entry.mod_revision().0)
                 .put(&key, current.to_vec());
@@ -104,6 +108,7 @@ impl PodTask {
                 }
             }
         }
+
         None
     }
 }
@@ -114,12 +119,14 @@ fn limits(pod: &Object) -> Vec<Limit> {
         let size =
             Some(volume.empty_dir()).filter(|empty| empty.medium() != StorageMedium::Memory)?.size_limit();
         let bytes = u64::try_from(size.quantity()?.units()).ok().filter(|bytes| *bytes > 0)?;
+
         Some(Limit {
             volume: VolumeName::new(volume.name()).ok()?,
             bytes,
             text: size.json().as_str()?.into(),
         })
     });
+
     limits.collect()
 }
 
@@ -138,6 +145,7 @@ mod tests {
             volume("d", json!({"sizeLimit": "0"})),
             json!({"name": "e", "hostPath": {"path": "/"}}),
         ];
+
         let wanted = Limit { volume: VolumeName::new("a").unwrap(), bytes: 1 << 20, text: "1Mi".into() };
         assert_eq!(limits(&Object(json!({"spec": {"volumes": volumes}}))), [wanted]);
     }

@@ -44,6 +44,7 @@ impl PodTask {
         let Some(container) = status::first(pod, state).filter(|container| !self.is_paused(container)) else {
             return;
         };
+
         let ContainerStatus::Running(started) = container.status else { return };
         let key = (container.attempt, self.thaws);
         let now = clock::millis();
@@ -54,13 +55,16 @@ impl PodTask {
                 Monitor::new(HealthCheck::of(pod).unwrap_or_default(), known, ran_for.unwrap_or(0), now);
             Checking { key, monitor, result: None }
         });
+
         if let Some(Ok(result)) = checking.result.as_mut().map(oneshot::Receiver::try_recv) {
             checking.monitor.ended(now, result);
         }
+
         if let Some(timeout_ms) = checking.monitor.begin(now) {
             checking.result =
                 Some(self.begin_check(pod, container.name.clone(), Duration::from_millis(timeout_ms)));
         }
+
         self.checking = Some(checking);
     }
 
@@ -74,6 +78,7 @@ impl PodTask {
         let uid = self.uid.clone();
         let wake = self.wake.clone();
         let (mut sender, receiver) = oneshot::channel();
+
         let args = command(pod);
         clock::spawn(async move {
             let start = clock::wall().to_string();
@@ -85,6 +90,7 @@ impl PodTask {
             let _ = sender.send(HealthResult { start, end: clock::wall().to_string(), exit_code, output });
             wake.notify_one();
         });
+
         receiver
     }
 }

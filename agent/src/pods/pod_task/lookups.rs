@@ -52,6 +52,7 @@ impl Lookups {
             }
             found => decode_object(found?).ok(),
         };
+
         let secret = |name: &str| self.opener.borrow().read(entry(Secret::KIND, name)?).ok();
         let services = |namespace: &str| {
             let prefix = keys::prefix(Service::KIND, Some(namespace));
@@ -60,6 +61,7 @@ impl Lookups {
         let host_ip = self.host.cluster.host_ip();
         let own = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
         let is_hosts = Pod::of(pod).spec().host_network();
+
         read(&PodContext {
             config_map: &config_map,
             secret: &secret,
@@ -84,6 +86,7 @@ impl Lookups {
         {
             self.opener.send_replace(self.host.objects.opener(Secret::KIND).await?);
         }
+
         Ok(())
     }
 }
@@ -98,6 +101,7 @@ impl PodTask {
         if std::mem::replace(&mut self.follows_all_images, wanted.all_images) != wanted.all_images {
             self.changes = store.subscribe().kinds(wanted.all_images.then_some(Image::KIND).as_slice());
         }
+
         // Another pod may claim one of its addresses before that has been reported.
         let leases = self.host.addresses.leases(self.uid.as_str()).into_iter().map(|lease| lease.address);
         let claims =

@@ -35,6 +35,7 @@ pub(super) fn running(pod: &Object, state: Option<&PodState>) -> Vec<Running> {
             was_ready: reported.is_some_and(|status| status.ready()),
         }
     });
+
     running.collect()
 }
 
@@ -60,6 +61,7 @@ pub(super) fn facts(
         .containers
         .iter()
         .filter(|container| !pod.is_some_and(|pod| status::has_not_run(pod, container)));
+
     let containers = ran.map(|container| ContainerFact {
         name: container.name.as_str().into(),
         attempt: container.attempt,
@@ -77,6 +79,7 @@ pub(super) fn facts(
             }
         },
     });
+
     Facts {
         sandboxed: state.sandboxed,
         known: true,
@@ -103,6 +106,7 @@ mod tests {
             container_port: 80,
             host_address: None,
         };
+
         let created = ContainerState {
             name: ContainerName::new("c").unwrap(),
             attempt: 0,
@@ -110,6 +114,7 @@ mod tests {
             image_name: None,
             status: ContainerStatus::Creating,
         };
+
         let before = |port_mappings: &[PortMapping], containers: &[ContainerState]| {
             let mut spec = PodSpec::new(PodUid::new("a-1").unwrap(), "default", "a");
             spec.port_mappings = port_mappings.to_vec();

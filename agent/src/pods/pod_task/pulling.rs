@@ -110,6 +110,7 @@ impl Puller {
         let reference = container.image();
         let policy = container.image_pull_policy().or(PullPolicy::IfNotPresent);
         let again = matches!(last_reason, Some(Reason::ErrImagePull | Reason::ImagePullBackOff));
+
         let chosen = match self.pin(pod, name, reference).await {
             Some(digest) => match self.pinned(pod, digest, reference, policy).await {
                 // The container has files here, and its image is gone from this disk and from every reachable node.
@@ -122,12 +123,14 @@ impl Puller {
                         );
                         Report::warning(Pod::KIND, pod, "ImageReplaced", &message).send_later(&self.cluster);
                     }
+
                     chosen
                 }
                 pinned => pinned,
             },
             None => self.choose(pod, name, reference, policy).await,
         };
+
         chosen.map_err(|error| {
             let (reason, message) = match error {
                 ImageError::Pulling { .. } => return ActError::ImagePending,
@@ -137,6 +140,7 @@ impl Puller {
                 }
                 error => (Reason::ErrImagePull, error.to_string()),
             };
+
             ActError::Container { name: name.into(), reason, message }
         })
     }
@@ -164,6 +168,7 @@ impl Puller {
             None if policy == PullPolicy::Never => return Err(ImageError::Never { reference: by_digest }),
             None => self.pull(pod, &by_digest, None).await?,
         };
+
         self.ensure(pod, &image, policy).await
     }
 
@@ -187,8 +192,10 @@ impl Puller {
                     }
                 }
             }
+
             return self.ensure(pod, known, policy).await;
         }
+
         // A container restarts from this node's copy if its image was removed from the cluster.
         let own = if known.is_none() { self.has_run_from(pod, name, reference).await } else { None };
         match (policy, own) {
@@ -196,6 +203,7 @@ impl Puller {
             (PullPolicy::Never, None) => return Err(ImageError::Never { reference: reference.into() }),
             _ => {}
         }
+
         let image = match (self.pull(pod, reference, known.as_ref()).await, own) {
             (Err(error @ ImageError::Pulling { .. }), _) => return Err(error),
             (Err(_), Some(own)) => return Ok(own),
@@ -207,10 +215,12 @@ impl Puller {
                     );
                     Report::normal(Pod::KIND, pod, "Pulled", &message).send_later(&self.cluster);
                 }
+
                 known
             }
             (Ok(image), _) => image,
         };
+
         self.ensure(pod, &image, policy).await
     }
 
@@ -235,12 +245,15 @@ impl Puller {
                 }
             };
         }
+
         let image = completed.as_ref().unwrap_or(image);
         let digest = self.host.images.ensure(image).await?;
+
         if let Some(mismatch) = platforms::mismatch(image) {
             Report::warning(Pod::KIND, pod, "ImagePlatformMismatch", &mismatch.to_string())
                 .send_later(&self.cluster);
         }
+
         Ok(digest)
     }
 
@@ -249,6 +262,7 @@ impl Puller {
         if !private::needs_proof(&self.cluster.store.view(), image, pod.namespace()) {
             return Ok(());
         }
+
         let state = self.host.runtime.pod(&self.uid).await;
         if state
             .iter()
@@ -257,6 +271,7 @@ impl Puller {
         {
             return Ok(());
         }
+
         let reference = Image::of(image).spec().reference();
         let private = |why| ImageError::Private { reference: reference.into(), why };
         let request = PullRequest {
@@ -264,10 +279,12 @@ impl Puller {
             keys: self.pull_keys(pod).await.0,
             ..Default::default()
         };
+
         let last = self.pulling.denied.get(reference);
         if let Some(last) = last.filter(|last| last.request == request && clock::millis() < last.until) {
             return Err(private(last.why.clone()));
         }
+
         let proof = self.host.images.prove_access(image, pod.namespace(), &request.keys).await;
         proof
             .inspect_err(|why| back_off(&mut self.pulling.denied, request, why, clock::millis()))
@@ -318,23 +335,28 @@ impl Puller {
         let refresh = known.is_some();
         let before = known.map(|known| Image::of(known).spec().digest().to_string());
         named(reference)?;
+
         let (keys, useless) = self.pull_keys(pod).await;
         let namespace = (!keys.is_empty()).then(|| pod.namespace().into());
         let request = PullRequest { reference: reference.into(), keys, refresh, typed: false, namespace };
         if let Some(error) = self.pulling.refuses(&request, clock::millis()) {
             return Err(error);
         }
+
         for message in useless {
             Report::warning(Pod::KIND, pod, "FailedToRetrieveImagePullSecret", &message)
                 .send_later(&self.cluster);
         }
+
         if !refresh {
             let message = format!("Pulling image \"{reference}\"");
             Report::normal(Pod::KIND, pod, "Pulling", &message).send_later(&self.cluster);
         }
+
         let images = self.host.images.clone();
         let wanted = request.clone();
         let task = clock::spawn(async move { images.pull(&wanted).await });
+
         Ok(Pull { request, began: clock::millis(), before, task })
     }
 
@@ -346,6 +368,7 @@ impl Puller {
         if secrets.is_empty() {
             return (keys, useless);
         }
+
         let opened = self.lookups.load_data_keys(pod).await;
         for name in &secrets {
             let secret = self.lookups.with_context(pod, |context| (context.secret)(name));
@@ -353,13 +376,16 @@ impl Puller {
                 keys.extend(found);
                 continue;
             }
+
             let why = match (&opened, secret) {
                 (Err(error), _) => error.to_string(),
                 (_, None) => "it does not exist in the pod's namespace".into(),
                 (_, Some(_)) => "it has no valid .dockerconfigjson or .dockercfg".into(),
             };
+
             useless.push(format!("Cannot use the image pull secret {name}: {why}"));
         }
+
         (keys, useless)
     }
 
@@ -391,6 +417,7 @@ mod tests {
         let request = |refresh| PullRequest { reference: "a:1".into(), refresh, ..Default::default() };
         let mut pulling = Pulling::default();
         assert!(pulling.refuses(&request(false), 0).is_none());
+
         pulling.failed(request(false), "gone", 0);
         assert!(
             pulling
@@ -399,13 +426,17 @@ mod tests {
                 .to_string()
                 .starts_with("gone; image a:1 is not")
         );
+
         assert!(pulling.refuses(&request(true), 0).is_none(), "another request");
         assert!(pulling.refuses(&request(false), 10_000).is_none());
+
         pulling.failed(request(false), "gone", 10_000);
         assert!(pulling.refuses(&request(false), 29_999).is_some());
+
         for _ in 0..10 {
             pulling.failed(request(false), "gone", 0);
         }
+
         assert!(pulling.refuses(&request(false), WAIT_MAX_MS).is_none());
     }
 }

@@ -37,8 +37,10 @@ impl PodTask {
             Report::warning(Pod::KIND, pod, "FailedCreatePodSandBox", &message).send(&self.cluster).await;
             self.refused = Some(message);
         }
+
         let ActError::Container { name, reason, message } = error else { return };
         let waiting = Waiting { reason: *reason, message: message.clone() };
+
         let is_due =
             self.reported_at.get(name).is_none_or(|reported| clock::millis() - reported >= REPEAT_MS);
         if let Some(pod) = self.last.as_ref().filter(|_| is_due || self.waiting.get(name) != Some(&waiting)) {
@@ -47,9 +49,11 @@ impl PodTask {
             } else {
                 Report::warning(Pod::KIND, pod, "Failed", message)
             };
+
             report.send(&self.cluster).await;
             self.reported_at.insert(name.clone(), clock::millis());
         }
+
         self.waiting.insert(name.clone(), waiting);
     }
 
@@ -90,6 +94,7 @@ impl PodTask {
     fn status(&self, pod: &Object, state: Option<&PodState>) -> Value {
         let host_network = Pod::of(pod).spec().host_network();
         let host_ip = self.cluster.host_ip();
+
         let address = self.host.addresses.get(pod.uid()).map(|address| address.to_string());
         let sandboxed = state.is_some_and(|state| state.sandboxed);
         let pod_ip = if host_network { Some(host_ip.clone()) } else { address.filter(|_| sandboxed) };
@@ -106,6 +111,7 @@ impl PodTask {
             now: clock::agreed(),
             is_clock_trusted: clock::verdict() == Verdict::Trusted,
         };
+
         self.with_networks(pod, status::of(pod, &seen))
     }
 
@@ -116,11 +122,13 @@ impl PodTask {
         edit.status().phase().set(PodPhase::Failed);
         edit.status().reason().set(reason);
         edit.status().message().set(message);
+
         let state = self.host.runtime.pod(&self.uid).await;
         match self.write_status(&ended, state.as_ref()).await {
             Ok(()) => Report::warning(Pod::KIND, pod, reason, message).send_later(&self.cluster),
             Err(error) => warn!(pod = pod.name(), %error, "cannot write the pod's final status"),
         }
+
         let mut object = self.pod.clone();
         let is_reported = |pod: &Option<Object>| pod.as_ref().is_none_or(plan::is_terminal);
         let _ = tokio::time::timeout(Duration::from_secs(1), object.wait_for(is_reported)).await;
@@ -133,17 +141,21 @@ impl PodTask {
         for _ in 0..8 {
             let view = self.cluster.store.view();
             let Some(entry) = view.get(key.as_bytes()) else { return Ok(()) };
+
             let mut current = decode_object(entry).map_err(failed)?.without_resource_version();
             // The status of a finished run must not overwrite that of a newer run.
             let is_other = current.uid() != pod.uid() || containers::run(&current) != containers::run(&pod);
             Pod::edit(&mut pod).status().conditions().set(Pod::of(&current).status().conditions());
+
             let status = self.status(&pod, state);
             if is_other || *Pod::of(&current).status().json() == status {
                 return Ok(());
             }
+
             let old = current.clone();
             Pod::edit(&mut current).status().set_json(status);
             api::managed::system::record(Pod::KIND, &old, &mut current, crate::clock::wall());
+
             let plan = TransactionBuilder::new()
                 .expect_revision(&key, entry.mod_revision().0)
                 .put(&key, current.to_vec());
@@ -158,6 +170,7 @@ impl PodTask {
                 Err(error) => return Err(failed(error)),
             }
         }
+
         Err(failed("the write conflicted with other writes eight times in a row"))
     }
 }

@@ -38,32 +38,39 @@ impl PodTask {
 
         let sandbox = Sandbox::of(pod).map_err(ActError::Sandbox)?;
         let before = self.host.addresses.leases(pod.uid());
+
         let report = self.lease(pod, &sandbox).await;
         if let Some(why) = report.failure {
             return Err(ActError::Sandbox(why));
         }
+
         let refused = |error: &dyn std::fmt::Display| ActError::Sandbox(error.to_string());
         let mut spec = self.named_spec(pod, &sandbox).map_err(ActError::Sandbox)?;
         self.join(pod, &sandbox, &mut spec).await.map_err(ActError::Sandbox)?;
         spec.shm_size = sandbox.shm_size;
         spec.namespace_uid = crate::disks::deleted_logs::namespace_uid_of(&self.cluster.store.view(), pod);
+
         let mesh = self.cluster.identity.member.address.port();
         let vxlan = self.cluster.network().vxlan_port;
         let taken = OwnPorts { api: self.cluster.config.api_port, mesh, vxlan };
         spec.port_mappings = host_ports::mappings(pod, taken).map_err(|error| refused(&error))?;
         self.set_limits(pod, &mut spec).await.map_err(|error| refused(&error))?;
+
         let existed = self.host.runtime.pod(&self.uid).await.is_some_and(|state| state.sandboxed);
         let made = self.host.runtime.create_pod(spec.clone()).await.map_err(not_created)?;
+
         let leases = self.host.addresses.leases(pod.uid());
         if existed && (leases != before || containers::is(pod, containers::CONTAINER)) {
             self.host.runtime.update_hosts(&spec).await.map_err(failed)?;
         }
+
         if let Some(netns) = made.network_namespace {
             let interfaces = network::local_pods(&spec, &leases, &netns);
             let began = clock::millis();
             self.host.fabric.attach_all(pod.uid(), interfaces).await.map_err(ActError::Network)?;
             debug!(pod = %self.title(), took_ms = clock::millis().saturating_sub(began), "attached the pod to the network");
         }
+
         self.record(pod, report);
         self.attached = true;
         Ok(())
@@ -79,9 +86,11 @@ impl PodTask {
         let mut spec = made.map_err(|error| error.to_string())?;
         spec.hosts
             .extend(leases.iter().skip(1).map(|lease| (lease.address.into(), vec![spec.hostname.clone()])));
+
         // Unlike the node's addresses in the networks, this one also serves published ports.
         let node = self.cluster.identity.local_ip();
         spec.hosts.extend(sandbox.gateway_names.iter().map(|name| (node, vec![name.clone()])));
+
         // Older nodes would answer in this one's place without applying the container's settings.
         if containers::is(pod, containers::CONTAINER)
             && Pod::of(pod).spec().dns_policy() == DnsPolicy::ClusterFirst
@@ -90,6 +99,7 @@ impl PodTask {
             let cluster = self.cluster.network().dns_addresses().map(IpAddr::V4);
             spec.dns = resolv_conf::of_container(Pod::of(pod).spec(), &of_node, &cluster);
         }
+
         Ok(spec)
     }
 
@@ -106,6 +116,7 @@ impl PodTask {
             Ok(address) => return refusal(port, address, self.cluster.config.is_registry),
         };
         addresses.insert(Ipv4Addr::LOCALHOST);
+
         addresses.into_iter().find_map(|address| refusal(port, address, self.cluster.config.is_registry))
     }
 
@@ -118,10 +129,12 @@ impl PodTask {
                 Err(error) => error,
             },
         };
+
         self.host.fabric.detach(self.uid.as_str()).await;
         if self.failures < SANDBOX_TRIES {
             return Err(failed(error));
         }
+
         // Users know a container by its name, not by its pod's UID.
         if let ActError::Network(FabricError::Attach(netfabric::Reason::PortTaken { owner, .. })) = &mut error
             && let Some(other) =
@@ -129,6 +142,7 @@ impl PodTask {
         {
             owner.clone_from(&other.spec.name);
         }
+
         let name = first_container(pod).name().into();
         Err(ActError::Container { name, reason: Reason::CreatePodSandboxError, message: error.to_string() })
     }
@@ -148,6 +162,7 @@ fn refusal(port: ContainerPort<'_>, address: Ipv4Addr, is_registry: bool) -> Opt
     } else {
         TcpListener::bind((address, number)).err()?
     };
+
     match error.kind() {
         ErrorKind::AddrInUse if number == REGISTRY_PORT && is_registry && !is_udp => Some(format!(
             "port {number} is in use by skein's built-in registry: publish another port, as in -p 5001:{}, or start this node's agent with --no-registry, which leaves the registry to the other nodes",

@@ -175,6 +175,7 @@ impl PodTask {
     pub(super) async fn finish_start(&mut self, ended: Ended) {
         let Ended { launch: Launch { pod, name, puller, .. }, outcome } = ended;
         self.starts.pullers.insert(name.clone(), puller);
+
         let Some(start) = self.starts.in_flight.remove(&name) else { return };
 
         match &outcome {

@@ -55,6 +55,7 @@ impl Order {
         if newer.turn == Turn::Now {
             self.turn = Turn::Now;
         }
+
         if plan::shortens_grace(pod, self.grace_seconds) {
             self.grace_seconds = self.grace_seconds.min(newer.grace_seconds);
             self.deadline_ms = self.deadline_ms.min(newer.deadline_ms);

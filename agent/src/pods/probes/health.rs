@@ -70,11 +70,14 @@ impl Monitor {
                 self.current.status = UNHEALTHY.into();
             }
         }
+
         self.current.log.push(result);
         self.current.log.drain(..self.current.log.len().saturating_sub(LOG_LENGTH));
+
         if self.current.status != self.reported.status {
             self.reported = self.current.clone();
         }
+
         self.schedule(now);
     }
 
@@ -108,6 +111,7 @@ mod tests {
             monitor.ended(now, HealthResult { exit_code, ..HealthResult::default() });
             format!("{} {}", now / 1000, monitor.health().status)
         });
+
         steps.collect::<Vec<_>>().join(", ")
     }
 

@@ -20,26 +20,32 @@ pub async fn check(stream: TcpStream, target: &Target) -> Result<(), String> {
     let broken = |error: hyper::Error| format!("gRPC: {error}");
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (mut sender, connection) = handshake.await.map_err(broken)?;
+
     // Ends with the last sender.
     clock::spawn(async { drop(connection.await) });
+
     let request = Request::post(format!("http://{}/grpc.health.v1.Health/Check", target.address))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .body(Full::new(Bytes::from(encode_request(service))))
         .map_err(|error| error.to_string())?;
+
     let answer = sender.send_request(request).await.map_err(broken)?;
     let reported = |headers: &hyper::HeaderMap| {
         let status = headers.get("grpc-status").filter(|status| status.as_bytes() != b"0")?;
         let message = headers.get("grpc-message").and_then(|message| message.to_str().ok()).unwrap_or("");
         Some(format!("gRPC status {}: {message}", status.to_str().unwrap_or("?")))
     };
+
     if let Some(refused) = reported(answer.headers()) {
         return Err(refused);
     }
+
     let body = answer.into_body().collect().await.map_err(broken)?;
     if let Some(refused) = body.trailers().and_then(reported) {
         return Err(refused);
     }
+
     match body.to_bytes().get(5..) {
         Some(message) if message.starts_with(&SERVING) => Ok(()),
         _ => Err(format!("gRPC service \"{service}\" is not serving")),
@@ -56,12 +62,15 @@ fn encode_request(service: &str) -> Vec<u8> {
             message.push(length as u8 | 0x80);
             length >>= 7;
         }
+
         message.push(length as u8);
         message.extend_from_slice(service.as_bytes());
     }
+
     let mut framed = vec![0];
     framed.extend_from_slice(&(message.len() as u32).to_be_bytes());
     framed.extend_from_slice(&message);
+
     framed
 }
 
@@ -72,8 +81,10 @@ mod tests {
     /// Responds to every request on one connection with this message, and this status in the trailers.
     async fn server(message: &'static [u8], status: &'static str) -> TcpStream {
         use hyper::body::Frame;
+
         let listener = tokio::net::TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
+
         clock::spawn(async move {
             let (stream, _) = listener.accept().await.unwrap();
             let service =
@@ -81,17 +92,21 @@ mod tests {
                     assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
                     let mut trailers = hyper::HeaderMap::new();
                     trailers.insert("grpc-status", status.parse().unwrap());
+
                     let frames =
                         [Ok(Frame::data(Bytes::from_static(message))), Ok(Frame::trailers(trailers))];
                     let body = http_body_util::StreamBody::new(futures_util::stream::iter(frames));
+
                     Ok::<_, std::convert::Infallible>(hyper::Response::new(BodyExt::map_err(
                         body,
                         |never: std::convert::Infallible| never,
                     )))
                 });
+
             let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             let _ = builder.serve_connection(TokioIo::new(stream), service).await;
         });
+
         TcpStream::connect(address).await.unwrap()
     }
 
@@ -104,10 +119,13 @@ mod tests {
             probe: serde_json::json!({"grpc": {"port": 1}}),
             address: "127.0.0.1".into(),
         };
+
         let serving = server(&[0, 0, 0, 0, 2, 8, 1], "0").await;
         assert_eq!(check(serving, &target).await, Ok(()));
+
         let not_serving = server(&[0, 0, 0, 0, 2, 8, 2], "0").await;
         assert!(check(not_serving, &target).await.unwrap_err().contains("not serving"));
+
         let unknown = server(&[], "5").await;
         assert!(check(unknown, &target).await.unwrap_err().contains("gRPC status 5"));
     }

@@ -14,6 +14,7 @@ pub fn without_verification() -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder =
         ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
+
     Ok(builder
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(NoVerification(provider)))

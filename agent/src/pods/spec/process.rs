@@ -13,6 +13,7 @@ pub(super) fn of(pod: &Object, container: Container<'_>) -> Result<Process, Spec
     if container.name() != first_container(pod).name() {
         return Ok(Process::default());
     }
+
     let process = Process::of(pod).map_err(SpecError::Invalid)?;
     process.check().map_err(|why| SpecError::Invalid(format!("annotation {PROCESS}: {why}")))?;
     Ok(process)
@@ -33,6 +34,7 @@ pub(super) fn apply(
             .mounts
             .iter()
             .position(|mount| Some(mount.target.as_str()) == target && mount.sub_path.is_none());
+
         match index.map(|index| spec.mounts.remove(index)).map(|mount| (mount.source, mount.target)) {
             Some((MountSource::HostPath { path, .. }, target)) => {
                 spec.devices.push(Device { source: path, target, permissions: device.permissions.clone() });
@@ -46,12 +48,15 @@ pub(super) fn apply(
             }
         }
     }
+
     spec.stop_signal = process.stop_signal.as_deref().and_then(signal_number);
     spec.log_max_bytes = process.log_size;
     spec.log_max_files = process.log_file_count();
     spec.security.added_groups = process.groups;
+
     // Images for VPNs create /dev/net/tun themselves.
     spec.security.may_create_devices = containers::is(pod, containers::CONTAINER);
+
     let resources = &mut spec.resources;
     // -1 becomes the highest value, which is unlimited.
     let rlimits = process.ulimits.into_iter().map(|limit| Rlimit {
@@ -59,15 +64,18 @@ pub(super) fn apply(
         soft: limit.soft.cast_unsigned(),
         hard: limit.hard.cast_unsigned(),
     });
+
     resources.rlimits = rlimits.collect();
     resources.swap_bytes = match (process.memory_swap.map(u64::try_from), resources.memory_limit_bytes) {
         (Some(Ok(total)), Some(memory)) => total.saturating_sub(memory),
         (Some(Err(_)), Some(_)) => u64::MAX,
         _ => 0,
     };
+
     resources.memory_reservation_bytes = process.memory_reservation;
     resources.cpuset = process.cpuset_cpus;
     resources.cpu_shares = process.cpu_shares.or(resources.cpu_shares);
     resources.oom_score_adj = process.oom_score_adj.or(resources.oom_score_adj);
+
     Ok(())
 }

@@ -23,6 +23,7 @@ pub fn sandbox(
 ) -> Result<PodSpec, SpecError> {
     let uid = PodUid::new(pod.uid()).map_err(|error| SpecError::Invalid(error.to_string()))?;
     let mut spec = PodSpec::new(uid, pod.namespace(), pod.name());
+
     let wanted = Pod::of(pod).spec();
     let hostname = containers::said(pod, containers::HOSTNAME).unwrap_or(wanted.hostname());
     let name = non_empty(hostname).unwrap_or(pod.name());
@@ -30,9 +31,11 @@ pub fn sandbox(
     spec.host_network = wanted.host_network();
     spec.host_pid = wanted.host_pid();
     spec.host_ipc = wanted.host_ipc();
+
     spec.shared_pid = wanted.share_process_namespace() == Some(true);
     spec.sysctls = sysctls(pod)?;
     spec.cpu_shares = Some(weights(pod).iter().map(|(_, shares)| shares).sum());
+
     let mut names = vec![spec.hostname.clone()];
     if let Some(subdomain) = non_empty(wanted.subdomain()) {
         let full = format!("{}.{subdomain}.{}.svc.cluster.local", spec.hostname, pod.namespace());
@@ -41,6 +44,7 @@ pub fn sandbox(
         }
         names.insert(0, full);
     }
+
     match pod_ip.parse::<IpAddr>() {
         _ if spec.host_network && containers::is(pod, containers::CONTAINER) && !hostname.is_empty() => {}
         // A pod on the host's network has the node's host name.
@@ -48,11 +52,13 @@ pub fn sandbox(
         Ok(address) => spec.hosts.push((address, names)),
         Err(_) => {}
     }
+
     for alias in wanted.host_aliases() {
         if let Ok(address) = alias.ip().parse() {
             spec.hosts.push((address, strings(alias.hostnames())));
         }
     }
+
     spec.dns = dns(pod, spec.host_network, resolv_conf, network);
     Ok(spec)
 }
@@ -78,6 +84,7 @@ Err(SpecError::Invalid(format!(
             )))
 }
     });
+
     sysctls.collect()
 }
 
@@ -107,9 +114,11 @@ fn dns(pod: &Object, host_network: bool, host: &str, network: &ClusterNetwork) -
             DnsConfig { servers: cluster, search, options: vec!["ndots:5".into(), "timeout:2".into()] }
         }
     };
+
     add_new(&mut config.servers, own.nameservers().filter_map(|text| text.parse().ok()));
     add_new(&mut config.search, strings(own.searches()));
     resolv_conf::set_options(&mut config, own);
+
     config
 }
 
@@ -137,6 +146,7 @@ mod tests {
                 .map(|made| (made.hostname, made.hosts.len()))
                 .unwrap()
         };
+
         assert_eq!((made(false), made(true)), (("p".into(), 2), ("machine".into(), 1)));
     }
 
@@ -147,18 +157,21 @@ mod tests {
             "nameservers": ["1.1.1.1", "9.9.9.9"], "searches": ["lan", "own"],
             "options": [{"name": "ndots", "value": "3"}, {"name": "rotate"}],
         });
+
         let made = |policy: &str, own: &Value, host_network| {
             let pod = Object(json!({"spec": {"dnsPolicy": policy, "dnsConfig": own}}));
             let dns = dns(&pod, host_network, host, &ClusterNetwork::default());
             let servers = dns.servers.iter().map(ToString::to_string).collect::<Vec<_>>();
             [servers, dns.search, dns.options].map(|words| words.join(" "))
         };
+
         let merged = ["9.9.9.9 1.1.1.1", "lan own", "edns0 ndots:3 rotate"];
         assert_eq!(made("Default", &own, false), merged);
         assert_eq!(made("ClusterFirst", &own, true), merged);
         assert_eq!(made("None", &own, false), ["1.1.1.1 9.9.9.9", "lan own", "ndots:3 rotate"]);
         assert_eq!(made("Default", &Value::Null, true), ["", "", ""], "the node's file is copied");
         assert!(made("ClusterFirst", &Value::Null, false)[1].ends_with(" cluster.local lan"));
+
         let [servers, search, _] = made("ClusterFirst", &own, false);
         assert!(
             servers.starts_with("10.43.0.10") && servers.ends_with("9.9.9.9") && search.ends_with("lan own")
@@ -173,8 +186,10 @@ mod tests {
         let stub = "nameserver 127.0.0.53\noptions edns0\nsearch .\n";
         assert_eq!(made("Default", stub).servers, made("ClusterFirst", stub).servers);
         assert_eq!((made("Default", stub).search.len(), made("ClusterFirst", stub).search.len()), (0, 3));
+
         let mixed = made("Default", "nameserver ::1\nnameserver 9.9.9.9\ndomain lan.");
         assert_eq!((mixed.servers, mixed.search), (vec![IpAddr::from([9; 4])], vec!["lan".to_string()]));
+
         let long = made("ClusterFirst", &format!("search {} lan", "a".repeat(220)));
         assert_eq!(long.search[3..], ["lan"]);
     }

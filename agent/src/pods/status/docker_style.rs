@@ -22,6 +22,7 @@ pub(super) fn update(list: &mut Vec<Value>, pod: &Object, seen: &Observed<'_>) {
     if !containers::is(pod, CONTAINER) {
         return;
     }
+
     list.retain(|found| ![CREATED, PROCESS, PAUSED, HEALTHY].contains(&PodCondition::new(found).type_()));
     let name = first_container(pod).name();
     let state = seen.containers.iter().find(|state| state.name.as_str() == name);
@@ -30,15 +31,18 @@ pub(super) fn update(list: &mut Vec<Value>, pod: &Object, seen: &Observed<'_>) {
         PodCondition::edit_json(&mut added).message().set_or_omit(&message);
         list.push(added);
     };
+
     if state.is_some_and(ContainerState::is_unstarted) {
         add(CREATED, true, String::new());
     }
+
     if let Some(ContainerStatus::Running(started)) = state.map(|state| &state.status) {
         add(PROCESS, true, started.pid.to_string());
         if seen.is_paused {
             add(PAUSED, true, String::new());
         }
     }
+
     // As in Docker, a container that is paused or has exited is unhealthy.
     let unchecked = || {
         let has_run = state.is_some_and(|state| !has_not_run(pod, state));
@@ -46,6 +50,7 @@ pub(super) fn update(list: &mut Vec<Value>, pod: &Object, seen: &Observed<'_>) {
         let last = lifecycle::health(pod).or_else(|| is_checked.then(Health::default))?;
         Some(Health { status: health::UNHEALTHY.into(), ..last })
     };
+
     if let Some(found) = seen.health.cloned().or_else(unchecked) {
         add(HEALTHY, found.status == health::HEALTHY, json!(found).to_string());
     }

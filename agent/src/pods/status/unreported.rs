@@ -32,5 +32,6 @@ pub fn corrected(pod: &Object, records: &[ContainerState], now: Timestamp) -> Ob
         status.restart_count().set(record.attempt.into());
         status.container_id().set(&container_id(pod, record));
     }
+
     shown
 }

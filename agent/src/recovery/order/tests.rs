@@ -30,6 +30,7 @@ fn identity(data: &Path) -> Identity {
         ca_certificate: "ca".into(),
         known: vec![member("a", 1)],
     };
+
     identity.save(data).unwrap();
     identity
 }
@@ -39,11 +40,13 @@ fn store(data: &Path, identity: &Identity) {
     let disk = FileDisk::open(&data.join("store").join("log")).unwrap();
     let mut replica = Replica::create_first(disk, config(identity, 0)).unwrap();
     replica.advance(Millis(1)).unwrap();
+
     let mut propose = |n: u64, command| {
         replica.handle(Millis(n), Input::Propose { id: ProposalId(n), command });
         replica.advance(Millis(n)).unwrap();
     };
     propose(2, Command::OpenSession { session: SessionId(1) });
+
     let put = |key: &str, value: Vec<u8>| Op::Put { key: key.into(), value: value.into() };
     let ops = vec![
         put("m/a", serde_json::to_vec(&member("a", 1)).unwrap()),
@@ -51,6 +54,7 @@ fn store(data: &Path, identity: &Identity) {
         put("t/token", b"{}".to_vec()),
         put("o/thing", b"kept".to_vec()),
     ];
+
     let transaction = Transaction { compares: vec![], ops };
     propose(3, Command::Transact { session: SessionId(1), sequence: 1, epoch: None, transaction });
 }
@@ -78,12 +82,14 @@ fn a_new_epoch_starts_from_the_log_without_lost_nodes_and_keeps_the_old_store() 
     save(&data, &lead()).unwrap();
     execute(&data, &mut identity).unwrap();
     assert_eq!(Identity::load(&data).unwrap().unwrap().epoch, 1 << 32);
+
     let view = opened(&data, &identity);
     assert_eq!(in_view(&view), [member("a", 1)]);
     assert!(view.get(b"o/thing").is_some() && view.get(b"t/token").is_none());
     assert!(view.get(b"s/recovered/1").is_some());
     assert!(data.join("store/log.epoch-0").exists() && !data.join("store/log.new-epoch").exists());
     assert!(!order_path(&data).exists(), "it runs once");
+
     std::fs::remove_dir_all(&data).unwrap();
 }
 
@@ -94,29 +100,36 @@ fn an_order_is_completed_after_a_power_failure_between_any_two_steps() {
         let before = identity(&data);
         store(&data, &before);
         save(&data, &lead()).unwrap();
+
         let stores = Stores::in_data_dir(&data);
         let mut identity = before.clone();
         follow_order(&data, &stores, &mut identity, &lead()).unwrap();
+
         // Undo the last steps, to simulate an interrupted attempt.
         if cut < 4 {
             std::fs::rename(stores.log(), stores.next()).unwrap();
         }
+
         if cut < 3 {
             before.save(&data).unwrap();
             identity = before;
         }
+
         if cut < 2 {
             std::fs::rename(data.join("store/log.epoch-0"), stores.log()).unwrap();
         }
+
         if cut < 1 {
             std::fs::remove_dir_all(stores.next()).unwrap();
             std::fs::create_dir(stores.next()).unwrap();
         }
+
         execute(&data, &mut identity).unwrap();
         let view = opened(&data, &identity);
         assert_eq!(identity.epoch, 1 << 32, "cut {cut}");
         assert!(view.get(b"o/thing").is_some(), "cut {cut}");
         assert!(data.join("store/log.epoch-0").exists() && !order_path(&data).exists(), "cut {cut}");
+
         std::fs::remove_dir_all(&data).unwrap();
     }
 }
@@ -127,12 +140,14 @@ fn a_following_node_moves_its_store_aside_and_waits_for_a_snapshot() {
     let mut identity = identity(&data);
     store(&data, &identity);
     std::fs::write(data.join("member").join("store-seen"), b"").unwrap();
+
     let members = vec![member("a", 1), member("c", 3)];
     save(&data, &Order::Follow { epoch: 3 << 32, members: members.clone() }).unwrap();
     execute(&data, &mut identity).unwrap();
     assert_eq!((identity.epoch, &identity.known), (3 << 32, &members));
     assert!(!data.join("store/log").exists() && data.join("store/log.epoch-0").exists());
     assert!(!data.join("member").join("store-seen").exists());
+
     std::fs::remove_dir_all(&data).unwrap();
 }
 
@@ -140,6 +155,7 @@ fn a_following_node_moves_its_store_aside_and_waits_for_a_snapshot() {
 fn a_failed_order_changes_nothing() {
     let data = directory("broken");
     let mut identity = identity(&data);
+
     std::fs::create_dir_all(data.join("store").join("log")).unwrap();
     save(&data, &lead()).unwrap();
     execute(&data, &mut identity).unwrap();
@@ -147,5 +163,6 @@ fn a_failed_order_changes_nothing() {
     assert!(data.join("store/log").exists() && !order_path(&data).exists());
     assert!(!data.join("store/log.new-epoch").exists(), "no partial store is left");
     assert!(failed(&data).is_some_and(|why| why.contains("no store")), "{:?}", failed(&data));
+
     std::fs::remove_dir_all(&data).unwrap();
 }

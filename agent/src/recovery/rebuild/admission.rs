@@ -70,6 +70,7 @@ pub async fn handle(
         }
         MayReplace::Yes => {}
     }
+
     match replace(keyring, epoch, from, &rejoin).await {
         Ok(answer) => Response::Admitted(answer),
         Err(ReplaceError::Write(
@@ -93,15 +94,19 @@ async fn replace(
         let view = cluster.store.linearizable().await.ok_or(TransactError::NoLeader)?;
         let mut listed = in_view(&view);
         let at = listed.iter().position(|member| member.node_id() == from).ok_or(ReplaceError::NotListed)?;
+
         let old = listed[at].clone();
         if view.get(duplicate_members::key(&old.name).as_bytes()).is_some() {
             return Err(ReplaceError::Duplicate(old.name));
         }
+
         let (certificate, new) = with_new_key(keyring, &old, &rejoin.signing_request)?;
         if listed.iter().any(|other| other.id == new.id && other.name != new.name) {
             return Err(ReplaceError::Taken);
         }
+
         listed[at] = new.clone();
+
         let answer = JoinAnswer::Welcome {
             cluster: cluster.identity.cluster.clone(),
             epoch: cluster.identity.epoch,
@@ -111,10 +116,12 @@ async fn replace(
             member: serde_json::to_string(&new).unwrap_or_default(),
             members: serde_json::to_string(&listed).unwrap_or_default(),
         };
+
         // A retry after a lost response.
         if new.key == old.key {
             return Ok(answer);
         }
+
         let key = roster::key(&old.name);
         let revision = view.get(key.as_bytes()).map_or(0, |entry| entry.mod_revision().0);
         let record = serde_json::to_vec(&new).unwrap_or_default();
@@ -128,6 +135,7 @@ async fn replace(
             Err(error) => return Err(error.into()),
         }
     }
+
     Err(TransactError::NoLeader.into())
 }
 
@@ -144,29 +152,35 @@ fn with_new_key(
         api_port: old.api_port,
         signing_request: signing_request.to_owned(),
     };
+
     let authority = signing::authority(keyring)?;
     let certificate = signing::sign_for_cluster(&authority, &request, &keyring.cluster)?;
     let hash = pki::key_hash(&pki::certificate_der(&certificate)?)?;
     let id = id_of_key(&hash);
     let key = pki::hex(&hash);
+
     // The node publishes its sealing key again once it runs. Until then it is not promoted, and its old ID
     // stays a voter.
     let seal_key = if key == old.key { old.seal_key.clone() } else { String::new() };
+
     Ok((certificate, Member { id, key, seal_key, ..old.clone() }))
 }
 
 async fn audit(cluster: &Cluster, old: &Member, new: &Member, why: &str) {
     info!(name = %old.name, old = %old.node_id(), new = %new.node_id(), why, "a node rejoined under a new identity");
     let Some(kind) = Kind::by_name("Node") else { return };
+
     let view = cluster.store.view();
     let node =
         view.get(keys::object(kind, "", &old.name).as_bytes()).and_then(|entry| decode_object(entry).ok());
     let Some(node) = node else { return };
+
     let message = format!(
         "the store of {} could not be trusted; the node rejoined as {}, replacing {}. Reported cause: {why}",
         old.name,
         new.node_id(),
         old.node_id()
     );
+
     Report::warning(kind, &node, "StoreReplaced", &message).send(cluster).await;
 }

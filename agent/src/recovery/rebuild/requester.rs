@@ -55,6 +55,7 @@ fn next(waited_ms: u64, replies: &[Reply]) -> Next {
             Reply::Unreachable | Reply::NotLeader => {}
         }
     }
+
     if waited_ms >= timing::REJOIN_TIMEOUT.as_millis() as u64 {
         Next::GiveUp
     } else if replies.iter().all(|reply| *reply == Reply::Unreachable) {
@@ -78,6 +79,7 @@ pub(super) async fn ask(
         place: crate::members::duplicate_members::place(others),
         why: why.to_owned(),
     };
+
     let mut keys = [identity.clone(), with_new_key(identity, key)?];
     let mut last_progress = clock::millis();
     loop {
@@ -87,10 +89,12 @@ pub(super) async fn ask(
                 mesh.shutdown().await;
                 return Err(RebuildError::Mounted);
             }
+
             let replies = round(&mesh, others, &request).await;
             if replies.contains(&Reply::NotYet) {
                 last_progress = clock::millis();
             }
+
             match next(clock::millis().saturating_sub(last_progress), &replies) {
                 Next::Retry => tokio::time::sleep(Duration::from_secs(1)).await,
                 Next::SwitchKey => break,
@@ -101,6 +105,7 @@ pub(super) async fn ask(
                 }
             }
         }
+
         mesh.shutdown().await;
         keys.swap(0, 1);
     }
@@ -150,6 +155,7 @@ async fn open(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildErr
     let credential = Credential::new(identity)?;
     let roster = Roster::default();
     roster.replace(others.iter().chain([&identity.member]).cloned().collect());
+
     let tries = 100;
     for attempt in 0..=tries {
         // Incoming messages are dropped. The mesh answers pings itself.
@@ -161,6 +167,7 @@ async fn open(identity: &Identity, others: &[Member]) -> Result<Mesh, RebuildErr
             opened => return Ok(opened?),
         }
     }
+
     Err(RebuildError::Alone)
 }
 
@@ -173,6 +180,7 @@ async fn round(mesh: &Mesh, others: &[Member], request: &Request) -> Vec<Reply> 
         let request = request.clone();
         tasks.spawn(async move { (to, mesh.request_for(to, request, timing::LEADER_REQUEST).await) });
     }
+
     let mut replies = Vec::new();
     while let Some(answer) = tasks.join_next().await {
         replies.push(match answer {
@@ -188,6 +196,7 @@ async fn round(mesh: &Mesh, others: &[Member], request: &Request) -> Vec<Reply> 
             Err(_) => Reply::Unreachable,
         });
     }
+
     replies
 }
 
@@ -203,9 +212,11 @@ mod tests {
         let refused = Reply::Refused("no".into());
         assert_eq!(next(SOON, &[Reply::NotLeader, refused.clone()]), Next::Refused("no".into()));
         assert_eq!(next(LATE, &[Reply::Unreachable, refused]), Next::Refused("no".into()));
+
         let welcome = JoinAnswer::Refused("stands for any".into());
         let replies = [Reply::NotLeader, Reply::Welcome(welcome.clone())];
         assert_eq!(next(SOON, &replies), Next::Welcome(welcome));
+
         let duplicate = [Reply::NotYet, Reply::Duplicate("a and b".into())];
         assert_ne!(next(SOON, &duplicate), Next::GiveUp);
     }

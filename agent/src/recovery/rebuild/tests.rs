@@ -16,6 +16,7 @@ fn identity(id: u64) -> Identity {
         seal_key: String::new(),
         versions: None,
     };
+
     Identity {
         local_address: None,
         network: Default::default(),
@@ -33,11 +34,13 @@ fn machine(name: &str) -> PathBuf {
     let data = std::env::temp_dir().join(format!("skein-rebuild-{name}-{}", std::process::id()));
     let _ = fs::remove_dir_all(&data);
     identity(1).save(&data).unwrap();
+
     for file in ["member/store-seen", "member/seal.key", "store/log/log-0"] {
         let path = data.join(file);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, file).unwrap();
     }
+
     data
 }
 
@@ -51,6 +54,7 @@ fn a_new_identity_replaces_the_old_one_and_the_old_store_is_kept() {
     let data = machine("whole");
     finish(&data).unwrap();
     assert_eq!(Identity::load(&data).unwrap().unwrap().member.id, 1, "no new identity is prepared");
+
     identity(2).save_in(&data.join(NEXT)).unwrap();
     finish(&data).unwrap();
     let loaded = Identity::load(&data).unwrap().unwrap();
@@ -58,8 +62,10 @@ fn a_new_identity_replaces_the_old_one_and_the_old_store_is_kept() {
     assert!(!data.join("store/log").exists() && !data.join("member/store-seen").exists());
     assert!(data.join("member/seal.key").exists(), "the node's sealing key is kept");
     assert_eq!(fs::read_to_string(aside(&data)[0].join("log-0")).unwrap(), "store/log/log-0");
+
     finish(&data).unwrap();
     assert_eq!(aside(&data).len(), 1);
+
     fs::remove_dir_all(&data).unwrap();
 }
 
@@ -72,6 +78,7 @@ fn a_partial_identity_is_ignored_and_an_interrupted_replacement_is_completed() {
     finish(&data).unwrap();
     assert_eq!(Identity::load(&data).unwrap().unwrap().key, "key 1");
     assert!(data.join("store/log").exists() && !next.exists());
+
     // The power fails after the store was moved aside and the key was written.
     identity(2).save_in(&next).unwrap();
     fs::rename(data.join("store/log"), data.join("store/log.set-aside-7")).unwrap();
@@ -80,6 +87,7 @@ fn a_partial_identity_is_ignored_and_an_interrupted_replacement_is_completed() {
     let loaded = Identity::load(&data).unwrap().unwrap();
     assert_eq!((loaded.member.id, loaded.certificate.as_str()), (2, "certificate 2"));
     assert_eq!(aside(&data).len(), 1);
+
     fs::remove_dir_all(&data).unwrap();
 }
 
@@ -90,6 +98,7 @@ fn only_proof_of_a_bad_store_triggers_a_rejoin() {
     assert!(untrusted_reason(&open(corrupt)).is_some_and(|why| why.contains("log-0")));
     assert!(untrusted_reason(&StoreError::Untrusted("rolled back".into())).is_some());
     assert!(untrusted_reason(&open(OpenError::Empty)).is_none(), "a missing store may just be unmounted");
+
     let newer = OpenError::OtherVersion { file: "log-0".into(), version: 9 };
     assert!(untrusted_reason(&open(newer)).is_none());
 }

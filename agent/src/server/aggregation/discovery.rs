@@ -33,6 +33,7 @@ fn forwarded(objects: &Objects, view: &View) -> Vec<Arc<Object>> {
         let spec = APIService::of(service).spec();
         Reverse((spec.group_priority_minimum(), spec.version_priority()))
     });
+
     all
 }
 
@@ -72,10 +73,12 @@ pub fn add_groups(objects: &Objects, mut list: Value) -> Value {
             "/name",
             json!({"name": spec.group(), "versions": [], "preferredVersion": version}),
         );
+
         for versions in group["versions"].as_array_mut() {
             versions.push(version.clone());
         }
     }
+
     list
 }
 
@@ -94,8 +97,10 @@ pub async fn add_resources(objects: &Objects, credential: &Credential, mut list:
     for service in &services {
         calls.push(resources(&objects.store, credential, service));
     }
+
     let found = futures_util::future::join_all(calls).await;
     let Some(groups) = list["items"].as_array_mut() else { return list };
+
     for (service, resources) in services.iter().zip(found) {
         let spec = APIService::of(service).spec();
         let version = match resources {
@@ -104,12 +109,14 @@ pub async fn add_resources(objects: &Objects, credential: &Credential, mut list:
             }
             None => json!({"version": spec.version(), "freshness": "Stale"}),
         };
+
         let group =
             group_in(groups, "/metadata/name", json!({"metadata": {"name": spec.group()}, "versions": []}));
         for versions in group["versions"].as_array_mut() {
             versions.push(version.clone());
         }
     }
+
     list
 }
 
@@ -117,6 +124,7 @@ async fn resources(store: &Store, credential: &Credential, service: &Object) -> 
     /// By the revision of the APIService, with the time of the request.
     type Cache = BTreeMap<String, (u64, Option<Vec<Value>>)>;
     static CACHE: Mutex<Cache> = Mutex::new(BTreeMap::new());
+
     let cache = || CACHE.lock();
     let key = format!("{}/{}", service.name(), service.resource_version()?);
     let now = clock::millis();
@@ -125,9 +133,11 @@ async fn resources(store: &Store, credential: &Credential, service: &Object) -> 
         .conditions()
         .find(|one| one.type_() == "Available" && one.status() == "True")?;
     cache().retain(|_, (since, _)| *since + CACHED_MS > now);
+
     if let Some((_, known)) = cache().get(&key) {
         return known.clone();
     }
+
     let found = fetch(store, credential, service, TIMEOUT).await.ok().map(|list| aggregated(service, &list));
     cache().insert(key, (now, found.clone()));
     found
@@ -146,6 +156,7 @@ fn aggregated(service: &Object, list: &Value) -> Vec<Value> {
         };
         let kind = json!({"group": text("group", spec.group()), "version": text("version", spec.version()), "kind": text("kind", "")});
         let name = text("name", "");
+
         let (plural, subresource) = name.split_once('/').unwrap_or((&name, ""));
         let scope = if entry["namespaced"] == true { "Namespaced" } else { "Cluster" };
         let empty = json!({"resource": plural, "scope": scope, "singularResource": "", "verbs": [], "subresources": []});
@@ -160,5 +171,6 @@ fn aggregated(service: &Object, list: &Value) -> Vec<Value> {
             all.push(json!({"subresource": subresource, "responseKind": kind, "verbs": strings("verbs")}));
         }
     }
+
     resources
 }

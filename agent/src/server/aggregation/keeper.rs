@@ -42,8 +42,10 @@ pub async fn run(objects: &Objects, credential: &Credential) {
             for service in services {
                 checks.push(check(objects, credential, &view, service));
             }
+
             waits.extend(futures_util::future::join_all(checks).await);
         }
+
         let wait = waits.into_iter().flatten().min().unwrap_or(Duration::MAX);
         if let Ok(Err(_)) = tokio::time::timeout(wait, changes.changed()).await {
             return;
@@ -58,6 +60,7 @@ async fn write(objects: &Objects, view: &View, key: &str, object: Object) -> Opt
     if entry.is_some_and(|entry| entry.value() == value) {
         return None;
     }
+
     let plan = TransactionBuilder::new().expect_unchanged(key, entry).put(key, value);
     objects.store.transact(plan.build(), None).await.err().map(|_| RETRY)
 }
@@ -66,8 +69,10 @@ async fn write(objects: &Objects, view: &View, key: &str, object: Object) -> Opt
 async fn publish(objects: &Objects, view: &View, key: &str) -> Option<Duration> {
     let name = |key: &[u8]| format!("system:node:{}", String::from_utf8_lossy(&key[MEMBERS.len()..]));
     let nodes: Vec<String> = view.prefix(MEMBERS.as_bytes(), None).map(|entry| name(entry.key())).collect();
+
     // An empty list would admit every certificate of the CA.
     nodes.first()?;
+
     let stored = view.get(key.as_bytes()).and_then(|entry| decode_object(entry).ok());
     let mut object = stored.unwrap_or_else(|| {
         let metadata = json!({"namespace": NAMESPACE, "name": NAME, "uid": clock::uuid(), "creationTimestamp": duration::rfc3339(clock::agreed())});
@@ -75,6 +80,7 @@ async fn publish(objects: &Objects, view: &View, key: &str) -> Option<Duration> 
     });
     let mut edit = ConfigMap::edit(&mut object);
     edit.data().key("requestheader-client-ca-file").set(&objects.keys.cluster.identity.ca_certificate);
+
     for (field, values) in [
         ("allowed-names", json!(nodes)),
         ("username-headers", json!(["X-Remote-User"])),
@@ -84,6 +90,7 @@ async fn publish(objects: &Objects, view: &View, key: &str) -> Option<Duration> 
     ] {
         edit.data().key(&format!("requestheader-{field}")).set(&values.to_string());
     }
+
     write(objects, view, key, object).await
 }
 
@@ -104,21 +111,25 @@ async fn check(
             Err(why) => ("FailedDiscoveryCheck", why),
         },
     };
+
     let is_available = matches!(reason, "Local" | "Passed");
     let wait = APIService::of(&service).spec().service().exists().then_some(if is_available {
         INTERVAL
     } else {
         RETRY
     });
+
     let status = if is_available { "True" } else { "False" };
     let old = APIService::of(&service)
         .status()
         .conditions()
         .find(|one| one.type_() == "Available" && one.status() == status);
+
     // A failing server's message may differ each time.
     if old.is_some_and(|old| old.reason() == reason) {
         return wait;
     }
+
     let since = old
         .map_or_else(|| duration::rfc3339(clock::agreed()), |old| old.last_transition_time().as_str().into());
     let condition = json!({"type": "Available", "status": status, "lastTransitionTime": since, "reason": reason, "message": message});
@@ -127,6 +138,7 @@ async fn check(
         .conditions()
         .retain(|one| one.type_() != "Available")
         .push(condition);
+
     let key = keys::object(APIService::KIND, "", service.name());
     write(objects, view, &key, service).await.or(wait)
 }

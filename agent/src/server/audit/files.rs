@@ -45,6 +45,7 @@ impl AuditLog {
     pub fn open(directory: &Path) -> AuditLog {
         let (lines, queue) = mpsc::channel();
         let log = AuditLog { lines, backlogs: Arc::default() };
+
         let directory = directory.to_path_buf();
         let backlogs = log.backlogs.clone();
         let thread = std::thread::Builder::new().name("audit".into());
@@ -59,12 +60,15 @@ impl AuditLog {
                         &backlogs[index],
                     );
                 }
+
                 std::thread::sleep(BATCH);
             }
         });
+
         if let Err(error) = started {
             warn!(%error, "cannot start the audit log");
         }
+
         log
     }
 
@@ -74,13 +78,16 @@ impl AuditLog {
             backlog.lost.fetch_add(1, Relaxed);
             return;
         }
+
         let lost = backlog.lost.swap(0, Relaxed);
         if lost > 0 {
             event["annotations"][LOST] = json!(lost.to_string());
         }
+
         let mut line = serde_json::to_string(&event).unwrap_or_default();
         line.push('\n');
         backlog.bytes.fetch_add(line.len(), Relaxed);
+
         let _ = self.lines.send((line, is_denied, lost + 1));
     }
 }
@@ -101,14 +108,17 @@ impl LogFile {
         if text.is_empty() {
             return;
         }
+
         let written = self.append(&text);
         backlog.bytes.fetch_sub(text.len(), Relaxed);
+
         if let Err(error) = &written {
             backlog.lost.fetch_add(lines.map(|line| line.2).sum(), Relaxed);
             if !self.is_failing {
                 warn!(path = %self.path.display(), %error, "cannot write the audit log: entries are lost");
             }
         }
+
         self.is_failing = written.is_err();
     }
 
@@ -121,12 +131,14 @@ impl LogFile {
             }
             std::fs::rename(&self.path, numbered(1))?;
         }
+
         let open = || File::options().append(true).create(true).mode(0o600).open(&self.path);
         let mut file = open().or_else(|_| {
             DirBuilder::new().mode(0o700).create(self.path.parent().unwrap_or(&self.path))?;
             open()
         })?;
         let length = file.metadata()?.len();
+
         // A full disk must not leave half a line.
         file.write_all(text.as_bytes()).inspect_err(|_| drop(file.set_len(length)))
     }
@@ -140,10 +152,12 @@ mod tests {
     fn a_full_file_is_rotated_and_the_oldest_is_deleted() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit/audit.log");
+
         let file = LogFile::new(path.clone(), 6);
         for number in 10..24 {
             file.append(&format!("{number}\n")).unwrap();
         }
+
         let read = |extension| std::fs::read_to_string(path.with_extension(extension)).ok();
         let found = ["log", "log.1", "log.4", "log.5"].map(read);
         assert_eq!(
@@ -156,12 +170,14 @@ mod tests {
     fn lost_entries_are_counted_in_the_next_one() {
         let (lines, queue) = mpsc::channel();
         let log = AuditLog { lines, backlogs: Arc::default() };
+
         let directory = tempfile::tempdir().unwrap();
         let mut unwritable = LogFile::new(directory.path().join("a/b/audit.log"), 100);
         for _ in 0..2 {
             log.write(false, json!({}));
             unwritable.write_batch([queue.recv().unwrap()].iter(), &log.backlogs[0]);
         }
+
         log.write(false, json!({}));
         assert_eq!(queue.recv().unwrap().0, format!("{}\n", json!({"annotations": {LOST: "2"}})));
     }

@@ -42,6 +42,7 @@ fn go_mode(mode: u32) -> u32 {
         (mode & S_ISGID != 0, 22),
         (mode & S_ISVTX != 0, 20),
     ];
+
     bits.into_iter().fold(mode & 0o777, |mode, (is_set, bit)| mode | u32::from(is_set) << bit)
 }
 
@@ -51,6 +52,7 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
     let action = if with_content { FileAction::Read { name: name.clone() } } else { FileAction::Stat };
     let (mut session, stat) = begin(call, pod, &path, action).await?;
     let (sender, body) = http::chunks(4);
+
     let break_off = body.breaker();
     clock::spawn(async move {
         let sending = async {
@@ -62,22 +64,27 @@ pub(super) async fn read(call: &Call, pod: &Object, with_content: bool) -> Outco
                     _ => return,
                 };
             }
+
             break_off();
         };
+
         tokio::select! {
             () = sending => {}
             () = sender.closed() => {}
         }
     });
+
     let modified = jiff::Timestamp::new(stat.modified.0, stat.modified.1 as i32).unwrap_or_default();
     let stat = json!({
         "name": name, "size": stat.size, "mode": go_mode(stat.mode), "mtime": modified.to_string(),
         "linkTarget": stat.link_target.unwrap_or_default(),
     });
     let mut answer = http::stream("application/x-tar", body.boxed());
+
     if let Ok(value) = HeaderValue::try_from(STANDARD.encode(stat.to_string())) {
         answer.headers_mut().insert("x-docker-container-path-stat", value);
     }
+
     Ok(answer)
 }
 
@@ -86,6 +93,7 @@ pub(super) async fn write(call: &Call, pod: &Object, request: Request<Incoming>)
     let keeps_owners = !call.is_set("copyUIDGID") || api::containers::user(pod).is_none();
     let action = FileAction::Write { keeps_owners, allows_tmpfs: true };
     let (Session { input, mut output }, _) = begin(call, pod, &path(call)?, action).await?;
+
     let mut body = request.into_body();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| invalid(format!("the upload was interrupted: {error}")))?;
@@ -93,6 +101,7 @@ pub(super) async fn write(call: &Call, pod: &Object, request: Request<Incoming>)
             break;
         }
     }
+
     let _ = input.send(ExecFrame::StdinEnd).await;
     match output.recv().await {
         Some(ExecFrame::Exit(_)) => empty(200),

@@ -58,6 +58,7 @@ async fn context(call: &Call, request: Request<Incoming>) -> Outcome<tempfile::T
     let uploads = call.server.cluster.config.data.join("uploads");
     let upload = Upload(uploads.join(clock::uuid()));
     receive(&upload.0, request).await?;
+
     let unpacked = clock::blocking(move || {
         let directory = tempfile::tempdir_in(uploads)?;
         if ::images::build::unpack_context(File::open(&upload.0)?, directory.path())? {
@@ -66,6 +67,7 @@ async fn context(call: &Call, request: Request<Incoming>) -> Outcome<tempfile::T
             Err(io::Error::other("it is not a tar archive"))
         }
     });
+
     unpacked
         .await
         .unwrap_or_else(|error| Err(io::Error::other(error)))
@@ -79,9 +81,11 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
     if call.text("remote").is_some() {
         return Err(unsupported("URLs as build contexts here; 'skein build URL' does"));
     }
+
     images::check_platform(call)?;
     let keys = images::keys(&images::header(&request, "x-registry-config"));
     let directory = context(call, request).await?;
+
     let name = call.text("dockerfile").unwrap_or("Dockerfile");
     let options = BuildOptions {
         dockerfile: text(directory.path(), name)
@@ -94,8 +98,10 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
         no_cache: call.is_set("nocache"),
         ..BuildOptions::default()
     };
+
     let tags: Vec<String> = call.query.all("t").filter(|tag| !tag.is_empty()).map(String::from).collect();
     tags.iter().try_for_each(own::check_tag)?;
+
     let recipe =
         Recipe::of(&options).map_err(|LineError { line, why }| invalid(format!("{name}:{line}: {why}")))?;
     for (reference, _) in recipe.images {
@@ -105,10 +111,12 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
             call.server.images.pull(&request).await.map_err(|error| Failure(500, error.to_string()))?;
         }
     }
+
     let hosts = call.query.all("extrahosts").filter_map(|entry| entry.split_once(['=', ':']));
     let hosts = hosts.map(|(name, address)| (name.into(), address.into())).collect();
     let network =
         call.text("networkmode").filter(|mode| !matches!(*mode, "default" | "bridge")).map(String::from);
+
     let ignored = IGNORED
         .into_iter()
         .filter(|name| call.is_set(name) && !matches!(call.text(name), Some("null" | "[]" | "-1")));
@@ -117,12 +125,14 @@ pub(super) async fn run(call: &Call, request: Request<Incoming>) -> Outcome {
         .collect();
     let is_quiet = call.is_set("q");
     let name = name.to_string();
+
     let progress = own::start(
         &call.server.builder,
         BuildRequest { options, tags: tags.clone(), network, hosts },
         directory,
     )
     .await?;
+
     Ok(images::translated(progress, move |line| {
         let messages = image::build_messages(&line, &name, &tags, is_quiet);
         std::mem::take(&mut warnings).into_iter().filter(|_| !is_quiet).chain(messages).collect()
@@ -139,6 +149,7 @@ pub(super) async fn commit(call: &Call, config: Value) -> Outcome {
     if docker_compat::create::is_set(&config) {
         return Err(invalid("a configuration in the body is not supported: use the parameter changes"));
     }
+
     let pod = call.container(call.text("container").unwrap_or("")).await?;
     let request = CommitRequest {
         container: String::new(),
@@ -148,6 +159,7 @@ pub(super) async fn commit(call: &Call, config: Value) -> Outcome {
         changes: call.query.all("changes").flat_map(str::lines).map(String::from).collect(),
         pause: call.text("pause").is_none() || call.is_set("pause"),
     };
+
     let image =
         images::document(own::commit(&call.server.builder, NAMESPACE, pod.name(), request).await).await?;
     Ok(http::json(201, &json!({"Id": image["id"]})))

@@ -26,11 +26,13 @@ pub(super) async fn summaries(call: &Call, view: &View) -> Vec<(Value, Value)> {
     let mut pods = call.containers(view);
     let mut all = Vec::new();
     pods.sort_by(|a, b| b.text("/metadata/creationTimestamp").cmp(a.text("/metadata/creationTimestamp")));
+
     for pod in pods {
         let (_, status) = state::state(&pod, &pod.0["status"]["containerStatuses"][0], clock::wall());
         let details = inspect(call, view, &pod).await;
         all.push((engine::summary(&details, &status), details));
     }
+
     all
 }
 
@@ -43,6 +45,7 @@ pub(super) async fn list(call: &Call) -> Outcome<Vec<Value>> {
         (is_all || !matches!(row["State"].as_str(), Some("exited" | "created")))
             && filters.hold(|field, wanted| engine::matches(details, field, wanted))
     });
+
     Ok(shown.map(|(row, _)| row).take(limit.unwrap_or(usize::MAX)).collect())
 }
 
@@ -57,10 +60,12 @@ pub(super) async fn top(call: &Call, pod: &Object) -> Outcome {
     if let Some(arguments) = call.text("ps_args").filter(|text| *text != "-ef") {
         return Err(invalid(format!("options of ps are not supported: omit {arguments:?}")));
     }
+
     let processes = usage(&call.server.access.runtime, pod).await.processes;
     if processes.is_empty() {
         return Err(Failure(409, format!("container {} is not running", containers::id(&pod.0))));
     }
+
     let rows = processes.into_iter().map(|one| {
         let time = format!(
             "{:02}:{:02}:{:02}",
@@ -68,8 +73,10 @@ pub(super) async fn top(call: &Call, pod: &Object) -> Outcome {
             one.cpu_seconds / 60 % 60,
             one.cpu_seconds % 60
         );
+
         [one.uid.to_string(), one.pid.to_string(), one.parent.to_string(), time, one.command]
     });
+
     ok(&json!({"Titles": ["UID", "PID", "PPID", "TIME", "CMD"], "Processes": rows.collect::<Vec<_>>()}))
 }
 
@@ -78,6 +85,7 @@ pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
     let is_stream = call.text("stream").is_none() || call.is_set("stream");
     let mut skipped = usize::from(!is_stream && !call.is_set("one-shot"));
     let (sender, body) = http::chunks(1);
+
     let call = call.clone();
     let pod = pod.clone();
     clock::spawn(async move {
@@ -86,6 +94,7 @@ pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
         while call.containers(&call.server.cluster.store.view()).iter().any(|now| now.uid() == pod.uid()) {
             let used = usage(&call.server.access.runtime, &pod).await;
             let now = clock::wall();
+
             // Clients use only its difference between samples.
             let elapsed = (now.as_nanosecond() as u64).wrapping_mul(cpus);
             last = json!({
@@ -94,13 +103,16 @@ pub(super) fn stats(call: &Call, pod: &Object) -> Outcome {
                 "precpu_stats": last["cpu_stats"], "pids_stats": {"current": used.processes.len()},
                 "memory_stats": {"usage": used.memory_bytes, "limit": used.memory_limit_bytes.unwrap_or(memory), "stats": {}},
             });
+
             if std::mem::take(&mut skipped) == 0
                 && (sender.send(format!("{last}\n").into()).await.is_err() || !is_stream)
             {
                 return;
             }
+
             tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     });
+
     Ok(http::stream("application/json", body.boxed()))
 }

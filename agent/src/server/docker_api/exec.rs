@@ -72,6 +72,7 @@ impl Execs {
             .ok_or_else(|| Failure(404, format!("No such exec instance: {id}")))?;
         let before = exec.clone();
         exec.state = change(exec.state);
+
         Ok(before)
     }
 }
@@ -91,19 +92,23 @@ pub(super) fn create(call: &Call, pod: &Object, request: Value) -> Outcome {
     if config.cmd.as_ref().is_none_or(Vec::is_empty) {
         return Err(invalid("the request names no command"));
     }
+
     if config.privileged && pod.0["spec"]["containers"][0]["securityContext"]["privileged"] != true {
         return Err(invalid(
             "exec --privileged is not supported: a command has the privileges of its container",
         ));
     }
+
     check_running(pod)?;
     let id = containers::anonymous_name(clock::random_u64);
+
     let mut all = call.sessions.execs.0.lock();
     if let Some(oldest) =
         all.iter().position(|exec| exec.state != State::Running).filter(|_| all.len() >= REMEMBERED)
     {
         all.remove(oldest);
     }
+
     all.push_back(Exec { id: id.clone(), container: containers::id(&pod.0), config, state: State::Created });
     Ok(http::json(201, &json!({"Id": id})))
 }
@@ -115,15 +120,18 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     let options = body(request).await?;
     let pod = call.container(&execs.change(id, |state| state)?.container).await?;
     check_running(&pod)?;
+
     let place = place(&access.objects, NAMESPACE, pod.name(), None).await?;
     let Exec { config, state, .. } =
         execs.change(id, |state| if state == State::Created { State::Running } else { state })?;
     if state != State::Created {
         return Err(Failure(409, format!("exec {id} has already been started")));
     }
+
     let args = config.cmd.unwrap_or_default();
     let stdin = config.attach_stdin && upgrade.is_some();
     let tty = config.tty;
+
     let pairs = config.env.iter().flatten().filter_map(|line| line.split_once('='));
     let env = pairs.map(|(name, value)| (name.into(), value.into())).collect();
     let [cwd, user] = [config.working_dir, config.user].map(|text| text.filter(|text| !text.is_empty()));
@@ -133,6 +141,7 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
     } else {
         SessionMode::ExecWith { args, stdin, tty, env, cwd, user }
     };
+
     if is_detached {
         let why = match sessions::begin(access, place, mode).await {
             Ok(mut session) => match session.output.recv().await {
@@ -141,19 +150,24 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
             },
             Err(error) => error.to_string(),
         };
+
         execs.change(id, |_| State::Exited(CANNOT_RUN))?;
         return Err(invalid(why));
     }
+
     let terminal = call.sessions.terminals.open(id);
     terminal.send_replace(config.console_size.map(|(height, width)| (width, height)));
+
     let streams = Streams {
         stdin,
         stdout: config.attach_stdout,
         stderr: config.attach_stderr,
         tty: options["Tty"].as_bool().unwrap_or(tty),
     };
+
     let on_disconnect = if tty { OnDisconnect::Close } else { OnDisconnect::AwaitExit };
     let (answer, mut client) = streams::connect(upgrade, streams);
+
     let call = call.clone();
     let id = id.to_string();
     clock::spawn(async move {
@@ -169,9 +183,11 @@ pub(super) async fn start(call: &Call, id: &str, mut request: Request<Incoming>)
                 CANNOT_RUN
             }
         };
+
         // Before the connection ends, because the client then asks for the code.
         let _ = call.sessions.execs.change(&id, |_| State::Exited(code));
     });
+
     Ok(answer)
 }
 

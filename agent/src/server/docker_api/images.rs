@@ -87,6 +87,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
     let details = async |name: &[&str]| {
         docker::images::details(images, &call.view().await?, &name.join("/")).await.map_err(failure)
     };
+
     match (method, rest) {
         ("GET", ["json"]) => list(call).await,
         ("GET", ["search"]) => Err(unsupported("searching registries")),
@@ -106,6 +107,7 @@ pub(super) async fn route(call: &Call, method: &str, rest: &[&str], request: Req
                 .map(|one| image::familiar_name(one["spec"]["reference"].as_str().unwrap_or("")));
             let lines =
                 names.map(|name| format!("{}\r\n", json!({"stream": format!("Loaded image: {name}\n")})));
+
             Ok(http::text(200, "application/json", lines.collect::<String>().into()))
         }
         ("POST", [name @ .., "tag"]) => {
@@ -136,6 +138,7 @@ async fn pull(call: &Call, request: &Request<Incoming>) -> Outcome {
         call.text("fromImage").ok_or_else(|| unsupported("importing a file system as an image"))?,
     );
     check_platform(call)?;
+
     let progress =
         own::pull(&call.server.images, &name, true, keys_for(request, &name)).await.map_err(failure)?;
     Ok(translated(progress, |line| image::transfer_messages(&line, "Downloading")))
@@ -161,6 +164,7 @@ pub(super) async fn login(call: &Call, credentials: Value) -> Outcome {
         registry,
         keys(&json!({registry: credentials})),
     );
+
     checked.await.map_err(|error| Failure(401, error.to_string()))?;
     ok(&json!({"Status": "Login Succeeded", "IdentityToken": ""}))
 }
@@ -175,6 +179,7 @@ fn removal_steps(removed: &RemovedImage) -> Vec<Value> {
 async fn list(call: &Call) -> Outcome {
     let wanted = call.filters(&["dangling", "label", "reference"])?;
     let mut rows = docker::images::summaries(&call.server.images, &call.view().await?).await;
+
     // As in Docker, a row then has only the matching names.
     for row in rows.iter_mut().filter(|_| wanted.has("reference")) {
         let matches = |name: &Value| {
@@ -182,12 +187,14 @@ async fn list(call: &Call) -> Outcome {
                 .values("reference")
                 .any(|value| image::matches(&json!({"RepoTags": [name]}), "reference", value))
         };
+
         for field in ["RepoTags", "RepoDigests"] {
             for names in row[field].as_array_mut() {
                 names.retain(matches);
             }
         }
     }
+
     rows.retain(|row| wanted.hold(|field, value| image::matches(row, field, value)));
     ok(&json!(rows))
 }

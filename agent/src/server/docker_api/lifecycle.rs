@@ -38,13 +38,16 @@ pub(super) async fn until<T>(
     objects
         .view(Freshness::AtLeast(pod.resource_version().and_then(|text| text.parse().ok()).unwrap_or(0)))
         .await?;
+
     loop {
         let now =
             changes.view().get(key.as_bytes()).and_then(shared_object).filter(|now| now.uid() == pod.uid());
         let Some(now) = now else { return Ok(None) };
+
         if let Some(result) = decide(&now, status_of(&now.0)) {
             return Ok(Some(result));
         }
+
         changes.changed().await.map_err(|_| Failure(503, "the agent is stopping".into()))?;
     }
 }
@@ -61,8 +64,10 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
             request["Image"] = json!(docker_compat::image::pinned_name(&images::one(&view, name)?.0));
         }
     }
+
     let name = call.text("name");
     let platform = call.text("platform");
+
     let node = Some(call.node());
     let options = Options { name, platform, node, is_from_socket: true, ..Options::default() };
     let written = call.container_api().create(request, &options).await?;
@@ -72,13 +77,16 @@ pub(super) async fn create(call: &Call, mut request: Value) -> Outcome {
         Status::Created if !is_prepared(now) => None,
         _ => Some(Ok(())),
     });
+
     if let Some(Err(why)) = prepared.await? {
         remove(call, pod, true, true).await?;
         return Err(Failure(500, why));
     }
+
     let of_networks = networks::warnings(&call.server.cluster.store.view(), pod);
     let warnings =
         [written.warnings.clone(), of_networks, std::mem::take(&mut call.caller.notes().warnings)].concat();
+
     Ok(http::json(201, &json!({"Id": containers::id(&pod.0), "Warnings": warnings})))
 }
 
@@ -118,6 +126,7 @@ pub(super) async fn act(call: &Call, pod: &Object, verb: &str) -> Outcome {
             until(call, &pod, |now, _| (is_paused(now) == wanted || !is_up(now)).then_some(())).await?;
         }
     }
+
     empty(204)
 }
 
@@ -143,6 +152,7 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
             _ => Err(Failure(500, why)),
         })),
     });
+
     let Some(Err(failure)) = started.await? else { return Ok(()) };
     // The reason matters more than a failed cleanup.
     if containers::is(&pod, REMOVE) {
@@ -150,6 +160,7 @@ async fn start(call: &Call, pod: &Object, action: Action) -> Outcome<()> {
     } else {
         let _ = request(call, &pod, Action::Stop { seconds: Some(0) }).await;
     }
+
     Err(failure)
 }
 
@@ -164,6 +175,7 @@ pub(super) async fn release(call: &Call, pod: &Object) {
         new.0["metadata"]["annotations"].as_object_mut().map(|all| all.remove(ATTACHED));
         if old.uid() == pod.uid() { Ok(new) } else { Err(target(Pod::KIND, pod).not_found()) }
     };
+
     // It may have been removed.
     let _ = call.objects(Pod::KIND).change(target(Pod::KIND, pod), WriteOptions::default(), detach).await;
 }
@@ -185,18 +197,22 @@ pub(super) async fn remove(call: &Call, pod: &Object, force: bool, with_volumes:
         },
         _ => {}
     }
+
     let options = DeleteOptions {
         grace_period_seconds: Some(0),
         uid: Some(pod.uid().into()),
         ..DeleteOptions::default()
     };
+
     match call.objects(Pod::KIND).delete(target(Pod::KIND, pod), &options).await {
         Ok(_) | Err(ApiError::NotFound { .. } | ApiError::Conflict { .. }) => {}
         Err(error) => return Err(error.into()),
     }
+
     if with_volumes || containers::is(pod, REMOVE) {
         docker::volumes::remove_anonymous(call.context(), pod).await?;
     }
+
     Ok(())
 }
 
@@ -213,12 +229,14 @@ pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
             "invalid condition {condition:?}: use not-running, next-exit or removed"
         )));
     }
+
     // Events miss no exit, even if the pod is deleted or restarted at once.
     let filter =
         Filter::parse([format!("container={}", containers::id(&pod.0)).as_str()]).map_err(invalid)?;
     let mut events = call.server.events.read(Selection { namespace: None, filter, since: None, until: None });
     let now =
         call.server.cluster.store.view().get(target(Pod::KIND, pod).key().as_bytes()).and_then(shared_object);
+
     let now = now.filter(|now| now.uid() == pod.uid());
     let (mut code, is_idle) = match status_of(&now.as_deref().unwrap_or(pod).0) {
         Status::Ended(code) => (code.into(), true),
@@ -226,6 +244,7 @@ pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
     };
     let is_over = now.is_none() || (is_idle && condition == "not-running");
     let (sender, body) = http::chunks(1);
+
     clock::spawn(async move {
         let ended = async {
             while let Some(event) = events.next().await {
@@ -235,19 +254,24 @@ pub(super) fn wait(call: &Call, pod: &Object) -> Outcome {
                     .filter(|_| event.action == "die")
                     .and_then(|code| code.parse().ok())
                     .unwrap_or(code);
+
                 if event.action == "destroy" || (event.action == "die" && condition != "removed") {
                     return Value::Null;
                 }
             }
+
             json!({"Message": "the agent has lost track of the container: wait again"})
         };
+
         let error = tokio::select! {
             biased;
             () = std::future::ready(()), if is_over => Value::Null,
             error = ended => error,
             () = sender.closed() => return,
         };
+
         let _ = sender.send(format!("{}\n", json!({"StatusCode": code, "Error": error})).into()).await;
     });
+
     Ok(http::stream("application/json", body.boxed()))
 }

@@ -43,6 +43,7 @@ pub async fn remount(server: Arc<ApiServer>) {
             break view;
         }
     };
+
     let own = socket.canonicalize().unwrap_or(socket);
     // Other paths are not resolved, because one may be on a file server that does not respond.
     let is_socket = |path: &str| {
@@ -58,11 +59,13 @@ pub async fn remount(server: Arc<ApiServer>) {
             .filter(|volume| volume["hostPath"]["path"].as_str().is_some_and(is_socket));
         let sockets: Vec<&str> = sockets.filter_map(|volume| volume["name"].as_str()).collect();
         let spec = Pod::of(object).spec();
+
         for container in spec.containers().chain(spec.init_containers()) {
             let (Ok(uid), Ok(name)) = (PodUid::new(object.uid()), ContainerName::new(container.name()))
             else {
                 continue;
             };
+
             for mount in container.volume_mounts().filter(|mount| sockets.contains(&mount.name())) {
                 if let Err(error) =
                     server.access.runtime.remount(&uid, &name, own.clone(), mount.mount_path().into()).await

@@ -57,9 +57,11 @@ impl Terminals {
 pub(super) fn resize(call: &Call, id: &str) -> Outcome {
     let size = |name| call.text(name).and_then(|text| text.parse().ok());
     let size = size("w").zip(size("h")).ok_or_else(|| invalid("w and h must be numbers from 0 to 65535"))?;
+
     if !call.sessions.terminals.has(id) {
         return Err(Failure(409, "no client is attached to this terminal".into()));
     }
+
     call.sessions.terminals.open(id).send_replace(Some(size));
     empty(200)
 }
@@ -91,10 +93,12 @@ pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (Answer, 
     } else {
         "application/vnd.docker.multiplexed-stream"
     };
+
     let (typed, input) = mpsc::channel(WAITING);
     let (output, body) = http::chunks(WAITING);
     let client = Client { streams, input, output };
     let Some(upgrade) = upgrade else { return (http::stream(kind, body.boxed()), client) };
+
     clock::spawn(async move {
         if let Ok(connection) = upgrade.await {
             carry(connection, typed, body).await;
@@ -106,6 +110,7 @@ pub(super) fn connect(upgrade: Option<OnUpgrade>, streams: Streams) -> (Answer, 
         (CONNECTION, HeaderValue::from_static("Upgrade")),
         (UPGRADE, HeaderValue::from_static("tcp")),
     ]);
+
     (answer, client)
 }
 
@@ -127,6 +132,7 @@ async fn carry(
             reading.await;
         }
     }
+
     ending::close(reader, writer).await;
 }
 
@@ -291,6 +297,7 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
     if !streams.stdout && !streams.stderr {
         return Err(invalid("choose at least one of stdout and stderr"));
     }
+
     let tail = call.text("tail").and_then(|text| text.parse().ok());
     let selection = LogSelection {
         follow: call.is_set("follow"),
@@ -298,10 +305,12 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
         tail,
         ..selection(call.time("since")?)
     };
+
     let (answer, client) = connect(None, streams);
     if containers::lifecycle::status(pod).container_id().is_empty() {
         return Ok(answer);
     }
+
     // The container was just looked up, with a quorum if there is one.
     let session = logs::begin(
         &call.server.access,
@@ -313,9 +322,11 @@ pub(super) async fn logs(call: &Call, pod: &Object) -> Outcome {
         Freshness::Any,
     )
     .await?;
+
     clock::spawn(async move {
         client.send_log(session).await;
     });
+
     Ok(answer)
 }
 
@@ -324,9 +335,11 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
     if containers::lifecycle::is_paused(pod) {
         return Err(Failure(409, "the container is paused: unpause it before you attach".into()));
     }
+
     let terminal = call.sessions.terminals.open(&containers::id(&pod.0));
     let began = clock::wall();
     let (answer, mut client) = connect(upgrade(&mut request), streams(call, pod));
+
     let call = call.clone();
     let pod = pod.clone();
     clock::spawn(async move {
@@ -340,9 +353,11 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
         {
             client.send_log(session).await;
         }
+
         if !call.is_set("stream") {
             return;
         }
+
         let was_idle = matches!(status_of(&pod.0), Status::Ended(_) | Status::Created | Status::Blocked(_));
         let asked = containers::lifecycle::Request::of(&pod);
         let started = lifecycle::until(&call, &pod, |now, status| match status {
@@ -351,6 +366,7 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
             Status::Waiting => None,
             _ => is_current(now).then_some(true),
         });
+
         let started = tokio::select! {
             started = started => Some(started),
             () = client.abandoned() => None,
@@ -362,15 +378,18 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
                 sessions::begin(access, place(&access.objects, NAMESPACE, pod.name(), None).await?, mode)
                     .await
             };
+
             // It may have exited already.
             let session = match live.await {
                 Err(_) => log(Some(began)).await,
                 live => live,
             };
+
             if let Ok(session) = session {
                 client.relay(session, &terminal, OnDisconnect::Close).await;
             }
         }
+
         drop((client, terminal));
 
         // A client that left before the start must not end the hold of one that came after it.
@@ -379,5 +398,6 @@ pub(super) fn attach(call: &Call, pod: &Object, mut request: Request<Incoming>) 
             lifecycle::release(&call, &pod).await;
         }
     });
+
     Ok(answer)
 }

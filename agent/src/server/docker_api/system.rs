@@ -42,6 +42,7 @@ pub(super) fn version() -> Value {
 pub(super) async fn info(call: &Call) -> Outcome {
     let view = call.view().await?;
     let cluster = &call.server.cluster;
+
     let (cpus, memory) = capacity();
     let pods = call.containers(&view);
     let state = |pod: &api::Object| {
@@ -49,10 +50,12 @@ pub(super) async fn info(call: &Call) -> Outcome {
     };
     let count = |words: &[&str]| pods.iter().filter(|pod| words.contains(&state(pod))).count();
     let cgroup_version = runtime::CgroupVersion::of_host().map(|version| version.number().to_string());
+
     let mut security_options = vec!["name=seccomp,profile=builtin"];
     if runtime::apparmor::is_enabled() {
         security_options.insert(0, "name=apparmor");
     }
+
     ok(&json!({
         "ID": format!("{}:{}", cluster.identity.cluster, call.node()), "Name": call.node(), "ServerVersion": RELEASE,
         "Containers": pods.len(), "ContainersRunning": count(&["running", "restarting"]), "ContainersPaused": count(&["paused"]),
@@ -77,6 +80,7 @@ pub(super) fn events(call: &Call) -> Outcome {
         since: call.time("since")?,
         until: call.time("until")?,
     };
+
     Ok(events::stream(call.server.events.read(selection)))
 }
 
@@ -91,6 +95,7 @@ pub(super) async fn disk_usage(call: &Call) -> Outcome {
         volume
     });
     let size: i64 = images.iter().filter_map(|image| image["Size"].as_i64()).sum();
+
     ok(
         &json!({"LayersSize": size, "Images": images, "Containers": containers, "Volumes": volumes.collect::<Value>(), "BuildCache": []}),
     )

@@ -38,6 +38,7 @@ impl<S: Unpin + Send + 'static> Closable<S> {
             shared.stream = None;
             shared.waiting.iter_mut().filter_map(Option::take).for_each(Waker::wake);
         });
+
         Closable { shared, closer }
     }
 }
@@ -61,6 +62,7 @@ impl<S: Unpin> Closable<S> {
         if polled.is_pending() {
             shared.waiting[side] = Some(context.waker().clone());
         }
+
         polled
     }
 }
@@ -117,6 +119,7 @@ mod tests {
         let reader = spawn(async move { from.read_u8().await });
         let writer = spawn(async move { to.write_all(b"blocked").await });
         assert_eq!(peer.read_u8().await.unwrap(), b'b');
+
         drop(end);
         assert!(reader.await.unwrap().is_err() && writer.await.unwrap().is_err());
         assert!(peer.read_to_end(&mut Vec::new()).await.unwrap() <= 1);

@@ -28,6 +28,7 @@ fn member() -> (Authority, Credential) {
     let request = pki::signing_request(&key).unwrap();
     let week = Duration::from_secs(604_800);
     let certificate = authority.sign_member(&request, "host1", &[], days_ago(0), week).unwrap();
+
     let hash = pki::key_hash(&pki::certificate_der(&certificate).unwrap()).unwrap();
     let member = Member {
         name: "host1".into(),
@@ -40,6 +41,7 @@ fn member() -> (Authority, Credential) {
         seal_key: String::new(),
         versions: None,
     };
+
     let identity = Identity {
         local_address: None,
         network: Default::default(),
@@ -51,6 +53,7 @@ fn member() -> (Authority, Credential) {
         ca_certificate: authority.certificate.clone(),
         known: Vec::new(),
     };
+
     let credential = Credential::new(&identity).unwrap();
     (authority, credential)
 }
@@ -62,11 +65,13 @@ fn administrator(authority: &Authority, signed: Timestamp) -> pki::Credential {
 fn connector(authority: &Authority, shown: Option<&pki::Credential>) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     roots.add(pki::certificate_der(&authority.certificate).unwrap()).unwrap();
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let trusting = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots);
+
     let config = match shown {
         None => trusting.with_no_client_auth(),
         Some(shown) => {
@@ -76,6 +81,7 @@ fn connector(authority: &Authority, shown: Option<&pki::Credential>) -> TlsConne
                 .unwrap()
         }
     };
+
     TlsConnector::from(Arc::new(config))
 }
 
@@ -93,11 +99,13 @@ async fn response_to(
         };
         Box::pin(async move { answer })
     });
+
     let serving = async {
         let stream = acceptor.accept(there).await.unwrap();
         let proved = proved(&stream, certificates);
         serve_proved(stream, proved, answers, UNAUTHENTICATED_LIFETIME, Session::default()).await;
     };
+
     let asking = async {
         let mut stream = connector.connect(pki::SERVER_NAME.try_into().unwrap(), here).await.unwrap();
         stream.write_all(b"GET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
@@ -105,6 +113,7 @@ async fn response_to(
         stream.read_to_string(&mut text).await.unwrap();
         text
     };
+
     tokio::join!(serving, asking).1
 }
 
@@ -113,6 +122,7 @@ async fn only_a_valid_certificate_of_the_cluster_ca_authenticates_and_others_get
     let (authority, credential) = member();
     let certificates = Certificates::of(&authority.certificate).unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(tls(&certificates, &credential, true).unwrap()));
+
     let own = administrator(&authority, days_ago(1));
     let expired = administrator(&authority, days_ago(500));
     let early = administrator(&authority, days_ago(-2));
@@ -150,6 +160,7 @@ fn a_certificate_that_expires_on_an_open_connection_stops_authenticating() {
 async fn a_connection_ends_when_its_certificate_expires_or_is_revoked_and_not_before() {
     let (authority, _) = member();
     let alone = crate::store::testing::alone("lapse").await;
+
     let certificates = Certificates::of(&authority.certificate).unwrap();
     let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
     let connect = || certificates.prove(&chain, clock::wall()).unwrap().confirmed(&alone.store);
@@ -157,13 +168,16 @@ async fn a_connection_ends_when_its_certificate_expires_or_is_revoked_and_not_be
     let mut soon = connect().await.unwrap();
     let mut lasting = std::pin::pin!(lapse(Some(valid.clone()), alone.store.clone()));
     soon.until_s = clock::wall().as_second();
+
     let limit = Duration::from_secs(10);
     tokio::select! {
         () = &mut lasting => panic!("a valid certificate's connection ended"),
         ended = tokio::time::timeout(limit, soon.until_invalid(&alone.store)) => ended.unwrap(),
     }
+
     assert!(clock::wall().as_second() > soon.until_s, "its last second is part of it");
     assert!(valid.current_user().unwrap().is_admin());
+
     crate::access::credentials::revoke(&alone.store, api::skein_v1::LEGACY_CREDENTIALS).await.unwrap();
     tokio::time::timeout(limit, lasting).await.unwrap();
     assert!(valid.current_user().is_none() && connect().await.is_none());
@@ -176,6 +190,7 @@ async fn an_idle_unauthenticated_connection_is_closed() {
     let chain = [pki::certificate_der(&administrator(&authority, days_ago(1)).certificate).unwrap()];
     let known = certificates.prove(&chain, clock::wall());
     assert!(known.is_some());
+
     let nothing: Handler = Arc::new(|_, _| unreachable!("nobody asks"));
     let short = Duration::from_millis(20);
     for (proved, ends) in [(None, true), (known, false)] {
@@ -194,6 +209,7 @@ async fn a_connection_that_authenticates_in_a_request_outlives_the_limit_and_fre
     });
     let (mut client, stream) = tokio::io::duplex(1 << 16);
     client.write_all(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+
     let slot = Arc::new(());
     let short = Duration::from_millis(20);
     let session = Session { slot: Some(Box::new(slot.clone())), ..Session::default() };
@@ -213,21 +229,27 @@ async fn posted(announced: usize, sent: usize) -> String {
             }
         })
     });
+
     let posting = async {
         let head = format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {announced}\r\n\r\n");
         here.write_all(head.as_bytes()).await.unwrap();
+
         let piece = [b'x'; 1 << 16];
         for at in (0..sent).step_by(piece.len()) {
             here.write_all(&piece[..piece.len().min(sent - at)]).await.unwrap();
         }
+
         let mut text = vec![0; 1 << 12];
         let count = here.read(&mut text).await.unwrap();
         let status = String::from_utf8_lossy(&text[..count]).into_owned();
+
         if sent < announced {
             assert_eq!(here.read(&mut text).await.unwrap(), 0, "the connection ends after {status}");
         }
+
         status
     };
+
     let serving = serve(there, || Some(User::root()), reads, Session::default());
     tokio::select! {
         status = posting => status,
@@ -251,12 +273,14 @@ async fn a_connection_without_a_request_is_closed_and_a_quiet_watch_is_not() {
         std::mem::forget(sender);
         Box::pin(async { http::stream("text/plain", body.boxed()) })
     });
+
     let cases = [
         ("", Some(idle), true),
         ("", None, false),
         ("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", Some(idle), true),
         ("GET / HTTP/1.1\r\nhost: x\r\n\r\n", Some(idle), false),
     ];
+
     for (sent, limit, ends) in cases {
         let (mut client, stream) = tokio::io::duplex(1 << 16);
         client.write_all(sent.as_bytes()).await.unwrap();

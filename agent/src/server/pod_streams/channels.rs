@@ -114,6 +114,7 @@ impl Channels {
                 return None;
             }
         };
+
         let (stream, _) = self.streams.iter().find(|(_, open)| **open == channel)?;
         Some((*stream, bytes.into()))
     }
@@ -127,6 +128,7 @@ impl Channels {
                 "details": {"causes": [{"reason": "ExitCode", "message": code.to_string()}]},
             }),
         };
+
         match (self.documents, code) {
             (true, _) => document.to_string().into(),
             (false, 0) => Vec::new(),
@@ -155,9 +157,11 @@ mod tests {
     fn a_client_sends_input_its_end_and_the_terminals_size() {
         let mut channels = Channels::numbered(ALL.into(), true);
         assert_eq!(channels.input_for(data(0, "in")), Some(ExecFrame::Stdin(b"in".into())));
+
         let resize = data(4, "{\"Width\":80,\"Height\":24}\n");
         assert_eq!(channels.input_for(resize), Some(ExecFrame::Resize { width: 80, height: 24 }));
         assert_eq!(channels.input_for(Event::Ended(0)), Some(ExecFrame::StdinEnd));
+
         for nothing in [data(4, "{\"Width\":-1}"), data(1, "x"), data(9, "x"), Event::Ended(4)] {
             assert_eq!(channels.input_for(nothing), None);
         }
@@ -171,9 +175,11 @@ mod tests {
             String::from_utf8(bytes.into()).unwrap()
         };
         assert_eq!(end(true, ExecFrame::Exit(0)), r#"{"metadata":{},"status":"Success"}"#);
+
         let failure: serde_json::Value = serde_json::from_str(&end(true, ExecFrame::Exit(3))).unwrap();
         assert_eq!(failure["reason"], "NonZeroExitCode");
         assert_eq!(failure["details"]["causes"], json!([{"reason": "ExitCode", "message": "3"}]));
+
         let broken: serde_json::Value =
             serde_json::from_str(&end(true, ExecFrame::Failed("gone".into()))).unwrap();
         assert!(broken["status"] == "Failure" && broken["message"].as_str().unwrap().contains("gone"));
@@ -189,6 +195,7 @@ mod tests {
             let headers = [("streamtype".to_string(), kind.to_string())].into();
             assert_eq!(channels.input_for(Event::Opened { stream, headers }), None);
         }
+
         assert!(channels.complete());
         assert_eq!(channels.input_for(data(5, "in")), Some(ExecFrame::Stdin(b"in".into())));
         assert_eq!(channels.output_for(ExecFrame::Exit(0)).unwrap().0, 1);

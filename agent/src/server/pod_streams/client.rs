@@ -78,6 +78,7 @@ impl Negotiated {
                 ));
             }
         };
+
         let named = request.headers().get_all(naming).iter().filter_map(|value| value.to_str().ok());
         let named: Vec<&str> = named.flat_map(|value| value.split(',')).map(str::trim).collect();
         let protocol = named.iter().find_map(|name| known.iter().find(|known| *known == name));
@@ -86,6 +87,7 @@ impl Negotiated {
             let known = known.join(", ");
             return Err(ApiError::BadRequest(format!("{named} is not supported; use one of {known}")));
         };
+
         Ok(Negotiated { accept, protocol })
     }
 
@@ -107,6 +109,7 @@ impl Negotiated {
     {
         let upgrade = hyper::upgrade::on(request);
         let (from_client, incoming) = mpsc::channel(WAITING);
+
         let (out, to_client) = mpsc::channel(WAITING);
         let outlet = Outlet { out, framing: self.framing() };
         let reading = match outlet.framing {
@@ -114,9 +117,11 @@ impl Negotiated {
             Framing::Spdy => Reading::Spdy(Box::new(spdy::Decoder::new())),
         };
         let client = Client { incoming, outlet, reading, heard: VecDeque::new() };
+
         let mut answer = http::plain(101, "");
         let headers = answer.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+
         let (upgraded_to, naming) = match &self.accept {
             Some(accept) => {
                 headers
@@ -125,10 +130,12 @@ impl Negotiated {
             }
             None => ("SPDY/3.1", STREAM_PROTOCOL),
         };
+
         headers.insert(UPGRADE, HeaderValue::from_static(upgraded_to));
         if !self.protocol.is_empty() {
             headers.insert(naming, HeaderValue::from_static(self.protocol));
         }
+
         spawn(async move {
             let Ok(upgraded) = upgrade.await.map(TokioIo::new) else { return };
             spawn(session(client));
@@ -140,6 +147,7 @@ impl Negotiated {
             }
             ending::close(reader, writer).await;
         });
+
         answer
     }
 }
@@ -191,6 +199,7 @@ impl Client {
                 return None;
             }
         }
+
         Some(())
     }
 
@@ -272,6 +281,7 @@ async fn websocket(
             }
         }
     };
+
     let writing = async move {
         let mut beat = tokio::time::interval(BEAT);
         let end = loop {
@@ -283,6 +293,7 @@ async fn websocket(
                 },
                 _ = beat.tick() => Message::Pong(Bytes::new()),
             };
+
             if writer.send(message).await.is_err() || has_failed.load(Ordering::Relaxed) {
                 return OutputEnd::Closed;
             }
@@ -290,11 +301,14 @@ async fn websocket(
 
         let close = CloseFrame { code: CloseCode::Normal, reason: "".into() };
         let _ = writer.send(Message::Close(Some(close))).await;
+
         if end == OutputEnd::SessionOver {
             tokio::time::sleep(LINGER).await;
         }
+
         end
     };
+
     ending::exchange(reading, writing).await;
 }
 
@@ -312,6 +326,7 @@ async fn plain(
             buffer.reserve(BUFFER);
         }
     };
+
     let writing = async move {
         while let Some(next) = outgoing.recv().await {
             let Outgoing::Message(bytes) = next else { return OutputEnd::Closed };
@@ -323,5 +338,6 @@ async fn plain(
         tokio::time::sleep(LINGER).await;
         OutputEnd::SessionOver
     };
+
     ending::exchange(reading, writing).await;
 }

@@ -37,6 +37,7 @@ pub async fn list(access: &PodAccess, namespace: &str, name: &str) -> Reply {
             None => all.unreachable_nodes.push(member.name.clone()),
         }
     }
+
     all.pods.sort_by(|one, other| other.removed.cmp(&one.removed));
     http::reply(200, &all)
 }
@@ -47,10 +48,12 @@ pub async fn log(access: &PodAccess, namespace: &str, name: &str, query: &Query)
     else {
         return Err(ApiError::BadRequest("the log of a deleted pod needs node, uid and container".into()));
     };
+
     let namespace_uid = namespace_uid(&access.cluster, namespace).await?;
     if access.cluster.roster.by_name(node).is_some_and(|member| !keeps_logs(&access.cluster, &member)) {
         return Err(ApiError::BadRequest(format!("the release on {node} keeps no logs of deleted pods")));
     }
+
     let place = super::Place { uid: uid.into(), container: container.into(), node: node.into() };
     logs::stream(access, place, Source::Deleted { namespace_uid, name: name.into() }, query).await
 }
@@ -84,6 +87,7 @@ async fn of_member(
     if cluster.suspects().contains(&id) {
         return None;
     }
+
     let request = Request::DeletedPods { namespace_uid: namespace_uid.into(), name: name.into() };
     match tokio::time::timeout(TIMEOUT, cluster.mesh.request(id, request)).await {
         Ok(Ok(Response::Usage(json))) => serde_json::from_slice(&json).ok(),
@@ -95,6 +99,7 @@ async fn of_member(
 pub fn here(runtime: &Runtime, namespace_uid: &str, name: &str) -> Vec<DeletedPod> {
     let pods = runtime
         .deleted_pods(|pod| pod.namespace_uid == namespace_uid && (name.is_empty() || pod.name == name));
+
     let describe = |pod: runtime::DeletedPod| DeletedPod {
         name: pod.name,
         uid: pod.uid.into(),
@@ -104,5 +109,6 @@ pub fn here(runtime: &Runtime, namespace_uid: &str, name: &str) -> Vec<DeletedPo
         bytes: pod.bytes,
         containers: pod.containers.into_iter().map(|(name, _)| name.into()).collect(),
     };
+
     pods.into_iter().map(describe).collect()
 }

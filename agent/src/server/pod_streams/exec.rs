@@ -33,6 +33,7 @@ pub(crate) async fn exec_or_attach(
 ) -> Reply {
     let query = Query::parse(request.uri().query());
     let stdin = query.is_true("stdin");
+
     let tty = query.is_true("tty");
     let streams = [
         (Channel::Stdin, stdin),
@@ -40,11 +41,13 @@ pub(crate) async fn exec_or_attach(
         // A terminal has one output.
         (Channel::Stderr, query.is_true("stderr") && !tty),
     ];
+
     let mut channels: Vec<Channel> =
         streams.into_iter().filter(|(_, wanted)| *wanted).map(|(channel, _)| channel).collect();
     if channels.is_empty() {
         return Err(ApiError::BadRequest("you must specify at least 1 of stdin, stdout, stderr".into()));
     }
+
     channels.push(Channel::Error);
     let args: Vec<String> = query.all("command").map(String::from).collect();
     let attaches = resource.subresource.as_deref() == Some("attach");
@@ -55,20 +58,24 @@ pub(crate) async fn exec_or_attach(
     } else {
         SessionMode::Exec { args, stdin, tty }
     };
+
     let namespace = resource.namespace.as_deref().unwrap_or("");
     let name = resource.name.as_deref().unwrap_or("");
     let place = place(&access.objects, namespace, name, query.get("container")).await?;
     let negotiated = Negotiated::of(&request, &WEBSOCKET, &SPDY)?;
     let session = sessions::begin(access, place, mode).await?;
+
     let version = negotiated.protocol.strip_suffix("channel.k8s.io").unwrap_or("");
     if tty && !matches!(version, "" | "v2.") {
         channels.push(Channel::Resize);
     }
+
     let documents = matches!(version, "v4." | "v5.");
     let channels = match negotiated.framing() {
         Framing::Channels => Channels::numbered(channels, documents),
         Framing::Spdy => Channels::awaited(channels, documents),
     };
+
     Ok(negotiated.begin(request, move |client| carry(client, channels, session, attaches)))
 }
 
@@ -76,6 +83,7 @@ pub(crate) async fn exec_or_attach(
 async fn carry(mut client: Client, mut channels: Channels, session: Session, attached: bool) {
     let Session { input, output } = session;
     let outlet = client.outlet();
+
     while !channels.complete() {
         let Ok(Some(event)) = tokio::time::timeout(OPENING, client.next()).await else { return };
         if let Some(frame) = channels.input_for(event) {
@@ -91,12 +99,14 @@ async fn carry(mut client: Client, mut channels: Channels, session: Session, att
             }
         }
     };
+
     let sending = async {
         tokio::select! {
             () = send_output(output, &opened, &outlet, attached) => OutputEnd::SessionOver,
             () = outlet.closed() => OutputEnd::Closed,
         }
     };
+
     ending::exchange(receiving, sending).await;
 }
 

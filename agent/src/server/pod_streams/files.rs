@@ -45,6 +45,7 @@ pub(crate) async fn begin(
 ) -> Result<Session, ApiError> {
     let (pod, place) = find(&access.objects, namespace, name).await?;
     let place = Place { container: choose(&pod, container)?, ..place };
+
     let is_first =
         Pod::of(&pod).spec().containers().next().is_some_and(|first| first.name() == place.container);
     if !containers::is(&pod, containers::CONTAINER)
@@ -53,14 +54,18 @@ pub(crate) async fn begin(
     {
         return Err(ApiError::NoSuchPath);
     }
+
     let view = access.cluster.store.view();
     let level = pod_security::policy(&view, namespace).enforce.level;
+
     // A copy has the access of root in the container, which this level denies to `exec`.
     if level == Level::Restricted {
         return Err(ApiError::NoSuchPath);
     }
+
     // A container that may no longer start must not give access to its host paths.
     pod_security::check_start(&view, &pod)?;
+
     if let FileAction::Write { allows_tmpfs, .. } = &mut action {
         // The kernel charges these pages to the agent.
         let is_limited = Pod::of(&pod)
@@ -69,6 +74,7 @@ pub(crate) async fn begin(
             .any(|one| one.resources().limits().quantity("memory").is_some());
         *allows_tmpfs = !is_limited || level == Level::Privileged;
     }
+
     drop(view);
     sessions::begin(access, place, SessionMode::Files { path: path.into(), action }).await
 }
@@ -96,6 +102,7 @@ impl Transfer {
             Err(FileSystemError::NotRunning) => stopped_files(access, uid).await?,
             opened => opened.map_err(|error| error.to_string())?,
         };
+
         Ok(Transfer { files, path, action, _slot })
     }
 
@@ -168,6 +175,7 @@ async fn stopped_files(access: &PodAccess, uid: &PodUid) -> Result<FileSystem, S
     let pod = stored.filter(|pod| pod.uid() == uid.as_str()).ok_or_else(no_files)?;
     let pod = claims::located(&access.objects, &access.runtime, &pod).await?;
     let spec = spec::stopped_container(&pod).map_err(|error| error.to_string())?;
+
     access.runtime.files(uid, spec).await.map_err(|error| error.to_string())
 }
 
@@ -188,6 +196,7 @@ async fn upload(input: &mut mpsc::Receiver<ExecFrame>, mut archive: UnixStream) 
             ExecFrame::StdinEnd => return Ok(()),
             _ => continue,
         };
+
         // A helper that has stopped reading reports why.
         if archive.write_all(&bytes).await.is_err() {
             return Ok(());

@@ -42,11 +42,13 @@ pub(crate) async fn forward(
         &["SPDY/3.1+portforward.k8s.io", "v4.channel.k8s.io"],
         &["portforward.k8s.io"],
     )?;
+
     let ports = match negotiated.framing() {
         Framing::Channels => wanted_ports(&Query::parse(request.uri().query()))?,
         Framing::Spdy => Vec::new(),
     };
     let pod = Arc::new(Pod { access: access.clone(), place, name: name.into() });
+
     Ok(negotiated.begin(request, |client| carry(client, pod, ports)))
 }
 
@@ -54,6 +56,7 @@ pub(crate) async fn forward(
 fn wanted_ports(query: &Query) -> Result<Vec<u16>, ApiError> {
     let port = |text: &str| text.parse().ok().filter(|port| *port > 0);
     let ports: Option<Vec<u16>> = query.all("ports").flat_map(|list| list.split(',')).map(port).collect();
+
     // Two channels each, whose numbers have one byte.
     ports.filter(|ports| (1..=127).contains(&ports.len())).ok_or_else(|| {
         ApiError::BadRequest("'ports' must list 1 to 127 port numbers, each from 1 to 65535".into())
@@ -151,6 +154,7 @@ async fn carry(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
         }
         connections.insert(pair.data, connect(pod.clone(), pair, outlet.clone()));
     }
+
     if connections.is_empty() {
         return dispatch(client, pod, connections).await;
     }
@@ -160,9 +164,11 @@ async fn carry(client: Client, pod: Arc<Pod>, ports: Vec<u16>) {
         for progress in &initial {
             until(progress, |progress| progress.has_output_ended).await;
         }
+
         outlet.close().await;
         OutputEnd::Closed
     };
+
     ending::exchange(dispatch(client, pod, connections), closing).await;
 }
 
@@ -227,6 +233,7 @@ fn connect(pod: Arc<Pod>, pair: Pair, outlet: Outlet) -> Handle {
             () = expired => {}
         }
     });
+
     handle
 }
 
@@ -303,9 +310,11 @@ mod tests {
         assert_eq!(opened(3, "error", "81", "1"), Opened::Errors);
         assert_eq!(opened(5, "data", "80", "0"), Opened::Connection(Pair { port: 80, data: 5, error: 1 }));
         assert_eq!(opened(7, "data", "80", "0"), Opened::Nothing, "it has its data stream");
+
         for (kind, port) in [("error", "0"), ("data", "70000"), ("stdin", "80")] {
             assert_eq!(opened(9, kind, port, "1"), Opened::Nothing);
         }
+
         assert_eq!(opened(9, "data", "81", "1"), Opened::Connection(Pair { port: 81, data: 9, error: 3 }));
     }
 

@@ -36,6 +36,7 @@ pub(crate) async fn exec(
     if args.is_empty() {
         return Err(ApiError::BadRequest("exec needs a command".into()));
     }
+
     let stdin = query.is_true("stdin");
     let tty = query.is_true("tty");
     let env = query.all("env").filter_map(|line| line.split_once('='));
@@ -45,10 +46,12 @@ pub(crate) async fn exec(
         [None, None] if env.is_empty() => SessionMode::Exec { args, stdin, tty },
         [cwd, user] => SessionMode::ExecWith { args, stdin, tty, env, cwd, user },
     };
+
     let place = place(&access.objects, namespace, name, query.get("container")).await?;
     if query.get("user").is_some() {
         crate::objects::guards::pod_security::check_exec_user(&access.cluster.store.view(), namespace, name)?;
     }
+
     let session = sessions::begin(access, place, mode).await?;
     Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
 }
@@ -79,6 +82,7 @@ pub(crate) async fn log(
     let until =
         until.map_err(|_| ApiError::BadRequest("untilTime must be a time in RFC 3339 format".into()))?;
     let freshness = local_pods::freshness(&query);
+
     let session = logs::begin(
         access,
         namespace,
@@ -89,6 +93,7 @@ pub(crate) async fn log(
         freshness,
     )
     .await?;
+
     Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
 }
 
@@ -113,6 +118,7 @@ pub(crate) async fn copy(
             ));
         }
     };
+
     let session = files::begin(access, namespace, name, query.get("container"), path, action).await?;
     Ok(upgrade(request, "skein-exec", |stream| carry(stream, session)))
 }
@@ -130,6 +136,7 @@ pub(crate) async fn forward(
         port.ok_or_else(|| ApiError::BadRequest("port-forward needs a port from 1 to 65535".into()))?;
     let (_, place) = find(&access.objects, namespace, name).await?;
     let Connection { read, write } = ports::dial(access, &place, port).await?;
+
     Ok(upgrade(request, "skein-port", |stream| {
         ending::splice(stream, tokio::io::join(read, write), std::future::pending::<()>())
     }))
@@ -147,9 +154,11 @@ fn upgrade<F: Future<Output = ()> + Send>(
             serve(TokioIo::new(upgraded)).await;
         }
     });
+
     let mut answer = http::plain(101, "");
     answer.headers_mut().insert(UPGRADE, HeaderValue::from_static(protocol));
     answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
+
     answer
 }
 
@@ -186,6 +195,7 @@ pub async fn read_frame<R: AsyncRead + Unpin>(reader: &mut R) -> Option<ExecFram
     if length > FRAME_MAX {
         return None;
     }
+
     let mut bytes = vec![0; length];
     reader.read_exact(&mut bytes).await.ok()?;
     wire::decode(&bytes).ok()

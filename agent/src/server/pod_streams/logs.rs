@@ -42,10 +42,12 @@ pub async fn log(access: &PodAccess, resource: &Resource, request: Request<Incom
     let name = resource.name.as_deref().unwrap_or("");
     let (pod, place) = find_in(&access.objects, namespace, name, local_pods::freshness(&query)).await?;
     let place = Place { container: choose(&pod, query.get("container"))?, ..place };
+
     let is_websocket =
         request.headers().get(UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
     let negotiated = is_websocket.then(|| Negotiated::of(&request, &["binary.k8s.io"], &[])).transpose()?;
     let answer = stream(access, place, Source::Live, &query).await?;
+
     Ok(match negotiated {
         Some(negotiated) => negotiated.begin(request, |client| send_messages(answer, client)),
         None => answer,
@@ -61,6 +63,7 @@ async fn send_messages(log: Answer, mut client: Client) {
             outlet.send_message(frame.into_data().unwrap_or_default()).await;
         }
     };
+
     tokio::select! {
         () = sending => {}
         () = async { while client.next().await.is_some() {} } => {}
@@ -105,6 +108,7 @@ pub(crate) async fn begin(
     if !sessions::has_container_modes(access, &place) {
         return Err(ApiError::NoSuchPath);
     }
+
     let all_runs = containers::is(&pod, containers::CONTAINER) && !selection.previous;
     let request = LogRequest { selection, until: until.map(|time| time.to_string()), all_runs };
     sessions::begin(access, Place { container: choose(&pod, container)?, ..place }, SessionMode::Log(request))
@@ -139,21 +143,26 @@ impl Lines {
             while let Some(first) = next {
                 let mut bytes = first.render(self.timestamps);
                 next = self.lines.try_recv().ok();
+
                 while let Some(line) =
                     next.take_if(|line| line.stream == first.stream && bytes.len() < 32 << 10)
                 {
                     bytes.extend(line.render(self.timestamps));
                     next = self.lines.try_recv().ok();
                 }
+
                 let frame =
                     if first.stream == LogStream::Stderr { ExecFrame::Stderr } else { ExecFrame::Stdout };
                 let _ = output.send(frame(bytes)).await;
+
                 if next.is_none() {
                     next = self.lines.recv().await;
                 }
             }
+
             let _ = output.send(ExecFrame::Exit(0)).await;
         };
+
         tokio::select! {
             () = sending => {}
             () = output.closed() => {}
@@ -166,6 +175,7 @@ pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, que
     let cluster = &access.cluster;
     let mode = selection(query)?;
     let (sender, body) = http::chunks(16);
+
     let mut left = mode.limit_bytes.unwrap_or(u64::MAX);
     if place.node == cluster.name() {
         let mut lines = open_log(&access.runtime, source, &place.uid, &place.container, &mode)
@@ -176,6 +186,7 @@ pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, que
                     let _ = sender.send(within(&mut left, bytes.into())).await;
                 }
             };
+
             tokio::select! {
                 () = sending => {}
                 () = sender.closed() => {}
@@ -190,9 +201,11 @@ pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, que
                 wire::Request::DeletedLogs { namespace_uid, name, uid, container, options: mode }
             }
         };
+
         let opened = cluster.mesh.open(member, Class::Bulk, &wanted).await;
         let (_send, mut receive) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
         check(&mut receive).await?;
+
         let break_off = body.breaker();
         spawn(async move {
             let sending = async {
@@ -201,12 +214,14 @@ pub(super) async fn stream(access: &PodAccess, place: Place, source: Source, que
                     let _ = sender.send(within(&mut left, chunk.bytes)).await;
                 }
             };
+
             tokio::select! {
                 () = sending => {}
                 () = sender.closed() => {}
             }
         });
     }
+
     Ok(http::stream("text/plain; charset=utf-8", body.boxed()))
 }
 
@@ -247,6 +262,7 @@ fn open_log(
                 .map_or(Err(LogError::NotKept), |pod| runtime.deleted_logs(pod, &container_id, options))
         }
     };
+
     opened.map_err(|error| format!("cannot read the log of container \"{container}\": {error}"))
 }
 
@@ -258,6 +274,7 @@ async fn next_lines(lines: &mut LogReceiver, timestamps: bool) -> Option<Vec<u8>
             Err(_) => break,
         }
     }
+
     Some(bytes)
 }
 
@@ -278,6 +295,7 @@ pub async fn serve_log(
             if wire::write_frame(&mut send, &Response::Done).await.is_err() {
                 return;
             }
+
             loop {
                 tokio::select! {
                     bytes = next_lines(&mut lines, mode.timestamps) => match bytes {
@@ -289,6 +307,7 @@ pub async fn serve_log(
             }
         }
     }
+
     let _ = send.finish();
     let _ = send.stopped().await;
 }

@@ -38,15 +38,18 @@ pub fn channel_message(mut message: Bytes, closes: bool) -> Vec<Event> {
     if message.is_empty() {
         return Vec::new();
     }
+
     let mut rest = message.split_off(1);
     if closes && message[0] == CLOSE {
         return rest.first().map(|closed| Event::Ended((*closed).into())).into_iter().collect();
     }
+
     let mut events = Vec::new();
     while !rest.is_empty() {
         let bytes = rest.split_to(rest.len().min(CHUNK_BYTES));
         events.push(Event::Data { stream: message[0].into(), bytes });
     }
+
     events
 }
 

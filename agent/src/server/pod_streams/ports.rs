@@ -27,16 +27,19 @@ pub(crate) async fn dial(access: &PodAccess, place: &Place, port: u16) -> Result
         let (read, write) = stream.into_split();
         return Ok(Connection { read: Box::new(read), write: Box::new(write) });
     }
+
     if cluster.store.view().version() < features::SESSIONS {
         return Err(ApiError::Unavailable(format!(
             "the pod is on {}, and not all nodes run this release of skein yet: connect to that node's agent, or upgrade the other nodes",
             place.node
         )));
     }
+
     let wanted = wire::Request::Dial { uid: place.uid.clone(), port };
     let opened = cluster.mesh.open(node_of(&cluster.roster, place)?, Class::Bulk, &wanted).await;
     let (write, mut read) = opened.map_err(|error| ApiError::Unavailable(error.to_string()))?;
     check(&mut read).await?;
+
     Ok(Connection { read: Box::new(read), write: Box::new(write) })
 }
 

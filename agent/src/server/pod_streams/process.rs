@@ -84,6 +84,7 @@ impl From<Attached> for Process {
             let gone = || ExecFrame::Failed("the container no longer exists".into());
             end.wait().await.map_or_else(gone, ExecFrame::Exit)
         });
+
         Process {
             origin: Origin::Attach,
             stdin: stdin.map(Input::OfContainer),
@@ -109,6 +110,7 @@ impl Process {
             );
             let _ = output.send(exit.clone().await).await;
         };
+
         let abandoned = async {
             feed(input, stdin, terminal.as_ref(), &output).await;
             output.closed().await;
@@ -120,6 +122,7 @@ impl Process {
                 Origin::Exec => std::future::pending().await,
             }
         };
+
         tokio::select! {
             () = sending => return,
             () = abandoned => {}
@@ -180,6 +183,7 @@ async fn write_to_terminal(
         let Ok(count @ 1..) = written else { return false };
         bytes = &bytes[count..];
     }
+
     true
 }
 

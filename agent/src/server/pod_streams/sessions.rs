@@ -50,17 +50,20 @@ pub(super) fn has_container_modes(access: &PodAccess, place: &Place) -> bool {
 pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -> Result<Session, ApiError> {
     let cluster = &access.cluster;
     let (session, far) = session();
+
     if place.node == cluster.name() {
         let started =
             start(access, &place.uid, &place.container, mode).await.map_err(ApiError::BadRequest)?;
         spawn(started.run(far));
         return Ok(session);
     }
+
     let member = node_of(&cluster.roster, &place)?;
     let Place { uid, container, node } = place;
     let is_detached = matches!(mode, SessionMode::ExecDetached { .. });
     let needed = if is_detached { features::CONTAINERS } else { features::SESSIONS };
     let may_repeat = matches!(mode, SessionMode::Log(_) | SessionMode::Files { .. });
+
     let wanted = match mode {
         mode if cluster.store.view().version() >= needed => wire::Request::Session { uid, container, mode },
         SessionMode::Exec { args, stdin, tty: false } => wire::Request::Exec { uid, container, args, stdin },
@@ -70,6 +73,7 @@ pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -
             )));
         }
     };
+
     let mut tries_left = u8::from(may_repeat);
     let (send, receive) = loop {
         let opened = cluster.mesh.open(member, Class::Bulk, &wanted).await;
@@ -80,6 +84,7 @@ pub(crate) async fn begin(access: &PodAccess, place: Place, mode: SessionMode) -
             checked => break checked.map(|()| (send, receive))?,
         }
     };
+
     spawn(relay(send, receive, far.input, far.output));
     Ok(session)
 }
@@ -121,6 +126,7 @@ async fn start(access: &PodAccess, uid: &str, container: &str, mode: SessionMode
         }
         SessionMode::Attach { stdin } => runtime.attach(&uid, &container, stdin).await.map(Process::from),
     };
+
     match started {
         Ok(process) => Ok(Started::Process(process)),
         Err(ExecError::CannotRun { code, message }) => Ok(Started::CannotRun { code, message }),

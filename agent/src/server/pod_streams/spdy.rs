@@ -56,9 +56,11 @@ impl Decoder {
             if let Some((stream, left, last)) = self.data {
                 let bytes = self.unread.split_to(left.min(self.unread.len())).freeze();
                 let left = left - bytes.len();
+
                 if !bytes.is_empty() {
                     events.push(Event::Data { stream, bytes });
                 }
+
                 self.data = (left > 0).then_some((stream, left, last));
                 if left > 0 {
                     return Ok(events);
@@ -67,15 +69,18 @@ impl Decoder {
                     events.push(Event::Ended(stream));
                 }
             }
+
             let Some(head) = self.unread.first_chunk::<8>().copied() else { return Ok(events) };
             let [flags, length @ ..] = [head[4], head[5], head[6], head[7]];
             let length = length.into_iter().fold(0, |length, byte| length << 8 | usize::from(byte));
+
             let first = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
             if first >> 31 == 0 {
                 self.unread.advance(8);
                 self.data = Some((first, length, flags & FIN != 0));
                 continue;
             }
+
             if first >> 16 != u32::from(VERSION) {
                 return Err(Broken::Version);
             }
@@ -85,6 +90,7 @@ impl Decoder {
             if self.unread.len() < 8 + length {
                 return Ok(events);
             }
+
             self.unread.advance(8);
             let body = self.unread.split_to(length).freeze();
             self.control(first as u16, flags, body, &mut events)?;
@@ -101,18 +107,22 @@ impl Decoder {
         if !matches!(kind, SYN_STREAM | SYN_REPLY | RST_STREAM | PING | HEADERS) {
             return Ok(());
         }
+
         let number = body.try_get_u32().map_err(|_| Broken::TooShort)?;
         match kind {
             SYN_STREAM => {
                 // The stream that it belongs to, its priority and its slot.
                 body.try_get_u32().and_then(|_| body.try_get_u16()).map_err(|_| Broken::TooShort)?;
+
                 let headers = self.headers.read(&body)?;
                 if number % 2 == 0 || number <= self.last_stream || number >> 31 != 0 {
                     return Err(Broken::Stream);
                 }
+
                 events.push(Event::Answer(self.reply(number)));
                 self.last_stream = number;
                 events.push(Event::Opened { stream: number, headers });
+
                 if flags & FIN != 0 {
                     events.push(Event::Ended(number));
                 }
@@ -123,6 +133,7 @@ impl Decoder {
             _ if number % 2 == 1 => events.push(Event::Answer(control(PING, &number.to_be_bytes()))),
             _ => {}
         }
+
         Ok(())
     }
 
@@ -187,8 +198,10 @@ mod tests {
         for byte in SAMPLE_CLIENT.iter().chain(&data(3, b"hi")[..]).chain(&end(3)[..]) {
             events.extend(decoder.feed(&[*byte]).unwrap());
         }
+
         let answers = events.extract_if(.., |event| matches!(event, Event::Answer(_)));
         assert_eq!(answers.count(), 2, "each stream is replied to");
+
         let data = |text: &str| Event::Data { stream: 3, bytes: text.to_string().into() };
         let heard =
             [opened(1, "error"), Event::Ended(1), opened(3, "data"), data("h"), data("i"), Event::Ended(3)];
@@ -200,6 +213,7 @@ mod tests {
         let mut decoder = Decoder::new();
         let ping = control(PING, &[0, 0, 0, 1]);
         assert_eq!(decoder.feed(&ping), Ok(vec![Event::Answer(ping)]));
+
         let window_update = control(9, &[0; 8]);
         assert_eq!(decoder.feed(&[&window_update[..], &control(PING, &[0, 0, 0, 2])].concat()), Ok(vec![]));
         assert_eq!(decoder.feed(&refuse(5)), Ok(vec![Event::Reset(5)]));
@@ -212,6 +226,7 @@ mod tests {
         assert_eq!(refused(b"\x80\x03\0\x01\0\xff\xff\xff"), Broken::TooLong);
         assert_eq!(refused(&control(SYN_STREAM, &[0; 5])), Broken::TooShort);
         assert_eq!(refused(&control(SYN_STREAM, &[0; 30])), Broken::Headers);
+
         let mut decoder = Decoder::new();
         decoder.feed(SAMPLE_CLIENT).unwrap();
         let again = control(SYN_STREAM, &[&[0, 0, 0, 3, 0, 0, 0, 0, 0, 0][..], &headers::NONE].concat());

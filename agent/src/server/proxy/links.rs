@@ -28,12 +28,15 @@ impl Links {
                 out.append(&mut self.tag);
                 self.quote = None;
             }
+
             if self.tag.is_empty() && byte != b'<' {
                 out.push(byte);
                 continue;
             }
+
             let starts_value = !self.in_script && self.tag.trim_ascii_end().ends_with(b"=");
             self.tag.push(byte);
+
             match (self.quote, byte) {
                 (None, b'"' | b'\'') if starts_value => self.quote = Some(byte),
                 (Some(quote), _) if quote == byte => self.quote = None,
@@ -41,6 +44,7 @@ impl Links {
                 _ => {}
             }
         }
+
         out
     }
 
@@ -52,12 +56,14 @@ impl Links {
     fn end_tag(&mut self, out: &mut Vec<u8>) {
         let tag = std::mem::take(&mut self.tag);
         let is = |start: &[u8]| tag.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start));
+
         for (at, &byte) in tag.iter().enumerate() {
             if byte == b'/' && !self.in_script && starts_link(&tag[..at]) && self.is_local(&tag[at..]) {
                 out.extend(self.prefix.as_bytes());
             }
             out.push(byte);
         }
+
         self.in_script = if self.in_script { !is(b"</script") } else { is(b"<script") };
     }
 

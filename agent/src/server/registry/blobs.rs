@@ -67,6 +67,7 @@ impl RegistryRequest<'_> {
                 {
                     return Ok(created(&repository, &mount.digest));
                 }
+
                 let id = clock::uuid();
                 let user = self.user.as_ref().filter(|_| self.images.cluster.config.limits_clients);
                 uploads.begin(
@@ -75,6 +76,7 @@ impl RegistryRequest<'_> {
                     user.map(|user| user.name.as_str()),
                     clock::millis(),
                 )?;
+
                 match whole {
                     Some(digest) => self.finish(&repository, &id, &digest, request).await,
                     None => Ok(upload_status(StatusCode::ACCEPTED, &repository, &id, 0)),
@@ -108,10 +110,12 @@ impl RegistryRequest<'_> {
             None => images.size_anywhere(&self.view, digest, may_read),
         };
         let Some(size) = size else { return false };
+
         let is_held = images.is_held(digest).await;
         if is_held {
             images.catalog.uploads.bring(repository, *digest, size, clock::millis());
         }
+
         is_held
     }
 
@@ -121,6 +125,7 @@ impl RegistryRequest<'_> {
             let why = "the blob is in use by an image: it is deleted with the last image that uses it";
             return Err(Fault::Unsupported(why.into()));
         }
+
         if images.catalog.uploads.take_away(repository, digest) {
             Ok(empty(StatusCode::ACCEPTED))
         } else {
@@ -140,6 +145,7 @@ impl RegistryRequest<'_> {
         let size = images.size_in(&self.view, repository, digest).ok_or_else(missing)?;
         let range = range.map(|range| byte_range(range, size)).transpose()?.flatten();
         let (first, last) = range.unwrap_or((0, size.saturating_sub(1)));
+
         let length = if size == 0 { 0 } else { last - first + 1 };
         let mut answer = if verb == Verb::Head {
             if !images.is_held(digest).await {
@@ -150,8 +156,10 @@ impl RegistryRequest<'_> {
             if !images.fetch_from_any_node(digest, size).await {
                 return Err(Fault::Unavailable(format!("no reachable node has {digest}")));
             }
+
             let file = images.store.read(digest).map_err(|error| Fault::Unavailable(error.to_string()))?;
             let (sender, chunks) = http::chunks(1);
+
             let is_whole = length == size;
             let images_store = images.store.clone();
             let digest = *digest;
@@ -167,17 +175,21 @@ impl RegistryRequest<'_> {
                     None => {}
                 }
             });
+
             http::stream("application/octet-stream", chunks.boxed())
         };
+
         let headers = answer.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
         headers.insert(CONTENT_LENGTH, length.into());
         headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
         headers.insert(DIGEST, header(&digest.to_string()));
+
         if range.is_some() {
             headers.insert(CONTENT_RANGE, header(&format!("bytes {first}-{last}/{size}")));
             *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
+
         Ok(answer)
     }
 
@@ -190,8 +202,10 @@ impl RegistryRequest<'_> {
     ) -> Outcome {
         let uploads = &self.images.catalog.uploads;
         append(uploads, repository, id, request).await?;
+
         let uploading = uploads.take(repository, id)?;
         uploads.forget(id);
+
         let wanted = *digest;
         let finished = clock::blocking(move || uploading.upload.finish(&wanted)).await;
         let size = finished.map_err(|error| Fault::Unavailable(error.to_string()))?;
@@ -200,6 +214,7 @@ impl RegistryRequest<'_> {
             PutError::Store { source, .. } => disk(&source),
             other => Fault::Unavailable(other.to_string()),
         })?;
+
         uploads.bring(repository, *digest, size, clock::millis());
         Ok(created(repository, digest))
     }
@@ -219,9 +234,11 @@ async fn send(
     loop {
         let mut buffer = BytesMut::with_capacity(CHUNK_BYTES);
         while buffer.len() < CHUNK_BYTES && file.read_buf(&mut buffer).await.ok()? > 0 {}
+
         if buffer.is_empty() {
             return Some((Digest::from_bytes(hasher.finalize().into()), ready));
         }
+
         hasher.update(&buffer);
         let before = std::mem::replace(&mut ready, buffer.freeze());
         if !before.is_empty() {
@@ -246,6 +263,7 @@ async fn append(
         super::drain(request).await;
         return Err(fault);
     }
+
     let writing = clock::spawn(write(uploads.clone(), uploading, request.into_body()));
     writing.await.map_err(|error| Fault::Unavailable(error.to_string()))?
 }
@@ -269,6 +287,7 @@ async fn write(uploads: Arc<Uploads>, uploading: Uploading, mut body: Incoming) 
                 Ok(Some(Err(_))) | Err(_) => (is_over, broke) = (true, true),
             }
         }
+
         let written: Result<Uploading, std::io::Error> =
             writing.await.map_err(|error| Fault::Unavailable(error.to_string()))?;
         let mut uploading = match written {
@@ -280,8 +299,10 @@ async fn write(uploads: Arc<Uploads>, uploading: Uploading, mut body: Incoming) 
                 return Err(disk(&error));
             }
         };
+
         writing = clock::blocking(move || uploading.upload.write(&chunk).map(|()| uploading));
     }
+
     let written = writing.await.map_err(|error| Fault::Unavailable(error.to_string()))?;
     let uploading = written.map_err(|error| {
         uploads.forget(&id);

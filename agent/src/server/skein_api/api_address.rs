@@ -45,15 +45,18 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
             "an API address and extra certificate names are available once all nodes are upgraded: see 'skein cluster status'".into(),
         ));
     }
+
     let new = changed(cluster, &view, change).map_err(ApiError::BadRequest)?;
     let write = TransactionBuilder::new()
         .expect_unchanged(KEY, view.get(KEY.as_bytes()))
         .put(KEY, serde_json::to_vec(&new).unwrap_or_default());
     cluster.store.transact(write.build(), None).await.map_err(write_error)?;
+
     let mut changes = cluster.store.subscribe().key(KEY).key(service_key());
     let is_done =
         |view: &View| setting(view) == new && status(view).holder.is_some() == new.address.is_some();
     let _ = tokio::time::timeout(timing::REQUEST_DEADLINE.get(), changes.wait_for(is_done)).await;
+
     http::reply(200, &status(&cluster.store.view()))
 }
 
@@ -70,22 +73,27 @@ fn changed(cluster: &Cluster, view: &View, change: ApiAddressChange) -> Result<S
             new.address = Some(address);
         }
     }
+
     for text in &change.remove_names {
         let name = parse_name(text)?;
         let index = new.names.iter().position(|other| *other == name);
         new.names
             .remove(index.ok_or(format!("{name} is not an extra name: see 'skein cluster tls-san ls'"))?);
     }
+
     for text in &change.add_names {
         new.names.push(parse_name(text)?);
     }
+
     new.names.sort();
     new.names.dedup();
+
     if new.names.len() > MAX_NAMES {
         return Err(format!(
             "a cluster can have at most {MAX_NAMES} extra names: remove some, or use a wildcard"
         ));
     }
+
     Ok(new)
 }
 
@@ -96,14 +104,17 @@ fn check_free(cluster: &Cluster, view: &View, address: Ipv4Addr) -> Result<(), S
             "{address} is not in any address pool: if no machine has this address, add it with 'skein address-pool add {address}'"
         ));
     }
+
     let own = cluster.network().stable_api_address().to_string();
     for entry in view.prefix(keys::prefix(Service::KIND, None).as_bytes(), None) {
         let service = shared_object(entry).filter(|service| Service::of(service).spec().cluster_ip() != own);
         let Some(service) = service else { continue };
         let title = || format!("Service {}/{}", service.namespace(), service.name());
+
         if api::api_address::is_service(&service) {
             return Err(format!("the API address needs the name of {}: delete or rename it", title()));
         }
+
         if balancer::given(&service).is_some_and(|(given, _)| given == address) {
             return Err(format!(
                 "{address} belongs to {}: choose one that 'skein address-pool ls' does not show in use",
@@ -111,5 +122,6 @@ fn check_free(cluster: &Cluster, view: &View, address: Ipv4Addr) -> Result<(), S
             ));
         }
     }
+
     Ok(())
 }

@@ -48,10 +48,12 @@ fn outcome<T>(result: Result<T, LineError>) -> BuildOutcome<T> {
 pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
     let BuildRequest { options, tags, .. } = read(request).await?;
     tags.iter().try_for_each(check_tag)?;
+
     if std::fs::metadata(&options.context).ok().map(|context| context.ino()) != query.number("inode")? {
         let why = "the agent cannot access the build context at the same path: run the build on the agent's node, outside any container";
         return Err(ApiError::BadRequest(format!("{}: {why}", options.context)));
     }
+
     let plan = Recipe::of(&options).map(|recipe| BuildPlan { images: recipe.images, unused: recipe.unused });
     http::reply(200, &outcome(plan))
 }
@@ -60,6 +62,7 @@ pub async fn plan(query: &Query, request: hyper::Request<Incoming>) -> Reply {
 pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl Send + 'static) -> Reply {
     // The build must see what other nodes have just pulled or built.
     builder.images.objects.view(Freshness::Linearizable).await?;
+
     let (lines, body) = http::chunks(LINES);
     let builder = builder.clone();
     clock::spawn(async move {
@@ -68,6 +71,7 @@ pub async fn start(builder: &Arc<Builder>, request: BuildRequest, context: impl 
         let _ = lines.send(format!("{end}\n").into()).await;
         let _ = clock::blocking(move || drop(context)).await;
     });
+
     Ok(http::stream("application/x-ndjson", body.boxed()))
 }
 
@@ -82,10 +86,12 @@ pub async fn prune(builder: &Builder) -> Reply {
 pub async fn commit(builder: &Builder, namespace: &str, name: &str, mut request: CommitRequest) -> Reply {
     let Builder { images, runtime, .. } = builder;
     request.tag.iter().try_for_each(check_tag)?;
+
     let container = Some(request.container.as_str()).filter(|name| !name.is_empty());
     let place = place(&images.objects, namespace, name, container).await?;
     let pod = images.objects.get(Target { kind: Pod::KIND, namespace, name }, Freshness::Any).await?.0;
     request.container.clone_from(&place.container);
+
     let body = json!(commit::PodCommit { pod, request }).to_string().into_bytes();
     call_node(&images.cluster, &place, Request::Commit(body.clone()), commit::commit(runtime, images, &body))
         .await

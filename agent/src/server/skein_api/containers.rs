@@ -35,6 +35,7 @@ pub async fn answer(access: &PodAccess, namespace: &str, name: &str, verb: &str,
         },
         _ => return Err(ApiError::NoSuchPath),
     };
+
     let pod = submit(&access.objects, Target { kind: pods(), namespace, name }, None, action).await?;
     Ok(http::json(200, &pod.0))
 }
@@ -46,16 +47,19 @@ pub async fn send(access: &PodAccess, namespace: &str, name: &str, signal: i32) 
     let node = node_of(&cluster.roster, &place)?;
     let uid = place.uid;
     let container = place.container;
+
     // Other pods, and a container whose start has not been reported yet, get the signal without an event.
     let _ =
         submit(&access.objects, Target { kind: pods(), namespace, name }, Some(&uid), Action::Signal(signal))
             .await;
+
     let told = if node == cluster.me() {
         here(&access.runtime, &uid, &container, signal).await
     } else {
         let asked = cluster.mesh.request(node, Request::Signal { uid, container, signal }).await;
         asked.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
     };
+
     match told {
         Response::Refused(why) => Err(ApiError::BadRequest(why)),
         _ => Ok(()),
@@ -66,6 +70,7 @@ pub async fn send(access: &PodAccess, namespace: &str, name: &str, signal: i32) 
 pub async fn here(runtime: &Runtime, uid: &str, container: &str, signal: i32) -> Response {
     let names = (runtime::ids::PodUid::new(uid), runtime::ids::ContainerName::new(container));
     let (Ok(uid), Ok(container)) = names else { return Response::Refused("no such container".into()) };
+
     match runtime.signal(&uid, &container, signal).await {
         Ok(()) => Response::Done,
         Err(error) => Response::Refused(error.to_string()),
@@ -77,6 +82,7 @@ pub async fn usage(access: &PodAccess, namespace: &str, name: &str, container: O
     let cluster = &access.cluster;
     let place = place(&access.objects, namespace, name, container).await?;
     let node = node_of(&cluster.roster, &place)?;
+
     let uid = place.uid;
     let container = place.container;
     let told = if node == cluster.me() {
@@ -85,6 +91,7 @@ pub async fn usage(access: &PodAccess, namespace: &str, name: &str, container: O
         let asked = cluster.mesh.request(node, Request::Usage { uid, container }).await;
         asked.map_err(|error| ApiError::Unavailable(format!("the pod's node is unreachable: {error}")))?
     };
+
     match told {
         Response::Usage(usage) => Ok(http::text(200, "application/json", usage)),
         Response::Refused(why) => Err(ApiError::BadRequest(why)),

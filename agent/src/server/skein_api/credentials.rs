@@ -41,6 +41,7 @@ async fn state(objects: &Objects) -> Result<View, ApiError> {
             features::ACCESS_CONTROL
         )));
     }
+
     Ok(view)
 }
 
@@ -50,6 +51,7 @@ pub async fn for_root(server: &ApiServer, caller: &Caller) -> Reply {
     if view.version() >= features::ACCESS_CONTROL {
         return issue(server, caller, None, NewCredential::default()).await;
     }
+
     let request = wire::Request::SignClient { user: ADMIN.into(), groups: vec![MASTERS.into()] };
     let signed = leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
     Ok(http::json(200, &kubeconfig(&server.cluster, &view, ADMIN, &signed)))
@@ -64,6 +66,7 @@ pub async fn create(
 ) -> Reply {
     let wanted: NewCredential = read(request).await?;
     check(user, &wanted).map_err(ApiError::BadRequest)?;
+
     for group in &wanted.groups {
         caller.authorizer.require(&caller.user, &permissions::credential_group(group)).await?;
     }
@@ -76,6 +79,7 @@ fn check(user: Option<&str>, NewCredential { groups, ttl_seconds }: &NewCredenti
             || group.contains(char::is_control)
             || matches!(group.as_str(), "system:nodes" | "system:unauthenticated")
     };
+
     match user {
         Some(name @ (ADMIN | "root")) => Err(format!(
             "the name {name} is reserved for administrators in the API: add a user with another name"
@@ -100,12 +104,14 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, wanted: 
             (name, credentials::uid_of(&view, name).ok_or(ApiError::BadRequest(missing))?, wanted.groups)
         }
     };
+
     let lifetime_s = wanted.ttl_seconds.unwrap_or(YEAR_S);
     let request = wire::Request::SignCredential { user: name.into(), lifetime_s };
     let signed = leader_requests::sign(&server.keyring, request).await.map_err(ApiError::Unavailable)?;
     let invalid = |error: pki::PkiError| ApiError::Internal(error.to_string());
     let der = pki::certificate_der(&signed.certificate).map_err(invalid)?;
     let (from, expires) = pki::validity(&der).map_err(invalid)?;
+
     let certificate = Certificate { fingerprint: pki::fingerprint(&der), subject: User::default() };
     let info = CredentialInfo {
         id: certificate.id().into(),
@@ -115,8 +121,10 @@ async fn issue(server: &ApiServer, caller: &Caller, user: Option<&str>, wanted: 
         created: from + pki::BACKDATED_S,
         expires,
     };
+
     let audited = json!({"id": info.id, "groups": info.groups, "expires": expires});
     caller.notes().annotations.insert("skein.dev/credential".into(), audited.to_string());
+
     let plan = Record { info, user_uid }.store(&view);
     server.cluster.store.transact(plan.build(), None).await.map_err(write_error)?;
     Ok(http::json(200, &kubeconfig(&server.cluster, &view, name, &signed)))
@@ -127,11 +135,13 @@ fn kubeconfig(cluster: &Cluster, view: &View, user: &str, signed: &Credential) -
     let url = |member: &Member| {
         format!("https://{}", std::net::SocketAddr::new(member.address.ip(), member.api_port))
     };
+
     let stable = control::api_service::setting(view).address;
     let stable = stable.map(|address| format!("https://{address}:{}", api::api_address::PORT));
     let mut others = roster::in_view(view);
     others.retain(|member| stable.is_some() || member.name != cluster.name());
     others.sort_by_key(|member| !view.members().voters.contains(&member.node_id()));
+
     let nodes = KubeconfigNodes { servers: others.iter().take(OTHER_SERVERS).map(url).collect() };
     let server = stable.unwrap_or_else(|| url(&cluster.identity.member));
     json!({
@@ -160,6 +170,7 @@ pub async fn revoke(objects: &Objects, id: &str) -> Reply {
     if id != LEGACY_CREDENTIALS && view.get(credentials::key(id).as_bytes()).is_none() {
         return Err(ApiError::NotFound { resource: "credentials.skein.dev".into(), name: id.into() });
     }
+
     credentials::revoke(&objects.store, id).await.map_err(write_error)?;
     Ok(http::json(200, &json!({"id": id})))
 }

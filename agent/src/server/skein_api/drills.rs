@@ -20,8 +20,10 @@ pub async fn start(drills: &Arc<Drills>, caller: &Caller, request: Request<Incom
     let DrillRequest { kind, node, seconds, force, dry_run } = &request;
     let flags =
         [(force, " --force"), (dry_run, " (dry run)")].map(|(is_set, text)| if *is_set { text } else { "" });
+
     // No node has a longer name.
     annotate(caller, format!("{kind} {node:.253} --for {seconds}s{}", flags.concat()));
+
     let code = if *dry_run { 200 } else { 201 };
     http::reply(code, &drills.start(request, &caller.user.name).await?)
 }

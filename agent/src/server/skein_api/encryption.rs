@@ -26,6 +26,7 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
     if port.is_some() && action != EncryptionAction::On {
         return Err(ApiError::BadRequest("a port can be chosen only when encryption is turned on".into()));
     }
+
     for _ in 0..8 {
         let view = cluster.store.linearizable().await.ok_or_else(no_leader)?;
         if view.version() < features::ENCRYPTION {
@@ -33,6 +34,7 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
                 "encryption is available once all nodes are upgraded: see 'skein cluster status'".into(),
             ));
         }
+
         let old = encryption::setting(&view);
         let new = old.request(action, port).map_err(|refusal| ApiError::BadRequest(refusal.to_string()))?;
         if new == old {
@@ -41,12 +43,14 @@ pub async fn change(cluster: &Cluster, request: Request<Incoming>) -> Reply {
         if old.ports().is_empty() {
             check_port(port.unwrap_or(phases::DEFAULT_PORT), cluster.network().vxlan_port, &in_view(&view))?;
         }
+
         match cluster.store.transact(encryption::replacement(&view, &new), None).await {
             Ok(_) => return status(cluster).await,
             Err(TransactError::CompareFailed { .. }) => {}
             Err(error) => return Err(write_error(error)),
         }
     }
+
     Err(ApiError::Unavailable("the setting was changed concurrently; try again".into()))
 }
 
@@ -59,6 +63,7 @@ fn check_port(first: u16, vxlan_port: u16, members: &[Member]) -> Result<(), Api
         }
         _ => return Ok(()),
     };
+
     Err(ApiError::BadRequest(format!("cannot use port {first}: {why}; choose another with --port")))
 }
 
@@ -68,9 +73,11 @@ pub async fn still_trusting(cluster: &Cluster, fabric: &FabricHandle) -> Vec<Str
     if encryption::setting(&view).ports().is_empty() {
         return Vec::new();
     }
+
     let asked = in_view(&view).into_iter().map(async |member| {
         let follows = draining::follows(cluster, fabric, member.node_id(), view.revision());
         tokio::time::timeout(timing::REQUEST_DEADLINE.get(), follows).await.is_err().then_some(member.name)
     });
+
     join_all(asked).await.into_iter().flatten().collect()
 }

@@ -76,8 +76,10 @@ pub async fn load(images: &Images, name: Option<String>, request: Request<Incomi
     if let Some(Err(error)) = name.as_deref().map(images::named) {
         return http::refuse(request, image_error(error)).await;
     }
+
     let (sender, chunks) = mpsc::channel(BUFFERED_CHUNKS);
     let archive = BufReader::with_capacity(128 << 10, ChunkReader { chunks, chunk: Bytes::new() });
+
     let mut body = request.into_body();
     let feeding = async {
         while let Some(frame) = body.frame().await {
@@ -87,9 +89,11 @@ pub async fn load(images: &Images, name: Option<String>, request: Request<Incomi
                 break;
             }
         }
+
         drop(sender);
         http::drain(body).await;
     };
+
     let (loaded, ()) = tokio::join!(images.load(archive, name), feeding);
     let items: Vec<Value> = loaded.map_err(image_error)?.into_iter().map(|image| image.0).collect();
     http::reply(201, &LoadedImages { items })
@@ -109,6 +113,7 @@ impl std::io::Read for ChunkReader {
                 None => return Ok(0),
             }
         }
+
         let count = self.chunk.len().min(buffer.len());
         buffer[..count].copy_from_slice(&self.chunk.split_to(count));
         Ok(count)
@@ -136,6 +141,7 @@ pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, key
     if let Some(why) = images::lacks_port(registry) {
         return Err(image_error(why));
     }
+
     let needed = || ApiError::BadRequest("a user name and a password are required".into());
     let key = keys.first().ok_or_else(needed)?;
     let checked = if registry == OWN_REGISTRY {
@@ -147,6 +153,7 @@ pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, key
     } else {
         Registry::check_user(registry, Path::new(PLACES), key).await
     };
+
     checked.map_err(|error| ApiError::BadRequest(error.to_string()))?;
     Ok(http::json(200, &json!({"registry": registry})))
 }
@@ -155,6 +162,7 @@ pub async fn login(objects: &Objects, passwords: &Passwords, registry: &str, key
 pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, keys: Vec<Key>) -> Reply {
     let pull_request =
         PullRequest { reference: reference.into(), keys, refresh: true, typed: true, namespace: None };
+
     let known = images::find(&images.cluster.store.view(), reference);
     let pulling = {
         let images = images.clone();
@@ -165,9 +173,11 @@ pub async fn pull(images: &Arc<Images>, reference: &str, with_progress: bool, ke
             Ok(json!(PulledImage { image: image.0, is_new }))
         }
     };
+
     if !with_progress {
         return Ok(http::json(200, &pulling.await?));
     }
+
     let images = images.clone();
     Ok(with_progress_lines(pulling, move || {
         let images = images.clone();
@@ -183,12 +193,14 @@ pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Key>) -> Reply {
         let why = format!("image {name} has several names: push it by one of them ({})", names.join(", "));
         return Err(ApiError::BadRequest(why));
     }
+
     let image = found.swap_remove(0);
     let reference = images::named(image.text("/spec/reference")).map_err(image_error)?;
     if reference.digest().is_some() {
         let why = format!("{reference} is a digest, but pushing requires a name: add one with 'skein tag'");
         return Err(ApiError::BadRequest(why));
     }
+
     let progress = Arc::<Progress>::default();
     let images = images.clone();
     let shared = progress.clone();
@@ -199,6 +211,7 @@ pub async fn push(images: &Arc<Images>, name: &str, keys: Vec<Key>) -> Reply {
         let digest = pushed.digest.to_string();
         Ok(json!(PushedImage { tag, digest, size: pushed.size, layers: shared.report() }))
     };
+
     Ok(with_progress_lines(pushing, move || std::future::ready(progress.report()).boxed()))
 }
 
@@ -220,17 +233,22 @@ where
                 ended = &mut work => break ended,
                 now = async { tokio::time::sleep(PROGRESS_INTERVAL).await; progress().await } => now,
             };
+
             let event = || json!(TransferEvent { layers: Some(now.clone()), error: None });
             if now != last && sender.send(line(&event())).await.is_err() {
                 return;
             }
+
             last = now;
         };
+
         let end = ended
             .unwrap_or_else(|error| json!(TransferEvent { layers: None, error: Some(error.to_status()) }));
+
         // The client may have disconnected.
         let _ = sender.send(line(&end)).await;
     });
+
     http::stream("application/x-ndjson", body.boxed())
 }
 
@@ -242,6 +260,7 @@ pub async fn save(images: &Images, names: &str) -> Reply {
         let found = images::meant(&view, name).map_err(image_error)?;
         let digest = images.fetch_all(&found[0]).await.map_err(image_error)?;
         let named = saved.entry(digest).or_default();
+
         // By its id an image is saved without a name, as docker does.
         if images::find(&view, name).is_some() {
             let full = found[0].text("/spec/reference").to_string();
@@ -250,12 +269,14 @@ pub async fn save(images: &Images, names: &str) -> Reply {
             }
         }
     }
+
     let saved: Vec<Saved> = saved.into_iter().map(|(manifest, names)| Saved { manifest, names }).collect();
     let store = images.store.clone();
     let saving = clock::blocking(move || store.save(&saved)).await;
     let saving = saving.map_err(|error| ApiError::Internal(error.to_string()))?;
     let saving = saving.map_err(|error| ApiError::Internal(error.to_string()))?;
     let length = saving.length();
+
     let store = images.store.clone();
     let (sender, body) = http::chunks(BUFFERED_CHUNKS);
     clock::spawn(async move {
@@ -264,9 +285,11 @@ pub async fn save(images: &Images, names: &str) -> Reply {
             debug!(%error, "an image archive download was interrupted");
         }
     });
+
     let mut answer = http::stream("application/x-tar", body.boxed());
     // Lets the client detect a truncated response.
     answer.headers_mut().insert(CONTENT_LENGTH, length.into());
+
     Ok(answer)
 }
 

@@ -17,6 +17,7 @@ pub async fn answer(cluster: &Cluster, name: &str) -> Reply {
     if node == cluster.me() {
         return Ok(http::text(200, "application/json", here()));
     }
+
     match cluster.mesh.request(node, Request::MachineUsage).await {
         Ok(Response::Usage(usage)) => Ok(http::text(200, "application/json", usage)),
         Ok(_) => Err(ApiError::Unavailable(format!("{name} did not report its resource usage"))),

@@ -45,6 +45,7 @@ pub async fn pin_voters(store: &Store, request: Request<Incoming>) -> Reply {
         None => TransactionBuilder::new().delete(voters::PINNED),
     };
     store.transact(plan.build(), None).await.map_err(write_error)?;
+
     Ok(http::json(200, &json!({"voters": count})))
 }
 
@@ -53,12 +54,14 @@ pub async fn set_timeout_factor(store: &Store, request: Request<Incoming>) -> Re
     let setting: api::skein_v1::TimeoutFactor = super::read(request).await?;
     let factor =
         timeout_factor::check(setting.factor).map_err(|error| ApiError::BadRequest(error.to_string()))?;
+
     let view = store.linearizable().await.ok_or_else(crate::objects::no_leader)?;
     if view.version() < control::features::TIMEOUT_FACTOR {
         return Err(ApiError::BadRequest(
             "the timeout factor is available once all nodes are upgraded: see 'skein cluster status'".into(),
         ));
     }
+
     let plan = TransactionBuilder::new().put(timeout_factor::KEY, factor.to_string());
     store.transact(plan.build(), None).await.map_err(write_error)?;
     http::reply(200, &setting)
@@ -78,6 +81,7 @@ pub async fn download(cluster: &Cluster) -> Reply {
     })?;
     let backup = backup::make(cluster, view).await.map_err(|error| ApiError::Internal(error.to_string()))?;
     let length = backup.length();
+
     let (sender, body) = http::chunks(BUFFERED_CHUNKS);
     clock::spawn(async move {
         for chunk in backup {
@@ -88,9 +92,11 @@ pub async fn download(cluster: &Cluster) -> Reply {
             }
         }
     });
+
     let mut answer = http::stream("application/octet-stream", body.boxed());
     // Lets the client detect a truncated response.
     answer.headers_mut().insert(CONTENT_LENGTH, length.into());
+
     Ok(answer)
 }
 
@@ -108,6 +114,7 @@ pub async fn set_schedule(objects: &Objects, request: Request<Incoming>) -> Repl
     let plan =
         TransactionBuilder::new().put(backup::SETTING, serde_json::to_vec(&schedule).unwrap_or_default());
     objects.store.transact(plan.build(), None).await.map_err(write_error)?;
+
     http::reply(200, &schedule)
 }
 
@@ -129,12 +136,14 @@ pub async fn unlock(keyring: &KeyAccess, request: Request<Incoming>) -> Reply {
     let RecoveryKey { recovery_key } = fields(request).await?;
     let key =
         keyring::recovery_key(&recovery_key).ok_or_else(|| ApiError::BadRequest(NO_RECOVERY_KEY.into()))?;
+
     let Some(epoch) = keyring.cluster.store.leadership().borrow().epoch else {
         return Err(ApiError::BadRequest(
             "this node is not the leader: run the command on the leader, which 'skein cluster status' shows"
                 .into(),
         ));
     };
+
     let unlocked = keeper::unlock(keyring, epoch, &key).await;
     unlocked.map_err(|error| ApiError::BadRequest(error.to_string()))?;
     Ok(http::json(200, &json!({"unlocked": true})))

@@ -36,8 +36,10 @@ pub async fn check(cluster: &Cluster, fabric: &FabricHandle) -> Reply {
                 _ => vec!["not checked: its agent is unreachable or too old (see 'skein node ls')".into()],
             }
         };
+
         NodeDifferences { name: member.name, differences }
     });
+
     http::reply(200, &NetworkCheck { nodes: join_all(nodes).await })
 }
 
@@ -48,9 +50,11 @@ pub async fn here(store: &Store, fabric: &FabricHandle, revision: u64) -> Vec<St
             "its copy of the cluster state is out of date (run 'skein cluster status' on that node)".into(),
         ];
     }
+
     let mut found = fabric.check().await;
     let more = found.split_off(found.len().min(MAX_DIFFERENCES)).len();
     found.extend((more > 0).then(|| format!("and {more} more")));
+
     found
 }
 

@@ -106,17 +106,21 @@ impl ContainerApi<'_> {
             true => None,
             false => Some(details(&self.server.images, &view, &reference).await?),
         };
+
         let config = image.as_ref().map_or(&Value::Null, |image| &image.config["config"]);
         let mut new = self.translate(&view, request, config, options).await.map_err(ApiError::BadRequest)?;
         if let Some(digest) = image.as_ref().and_then(|image| image.image["spec"]["digest"].as_str()) {
             containers::pin(&mut new.pod, digest);
         }
+
         // Before any volume is created.
         container_claims::claim_name(&view, self.namespace, &new.pod)?;
+
         let written = self.store(&view, &new).await;
         if written.as_ref().is_err_and(|error| !matches!(error, ApiError::OutcomeUnknown(_))) {
             self.discard_anonymous_volumes(&new.pod).await;
         }
+
         let Written { object, warnings } = written?;
         Ok(Written { object, warnings: [new.warnings, warnings].concat() })
     }
@@ -168,6 +172,7 @@ impl ContainerApi<'_> {
             is_shared_volume: &|name| self.volume(view, name)["Options"].is_object(),
             new_volume_name: &|| containers::anonymous_name(clock::random_u64),
         };
+
         let mut new = create::translate(request, &context)?;
         // A container that mounts Docker's socket gets skein's, unless a `skein` command finds another daemon there.
         let has_daemon = || Path::new(DOCKERS[0]).metadata().is_ok_and(|file| file.file_type().is_socket());
@@ -180,9 +185,11 @@ impl ContainerApi<'_> {
                 *path = json!(self.server.cluster.config.docker_socket());
             }
         }
+
         if (new.needs_new_nodes || !options.start) && view.version() < features::CONTAINERS {
             return Err("these options need every node to run this release: finish the upgrade ('skein cluster status')".into());
         }
+
         new.pod.0["spec"]["containers"][0]["imagePullPolicy"] =
             json!(match options.pull.unwrap_or("missing") {
                 "always" => "Always",
@@ -190,14 +197,17 @@ impl ContainerApi<'_> {
                 "never" => "Never",
                 other => return Err(format!("invalid --pull {other:?}: use always, missing or never")),
             });
+
         if let Some(platform) = options.platform {
             require_platform(view, &mut new.pod, platform)?;
         }
+
         if !options.start {
             lifecycle::leave_unstarted(&mut new.pod);
         } else if options.attach {
             new.pod.set_annotation(ATTACHED, "true");
         }
+
         Ok(new)
     }
 
@@ -214,9 +224,11 @@ impl ContainerApi<'_> {
             let namespace = stored(view, Namespace::KIND, "", self.namespace);
             return Ok(namespace.as_deref().and_then(network::named_by).unwrap_or(network::DEFAULT).into());
         }
+
         if word == network::DEFAULT || !self.context().may("list", Network::KIND, "") {
             return Ok(word.into());
         }
+
         let networks: Vec<Object> =
             all(view, Network::KIND, None).iter().map(|one| (**one).clone()).collect();
         docker_compat::network::find(&networks, word).map(|found| found.name().into())
@@ -230,6 +242,7 @@ impl ContainerApi<'_> {
         for volume in &new.volumes {
             volumes::provide(Context { scope, ..self.context() }, view, volume).await?;
         }
+
         if !new.volumes.is_empty() {
             // The check below reads this node's state, which must include the new claims.
             self.context().newest().await?;
@@ -244,6 +257,7 @@ impl ContainerApi<'_> {
             }
             container_claims::claim(view, self.namespace, pod, &new.open_ports, clock::random_u64())
         };
+
         let objects = self.context().writer(Pod::KIND);
         let pod = new.pod.0.clone().into();
         match objects.create_with(Pod::KIND, self.namespace, pod, WriteOptions::default(), complete).await {
@@ -307,6 +321,7 @@ impl ContainerApi<'_> {
         } else {
             None
         };
+
         let context = inspect::Context {
             image: image.as_ref().map_or(&Value::Null, |image| &image.config["config"]),
             volume: &|claim| self.volume(view, claim),
@@ -315,6 +330,7 @@ impl ContainerApi<'_> {
             },
             now: clock::wall(),
         };
+
         inspect::container(pod, &context)
     }
 
@@ -341,6 +357,7 @@ impl ContainerApi<'_> {
                     .await;
             }
         };
+
         Err(ApiError::BadRequest(refusal))
     }
 }
@@ -353,6 +370,7 @@ fn require_platform(view: &View, pod: &mut Object, platform: &str) -> Result<(),
         "arm64" | "aarch64" | "arm64/v8" => "arm64",
         _ => return Err(format!("--platform {platform} is not supported: use linux/amd64 or linux/arm64")),
     };
+
     let node = stored(view, Node::KIND, "", Pod::of(pod).spec().node_name());
     match node.as_ref().and_then(|node| node.label(ARCHITECTURE)) {
         Some(own) if own != wanted => Err(format!(

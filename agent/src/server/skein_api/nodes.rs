@@ -26,6 +26,7 @@ pub async fn last_copies(images: &Images, name: &str) -> Reply {
     let is_current = view.is_some();
     let view = view.unwrap_or_else(|| cluster.store.view());
     check_member(&view, name)?;
+
     let last_copies = LastCopies::of(&Survey::of(images, view).await, name);
     http::reply(200, &NodeData { is_current, last_copies })
 }
@@ -45,6 +46,7 @@ pub async fn locate(cluster: &Cluster, address: &str) -> Reply {
             "no other node of this cluster was found at {parsed} ({why}): check the address, and that its agent is running"
         ))
     })?;
+
     http::reply(200, &LocatedNode { name: cluster.mesh.name_of(id) })
 }
 
@@ -52,11 +54,13 @@ pub async fn locate(cluster: &Cluster, address: &str) -> Reply {
 pub async fn copy_images(images: &Images, name: &str) -> Reply {
     let view = images.objects.view(Freshness::Linearizable).await?;
     check_member(&view, name)?;
+
     if survey::nodes(&view, &images.cluster.suspects()).0.get(name).is_some_and(|node| !node.is_cordoned) {
         return Err(ApiError::BadRequest(format!(
             "node \"{name}\" is not cordoned, so it keeps its images: run 'skein node drain {name}'"
         )));
     }
+
     http::reply(200, &repair::drain(images, view, name).await)
 }
 
@@ -66,11 +70,13 @@ pub async fn remove(images: &Images, fabric: &FabricHandle, name: &str, force: b
         Err(RemoveError::Write(error)) => return Err(crate::objects::write_error(error)),
         Err(error) => return Err(ApiError::BadRequest(error.to_string())),
     }
+
     // The leader corrects whatever this misses. A node that removed itself can no longer write.
     if name != images.cluster.name() {
         let _ = tokio::time::timeout(crate::timing::REQUEST_DEADLINE.get(), repair::correct_holders(images))
             .await;
     }
+
     let still_trusted_by = super::encryption::still_trusting(&images.cluster, fabric).await;
     http::reply(200, &RemovedNode { removed: name.into(), still_trusted_by })
 }
@@ -90,6 +96,7 @@ pub async fn confirm_dead(store: &Store) -> Result<bool, ApiError> {
         else {
             return Ok(false);
         };
+
         let plan = TransactionBuilder::new()
             .expect_revision(eviction_pause::KEY, entry.mod_revision().0)
             .put(eviction_pause::KEY, eviction_pause::record(false));
@@ -99,5 +106,6 @@ pub async fn confirm_dead(store: &Store) -> Result<bool, ApiError> {
             Err(error) => return Err(write_error(error)),
         }
     }
+
     Err(ApiError::Unavailable("the eviction pause was changed concurrently; try again".into()))
 }

@@ -24,6 +24,7 @@ async fn view(cluster: &Cluster) -> Result<View, ApiError> {
             "rebalancing is available once all nodes are upgraded: see 'skein cluster status'".into(),
         ));
     }
+
     Ok(view)
 }
 
@@ -39,10 +40,12 @@ pub async fn configure(cluster: &Cluster, request: Request<Incoming>) -> Reply {
     if !AFTER_SECONDS.contains(&setting.after_seconds) {
         return Err(ApiError::BadRequest("the waiting time must be between 1s and 24h".into()));
     }
+
     view(cluster).await?;
     let write = TransactionBuilder::new().put(SETTING, serde_json::to_vec(&setting).unwrap_or_default());
     let write = if setting.enabled { write } else { write.delete(REQUEST) };
     cluster.store.transact(write.build(), None).await.map_err(write_error)?;
+
     http::reply(200, &setting)
 }
 
@@ -58,17 +61,20 @@ pub async fn request(cluster: &Cluster) -> Reply {
             "no pods are moved while many nodes are unreachable: see 'skein cluster status'".into(),
         ));
     }
+
     let plan = plan(cluster, view).await?;
     if !plan.moves.is_empty() {
         let write = TransactionBuilder::new().put(REQUEST, "{}");
         cluster.store.transact(write.build(), None).await.map_err(write_error)?;
     }
+
     http::reply(200, &plan)
 }
 
 async fn plan(cluster: &Cluster, view: View) -> Result<RebalancePlan, ApiError> {
     // A plan holds a copy of all objects, so only one is computed at a time.
     static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
     let turn = ONE_AT_A_TIME.lock().await;
     let now = control::Now { millis: clock::millis(), wall: clock::agreed() };
     let network = *cluster.network();
@@ -76,5 +82,6 @@ async fn plan(cluster: &Cluster, view: View) -> Result<RebalancePlan, ApiError> 
         let _turn = turn;
         rebalance::plan(&view, now, network)
     });
+
     plan.await.map_err(|error| ApiError::Internal(error.to_string()))
 }

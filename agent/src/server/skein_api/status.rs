@@ -29,12 +29,14 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
     let in_health = |wanted| nodes_with_health(&view, |health| health == wanted);
     let dead = in_health(Health::Dead);
     let away = in_health(Health::AgentDown);
+
     let listed = in_view(&view);
     let full = cluster.store.full_disks();
     let name_of = |id: NodeId| {
         let member = listed.iter().find(|member| member.node_id() == id);
         member.map_or_else(|| id.to_string(), |member| member.name.clone())
     };
+
     let state_of = |member: &Member| {
         if dead.contains(&member.name) {
             member_state::DEAD
@@ -46,6 +48,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             member_state::ALIVE
         }
     };
+
     let members = listed.iter().map(|member| {
         let id = member.node_id();
         let role = if replica.leader == Some(id) {
@@ -57,6 +60,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         } else {
             "observer"
         };
+
         let entry = view.get(keys::object(Node::KIND, "", &member.name).as_bytes());
         let node = entry.and_then(|entry| decode_object(entry).ok());
         MemberStatus {
@@ -75,8 +79,10 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             unfit: node.as_ref().and_then(api::fitness::Cause::of).map(|cause| cause.reason().into()),
         }
     });
+
     let alive = listed.iter().filter(|member| state_of(member) == member_state::ALIVE);
     let alive: BTreeSet<_> = alive.map(Member::node_id).collect();
+
     let is_listed = |id| listed.iter().any(|member| member.node_id() == id);
     let voters = view.members().voters.iter().chain(&view.members().voters_outgoing).copied();
     let gone = voters.filter(|id| suspects.contains(id) || !is_listed(*id)).collect();
@@ -92,6 +98,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
             .disk_full_error_without(&gone)
             .or_else(|| voters::advice::advice(&view, &alive, leader.is_some())),
     };
+
     let (applied_index, term) = view.applied();
     let voters_pinned = voters::pinned(&view);
     let recoveries = view.prefix(recovery::AUDIT.as_bytes(), None);
@@ -133,6 +140,7 @@ pub async fn answer(cluster: &Cluster, lifecycle: &Lifecycle) -> Reply {
         api_address: Some(super::api_address::status(&view)).filter(|api| *api != Default::default()),
         access_control: crate::access::activation::status(&view, crate::clock::agreed()),
     };
+
     http::reply(200, &status)
 }
 

@@ -34,21 +34,26 @@ pub async fn add(objects: &Objects, request: Request<Incoming>) -> Reply {
     if let Some(why) = api::names::problem(kind.name_form, &name) {
         return Err(ApiError::BadRequest(format!("invalid user name {name:?}: {why}")));
     }
+
     let hash = match no_password {
         true if password.is_empty() => NO_PASSWORD.into(),
         true => return Err(ApiError::BadRequest("noPassword excludes a password: omit one".into())),
         false => hashed(password).await?,
     };
+
     let spec = json!({"passwordHash": hash, "administrator": administrator});
     let key = keys::object(kind, "", &name);
+
     let view = objects.view(Freshness::Linearizable).await?;
     if view.get(key.as_bytes()).is_some() {
         let why = format!("user {name} already exists: change the password with 'skein user passwd {name}'");
         return Err(ApiError::BadRequest(why));
     }
+
     let plan = TransactionBuilder::new().expect_absent(&key).put(&key, object(kind, &name, &spec).to_vec());
     let plan = without_shares(&view, &name, plan)?;
     objects.store.transact(plan.build(), None).await.map_err(write_error)?;
+
     Ok(http::json(201, &json!({"name": name, "administrator": administrator})))
 }
 
@@ -61,6 +66,7 @@ fn without_shares(
     for entry in view.prefix(keys::prefix(Repository::KIND, None).as_bytes(), None) {
         let mut record = decode_object(entry)?.without_resource_version();
         let key = keys::object(Repository::KIND, "", record.name());
+
         let mut is_named = false;
         for field in ["readers", "writers"] {
             let before = record.list(&format!("/spec/{field}")).to_vec();
@@ -70,10 +76,12 @@ fn without_shares(
                 record.set(&["spec", field], json!(after));
             }
         }
+
         if is_named {
             plan = plan.expect_unchanged(&key, Some(entry)).put(&key, record.to_vec());
         }
     }
+
     Ok(plan)
 }
 
@@ -81,6 +89,7 @@ async fn hashed(password: String) -> Result<String, ApiError> {
     if password.is_empty() || password.len() > crate::server::passwords::LONGEST_PASSWORD {
         return Err(ApiError::BadRequest("a password must be 1 to 1024 bytes long".into()));
     }
+
     let hashed = clock::blocking(move || hash(&password)).await;
     hashed.map_err(|error| ApiError::Internal(error.to_string()))?.map_err(ApiError::Internal)
 }
@@ -91,14 +100,17 @@ pub async fn passwd(objects: &Objects, name: &str, request: Request<Incoming>) -
     let hash = hashed(password).await?;
     let kind = typed::User::KIND;
     let key = keys::object(kind, "", name);
+
     let view = objects.view(Freshness::Linearizable).await?;
     let missing = || ApiError::NotFound { resource: kind.resource(), name: name.into() };
     let entry = view.get(key.as_bytes()).ok_or_else(missing)?;
     let mut user = decode_object(entry)?.without_resource_version();
     user.set(&["spec", "passwordHash"], json!(hash));
+
     let plan =
         TransactionBuilder::new().expect_revision(&key, entry.mod_revision().0).put(&key, user.to_vec());
     objects.store.transact(plan.build(), None).await.map_err(write_error)?;
+
     Ok(http::json(200, &json!({"name": name})))
 }
 
@@ -114,6 +126,7 @@ pub async fn share(
         let why = format!("cannot share {repository}: {} owns only the repositories under {0}/", user.name);
         return Err(ApiError::Forbidden(why));
     }
+
     let name = format!("{}/{repository}", api::reference::OWN_REGISTRY);
     let parsed = api::reference::Reference::parse(&name)
         .map_err(|why| ApiError::BadRequest(format!("invalid repository name {repository:?}: {why}")))?;
@@ -124,6 +137,7 @@ pub async fn share(
         );
         return Err(ApiError::BadRequest(why));
     }
+
     let view = objects.view(Freshness::Linearizable).await?;
     let is_user = |name: &&String| view.get(keys::object(typed::User::KIND, "", name).as_bytes()).is_some();
     let named = sharing.readers.iter().chain(&sharing.writers);
@@ -132,9 +146,11 @@ pub async fn share(
             "user {unknown:?} not found: list the users with 'skein user ls'"
         )));
     }
+
     let kind = Repository::KIND;
     let key = keys::object(kind, "", &record_name(repository));
     let before = view.get(key.as_bytes());
+
     let mut record = match before {
         Some(entry) => decode_object(entry)?.without_resource_version(),
         None => object(kind, &record_name(repository), &json!({})),
@@ -147,9 +163,11 @@ pub async fn share(
         names.dedup();
         record.set(&["spec", field], json!(names));
     }
+
     if let Some(public) = sharing.public {
         record.set(&["spec", "public"], json!(public));
     }
+
     let plan = TransactionBuilder::new().expect_unchanged(&key, before).put(&key, record.to_vec());
     objects.store.transact(plan.build(), None).await.map_err(write_error)?;
     Ok(http::json(200, &record.0["spec"]))

@@ -117,6 +117,7 @@ pub fn take_frame<T: wire::Fuzzed>(bytes: &[u8]) -> Result<Option<(T, usize)>, F
     if length > wire::FRAME_LIMIT {
         return Err(FrameError::TooLong(length));
     }
+
     match bytes.get(4..4 + length) {
         Some(body) => Ok(Some((wire::decode(body)?, 4 + length))),
         None => Ok(None),
@@ -133,12 +134,15 @@ mod tests {
         let question = Question { id: 7, ask };
         let mut bytes = Vec::new();
         put_frame(&question, &mut bytes);
+
         let whole = bytes.len();
         bytes.extend_from_slice(&[0, 0]);
         assert_eq!(take_frame::<Question>(&bytes).unwrap(), Some((question, whole)));
+
         for cut in 0..whole {
             assert_eq!(take_frame::<Question>(&bytes[..cut]).unwrap(), None);
         }
+
         assert!(take_frame::<Question>(&[0, 0, 0, 2, 0xff, 0xff]).is_err());
         assert!(take_frame::<Question>(&[0xff; 8]).is_err());
     }

@@ -31,6 +31,7 @@ impl Client {
                 self.input.drain(..length);
                 return answer;
             }
+
             let read = self.stream.read_buf(&mut self.input);
             assert!(tokio::time::timeout(Duration::from_secs(10), read).await.unwrap().unwrap() > 0);
         }
@@ -71,21 +72,25 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
     for n in 0..4 {
         assert!(matches!(client.ask(put(&format!("stream/{n}"), 1_000_000)).await, Answer::Done { .. }));
     }
+
     let range = || {
         let start = Key::from("stream/");
         let end = Key::from("stream/z");
         Ask::Range { start, end, limit: u32::MAX, read: Read::Linearizable }
     };
+
     let mut connection = idle(&alone.store);
     for id in 0..100 {
         let found = Found::Look(range());
         connection.weight += 10;
         connection.ready.push_back(Ready { id, weight: 10, found });
     }
+
     let mut answered = 0;
     while connection.encode() {
         let bytes = std::mem::take(&mut connection.output);
         assert!(bytes.len() < OUTPUT_BYTES + RESPONSE_BYTES + (64 << 10), "{} bytes at once", bytes.len());
+
         let mut rest = &bytes[..];
         while let Some((reply, length)) = protocol::take_frame::<Reply>(rest).unwrap() {
             assert_eq!(reply.id, answered);
@@ -94,9 +99,12 @@ async fn responses_are_encoded_only_when_there_is_capacity() {
             rest = &rest[length..];
         }
     }
+
     assert_eq!((answered, connection.weight), (100, 0));
+
     // The same over the wire: the maximum number of requests, from a client that reads late.
     client.send(&vec![range(); 50]).await;
+
     for _ in 0..50 {
         assert!(matches!(client.answer().await, Answer::Entries { .. }));
     }
@@ -110,6 +118,7 @@ async fn requests_in_flight_are_bounded_by_their_size() {
     assert!(connection.take().unwrap());
     assert_eq!(connection.in_flight.len(), 3, "the third is over");
     assert!(!connection.may_begin() && !connection.input.is_empty());
+
     connection.weight = 0;
     assert!(!connection.take().unwrap());
     assert_eq!((connection.in_flight.len(), connection.input.len()), (5, 0));
@@ -120,13 +129,16 @@ async fn requests_before_a_half_close_are_answered() {
     let alone = alone("stream-goodbye").await;
     let mut client = client(&alone.store);
     let mut bytes = frames(&[put("stream/a", 1), get("stream/a"), get("stream/b")]);
+
     // An incomplete request is ignored.
     bytes.extend([0, 0, 0]);
     client.stream.write_all(&bytes).await.unwrap();
     client.stream.shutdown().await.unwrap();
+
     for _ in 0..3 {
         assert!(!matches!(client.answer().await, Answer::Refused(_) | Answer::NoLeader(_)));
     }
+
     let end = tokio::time::timeout(Duration::from_secs(10), client.stream.read_buf(&mut client.input));
     assert_eq!(end.await.unwrap().unwrap(), 0);
 }
@@ -138,12 +150,14 @@ async fn a_client_that_reads_nothing_is_disconnected() {
     let mut connection = Connection::new(there, alone.store.clone());
     connection.stall = Duration::from_millis(50);
     connection.output = vec![7; 3 << 10];
+
     let reads = async {
         // A slow client stays connected as long as it reads something.
         let mut bytes = [0; 1 << 10];
         here.read_exact(&mut bytes).await.unwrap();
         here
     };
+
     let (sent, _here) = tokio::join!(connection.send(), reads);
     assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::TimedOut);
     assert_eq!(connection.sending.position(), 2 << 10);
@@ -157,11 +171,13 @@ async fn a_client_that_reads_too_slowly_is_disconnected() {
     connection.stall = Duration::from_millis(300);
     connection.slowest = 1e6;
     connection.output = vec![7; 3 << 10];
+
     let trickles = async {
         while here.read_u8().await.is_ok() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
+
     let sent = tokio::select! {
         sent = connection.send() => sent,
         () = trickles => unreachable!("the connection is open"),
@@ -177,8 +193,10 @@ async fn a_queued_response_pins_no_old_state() {
     let found = read(&alone.store, get("stream/a")).await;
     let mut client = client(&alone.store);
     assert!(matches!(client.ask(put("stream/a", 1)).await, Answer::Done { .. }));
+
     connection.ready.push_back(Ready { id: 1, weight: 0, found });
     assert!(connection.encode());
+
     let (reply, _) = protocol::take_frame::<Reply>(&connection.output).unwrap().unwrap();
     assert!(
         matches!(reply.answer, Answer::Entry { entry: Some(_), .. }),

@@ -25,6 +25,7 @@ impl Pacing {
             let were_paced = self.chunks > UNPACED_CHUNKS && now < self.end + WINDOW_MS;
             *self = Pacing { end: now + WINDOW_MS, chunks: 0, were_paced };
         }
+
         self.chunks = self.chunks.saturating_add(1);
         if self.were_paced || self.chunks > UNPACED_CHUNKS { self.end - now } else { 0 }
     }

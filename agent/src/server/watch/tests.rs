@@ -14,6 +14,7 @@ async fn rest(mut body: http::Chunks) -> Vec<Value> {
     while let Some(Ok(frame)) = body.frame().await {
         text.extend_from_slice(frame.data_ref().unwrap());
     }
+
     text.split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())
         .map(|line| serde_json::from_slice(line).unwrap())
@@ -28,6 +29,7 @@ fn of_all(kind: &'static Kind) -> Watch {
         fields: FieldSelector::parse(kind, "").unwrap(),
         opener: Default::default(),
     };
+
     let include = tables::Include::Metadata;
     Watch {
         selection,
@@ -49,6 +51,7 @@ async fn a_watch_without_events_ends_when_its_client_goes() {
     let out = Out { sender, end: deadline(std::time::Duration::from_secs(3_600)) };
     let kind = Kind::by_name("ConfigMap").unwrap();
     let running = spawn(run(views, of_all(kind), view.revision(), Some(view.revision()), false, out));
+
     tokio::task::yield_now().await;
     drop(body);
     assert!(
@@ -65,6 +68,7 @@ async fn a_list_that_the_history_overtakes_ends_without_a_bookmark() {
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "default"}, "data": {"pad": "x".repeat(2_000)}});
         (api::keys::object(kind, "default", &name), serde_json::to_vec(&map).unwrap())
     };
+
     let maps: Vec<_> = (0..400).map(map).collect();
     let [before, after] = crate::testing::views_across_compaction(&maps);
     for initial in [true, false] {
@@ -75,8 +79,10 @@ async fn a_list_that_the_history_overtakes_ends_without_a_bookmark() {
         let (sender, body) = http::chunks(CHUNKS);
         let out = Out { sender, end: deadline(std::time::Duration::from_secs(60)) };
         let mut running = std::pin::pin!(run(views, watch, before.revision(), None, initial, out));
+
         // Some pages are produced, but not read.
         assert!(timeout_at(deadline(std::time::Duration::from_millis(20)), running.as_mut()).await.is_err());
+
         newer.send_replace(after.clone());
         let (events, ()) = tokio::join!(rest(body), running);
         let (last, told) = events.split_last().unwrap();

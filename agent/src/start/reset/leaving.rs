@@ -41,6 +41,7 @@ pub async fn check(data: &Path, is_final: bool) -> Vec<String> {
         }
         Err(error) => return vec![unchecked(&error.to_string())],
     };
+
     let mesh = connect(data, &identity);
     let mut warnings =
         last_copies(data, &identity, mesh.as_ref()).await.unwrap_or_else(|why| vec![unchecked(&why)]);
@@ -51,8 +52,10 @@ pub async fn check(data: &Path, is_final: bool) -> Vec<String> {
                 "the cluster could not be notified of this reset: if \"{name}\" is still a member, it is listed as a holder of images until 'skein node rm {name}'"
             ));
         }
+
         mesh.shutdown().await;
     }
+
     warnings
 }
 
@@ -69,8 +72,10 @@ fn connect(data: &Path, identity: &Identity) -> Option<Mesh> {
     {
         return None;
     }
+
     let roster = Roster::default();
     roster.replace(identity.known.clone());
+
     // Requests of other members are dropped.
     let (incoming, _) = mpsc::channel(1);
     Mesh::start(identity, &Credential::new(identity).ok()?, roster, incoming).ok()
@@ -84,10 +89,12 @@ async fn last_copies(data: &Path, identity: &Identity, mesh: Option<&Mesh>) -> R
     let view = local_state(data, identity)?;
     let local = ImageStore::open(data).map_err(|error| error.to_string())?;
     let name = &identity.member.name;
+
     let nodes = survey::nodes(&view, &BTreeSet::new());
     if !nodes.0.contains_key(name) {
         return Err("it is no longer a member; 'skein cluster status' on a member lists lost images".into());
     }
+
     let survey =
         Survey::take(&Stores { me: identity.member.node_id(), local: &local, mesh }, view, nodes).await;
     let mut warnings = LastCopies::of(&survey, name).warnings(name);
@@ -95,6 +102,7 @@ async fn last_copies(data: &Path, identity: &Identity, mesh: Option<&Mesh>) -> R
     if is_cut_off && survey.nodes.0.len() > 1 && !survey.records.is_empty() {
         warnings.push("could not check the copies on other nodes: none of them is reachable".into());
     }
+
     Ok(warnings)
 }
 
@@ -104,6 +112,7 @@ fn local_state(data: &Path, identity: &Identity) -> Result<View, String> {
     if !log.is_dir() {
         return Err("it has no copy of the cluster state".into());
     }
+
     let config = ReplicaConfig::new(identity.member.node_id(), identity.store_id(identity.epoch), 0);
     let state = FileDisk::open(&log).ok().and_then(|mut disk| Rescued::read(&mut disk, &config).ok());
     state.map(|state| state.view()).ok_or_else(|| "its copy of the cluster state is unreadable".into())
@@ -119,10 +128,12 @@ async fn announce(mesh: &Mesh, identity: &Identity) -> bool {
         if !propose(mesh, member, &Command::OpenSession { session }).await {
             return false;
         }
+
         let is_written = propose(mesh, member, &write).await;
         propose(mesh, member, &Command::CloseSession { session }).await;
         is_written
     };
+
     join_all(others(identity).map(through)).await.contains(&true)
 }
 

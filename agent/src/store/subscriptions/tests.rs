@@ -71,10 +71,12 @@ fn replaced_keys_stop_waking_and_added_keys_miss_no_write() {
     fixture.publish();
     one[0].set_keys(["b".to_string()]);
     assert_eq!(woken(&mut one), [true]);
+
     one[0].set_keys(["b".to_string()]);
     fixture.write("a");
     fixture.publish();
     assert_eq!(woken(&mut one), [false]);
+
     drop(one);
     let registry = lock(&fixture.dispatcher.registry);
     assert!(registry.keys.is_empty() && registry.wakers.is_empty());
@@ -107,8 +109,10 @@ fn prefix_subscribers_are_woken_before_they_fall_behind_the_history() {
     fixture.publish();
     fixture.dispatcher.tick(HISTORY_MS / 2);
     assert_eq!(woken(&mut all), [true, false, false]);
+
     fixture.dispatcher.tick(HISTORY_MS * 2);
     assert_eq!(woken(&mut all), [false; 3], "an idle store wakes nobody");
+
     drop(fixture);
     assert_eq!(all[0].changed().now_or_never(), Some(Err(Stopped)));
 }

@@ -35,6 +35,7 @@ impl Journal {
                 return false;
             }
         }
+
         self.path == path && self.stamp == stamp
     }
 
@@ -44,10 +45,12 @@ impl Journal {
         let mut stamp = [0; 16];
         reader.read_exact(&mut length)?;
         reader.read_exact(&mut stamp)?;
+
         let mut path = vec![0; u32::from_le_bytes(length) as usize];
         reader.read_exact(&mut path)?;
         self.path = path;
         self.stamp = u128::from_le_bytes(stamp);
+
         Ok(())
     }
 

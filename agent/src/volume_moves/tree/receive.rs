@@ -86,9 +86,11 @@ impl Receiver {
         if free >= needed.saturating_add(self.reserve) {
             return Ok(());
         }
+
         let needed = size(needed);
         let free = size(free);
         let reserve = size(self.reserve);
+
         Err(CopyError::Failed(format!(
             "not enough disk space on the target: {free} is free, and the copy needs at least {needed} more, plus a reserve of {reserve}"
         )))
@@ -107,6 +109,7 @@ impl Receiver {
         if self.unchecked_bytes < BATCH {
             return Ok(());
         }
+
         self.unchecked_bytes = 0;
         self.check_space(BATCH)
     }
@@ -128,13 +131,16 @@ impl Receiver {
                 }
                 _ => return Err(unexpected()),
             };
+
             if !is_valid(name) || *name <= last {
                 return Err(unexpected());
             }
+
             last.clone_from(name);
             while let Some(gone) = old.next_if(|old| **old < *last) {
                 remove(directory, &gone)?;
             }
+
             let exists = old.next_if(|old| **old == *last).is_some();
             let path = joined(path, name);
             self.entry(directory, message, exists, &path, depth).map_err(|error| error.at(&path))?;
@@ -152,6 +158,7 @@ impl Receiver {
         let old = |name: &[u8]| exists.then(|| status(parent, name)).transpose();
         let clear = |name: &[u8]| if exists { remove(parent, name) } else { Ok(()) };
         self.account(ENTRY_BYTES)?;
+
         match message {
             Message::Keep(_) if exists => {}
             Message::Keep(_) => return Err(io::Error::other("it was removed from the copy").into()),
@@ -175,6 +182,7 @@ impl Receiver {
                     file.set_len(size)?;
                     file
                 };
+
                 self.content(&file, size, is_new)?;
             }
             Message::Special { name, target, device, meta } => {
@@ -195,6 +203,7 @@ impl Receiver {
             }
             _ => return Err(unexpected()),
         }
+
         self.progress.files.fetch_add(1, Relaxed);
         Ok(())
     }
@@ -205,6 +214,7 @@ impl Receiver {
         if !parts.clone().all(is_valid) {
             return Err(unexpected());
         }
+
         let name = parts.next_back().unwrap_or_default();
         let enter = |parent: File, name| open(&parent, name, OFlag::O_DIRECTORY);
         Ok((parts.try_fold(self.root.try_clone()?, enter)?, name))
@@ -219,10 +229,12 @@ impl Receiver {
                 Message::Data { offset, length } => {
                     written = end_of(offset, length.into()).ok_or_else(unexpected)?;
                     self.account(length.into())?;
+
                     let bytes = self.buffer.get_mut(..length as usize).ok_or_else(unexpected)?;
                     self.channel.input.read_exact(bytes).map_err(lost)?;
                     file.write_all_at(bytes, offset)?;
                     self.progress.bytes.fetch_add(length.into(), Relaxed);
+
                     // This starts the writeback. A large backlog would delay the store's syncs on the same disk.
                     if is_new && written >= flushed + BATCH {
                         let length = NonZeroU64::new(written - flushed);
@@ -270,9 +282,11 @@ impl Meta {
         fchownat(parent, name, Some(user.into()), Some(group.into()), AtFlags::AT_SYMLINK_NOFOLLOW)?;
         self.stale(xattr_names(xattr::list(&path))?).try_for_each(|name| xattr::remove(&path, name))?;
         self.xattrs.iter().try_for_each(|(name, value)| xattr::set(&path, OsStr::from_bytes(name), value))?;
+
         if kind(self.mode) != SFlag::S_IFLNK {
             fchmodat(parent, name, Mode::from_bits_truncate(self.mode), FchmodatFlags::FollowSymlink)?;
         }
+
         let [accessed, modified] = self.times();
         Ok(utimensat(parent, name, &accessed, &modified, UtimensatFlags::NoFollowSymlink)?)
     }

@@ -76,6 +76,7 @@ fn meta(
     for name in xattr_names(listed)? {
         xattrs.extend(get(&name)?.map(|value| (name.into_vec(), value)));
     }
+
     Ok(Meta {
         mode: stat.st_mode,
         owner: (stat.st_uid, stat.st_gid),
@@ -100,12 +101,14 @@ impl Sender {
                     if keeps_journal {
                         nix::unistd::syncfs(root)?;
                     }
+
                     self.journal = std::mem::take(&mut self.journal).turn(keeps_journal.then_some(scratch));
                     self.linked = HashMap::new();
                     self.directory(root, b"", 0)?;
                 }
                 _ => return Err(unexpected()),
             }
+
             self.channel.output.flush().map_err(lost)?;
         }
     }
@@ -113,10 +116,12 @@ impl Sender {
     fn directory(&mut self, directory: &File, path: &[u8], depth: usize) -> Result<(), CopyError> {
         check_depth(depth)?;
         let meta = meta_of(directory, &fstat(directory)?)?;
+
         for name in names(directory)? {
             let path = joined(path, &name);
             self.entry(directory, &name, &path, depth).map_err(|error| error.at(&path))?;
         }
+
         self.channel.send(&Message::Leave(meta))
     }
 
@@ -128,18 +133,22 @@ impl Sender {
             self.channel.send(&Message::Enter(name.into()))?;
             return self.directory(&child, path, depth + 1);
         }
+
         let inode = (stat.st_dev, stat.st_ino);
         if let Some((first, left)) = self.linked.remove(&inode) {
             self.channel.send(&Message::Link { name: name.into(), first: first.clone() })?;
             self.linked.extend((left > 1).then_some((inode, (first, left - 1))));
             return Ok(());
         }
+
         if self.journal.has(path, stamp(&stat)) {
             self.channel.send(&Message::Keep(name.into()))?;
         } else {
             // Opening it for reading could open a device that has just taken its place.
             let Some(handle) = if_present(open(parent, name, OFlag::O_PATH))? else { return Ok(()) };
+
             stat = fstat(&handle)?;
+
             match kind(stat.st_mode) {
                 SFlag::S_IFDIR => return Ok(()),
                 SFlag::S_IFREG => self.file(&handle, name, &stat)?,
@@ -149,12 +158,14 @@ impl Sender {
                 },
             }
         }
+
         if i128::from(stat.st_ctime) * 1_000_000_000 + i128::from(stat.st_ctime_nsec) < self.settled_before {
             self.journal.record(path, stamp(&stat));
         }
         if links(&stat) > 1 {
             self.linked.insert((stat.st_dev, stat.st_ino), (path.into(), links(&stat) - 1));
         }
+
         Ok(())
     }
 
@@ -164,11 +175,13 @@ impl Sender {
         let size = stat.st_size.unsigned_abs();
         let is_delta = size >= MIN_DELTA;
         self.channel.send(&Message::File { name: name.into(), size, is_delta })?;
+
         match is_delta {
             true => self.delta(&file, size)?,
             false if stat.st_blocks * 512 >= stat.st_size => self.data(&file, 0, size)?,
             false => self.range(&file, 0, size, false)?,
         }
+
         self.channel.send(&Message::Close(meta_of(&file, stat)?))
     }
 
@@ -180,24 +193,30 @@ impl Sender {
             if start > offset {
                 self.channel.send(&Message::Hole { offset, length: start - offset })?;
             }
+
             // The first window is small, because it is hashed in vain if the file is new.
             let end = (start + if offset == 0 { BLOCK } else { WINDOW }).min(size);
             if start == end {
                 break;
             }
+
             self.channel.send_now(&Message::Compare { offset: start, length: end - start })?;
             let own = hashes(file, start, end, &mut self.buffer)?;
             let Message::Hashes(other) = self.channel.receive()? else { return Err(unexpected()) };
+
             if other.is_empty() {
                 return self.range(file, start, size, false);
             }
+
             for (index, block) in (start..end).step_by(BLOCK as usize).enumerate() {
                 if own.get(index) != other.get(index) {
                     self.range(file, block, (block + BLOCK).min(end), true)?;
                 }
             }
+
             offset = end;
         }
+
         Ok(())
     }
 
@@ -211,13 +230,16 @@ impl Sender {
             if start == end {
                 break;
             }
+
             offset = match rustix::fs::seek(file, SeekFrom::Hole(start)) {
                 // The file has just been truncated.
                 Err(rustix::io::Errno::NXIO) => end,
                 hole => hole.map_err(io::Error::from)?.clamp(start + 1, end),
             };
+
             self.data(file, start, offset)?;
         }
+
         Ok(())
     }
 
@@ -227,9 +249,11 @@ impl Sender {
             if bytes.is_empty() {
                 break;
             }
+
             self.channel.send(&Message::Data { offset, length: bytes.len() as u32 })?;
             self.channel.output.write_all(bytes).map_err(lost)?;
         }
+
         Ok(())
     }
 }

@@ -38,6 +38,7 @@ impl Pair {
         for name in ["from", "to", "outside"].iter() {
             fs::create_dir(base.path().join(name)).unwrap();
         }
+
         fs::write(base.path().join("outside/a"), "secret").unwrap();
         Pair { base, progress: Arc::default() }
     }
@@ -76,6 +77,7 @@ fn paths(root: &Path) -> Vec<PathBuf> {
     if fs::symlink_metadata(root).unwrap().is_dir() {
         all.extend(fs::read_dir(root).unwrap().flat_map(|entry| paths(&entry.unwrap().path())));
     }
+
     all.sort();
     all
 }
@@ -90,8 +92,10 @@ fn describe(root: &Path) -> Vec<String> {
         let meta = (stat.mode(), stat.uid(), stat.gid(), stat.mtime(), stat.mtime_nsec(), stat.rdev());
         let first = *inodes.entry(stat.ino()).or_insert(index);
         let name = path.strip_prefix(root).unwrap();
+
         format!("{name:?} {meta:?} {content:?} {:?} {xattrs:?} {first}", fs::read_link(path).ok())
     };
+
     paths(root).iter().enumerate().map(line).collect()
 }
 
@@ -112,12 +116,14 @@ fn mutate(root: &Path, random: &mut StdRng) -> io::Result<()> {
             .get(random.random_range(0..found.len().max(1)))
             .map_or(root.join("none"), |path| path.to_path_buf())
     };
+
     let directory = pick(|stat| stat.is_dir());
     let file = pick(|stat| stat.is_file());
     let any = pick(|_| true);
     let other = pick(|_| true);
     let real = pick(|stat| !stat.is_symlink());
     let names: [&[u8]; 5] = [b"a", b"a b", b"a-", b"b", b"\xff\n"];
+
     let new = directory.join(OsStr::from_bytes(names[random.random_range(0..names.len())]));
     let offset = random.random_range(0..3u64 << 20);
     let byte = random.random::<u8>();
@@ -162,14 +168,17 @@ fn random_trees_are_equal_after_every_pass() {
             for _ in 0..random.random_range(0..25) {
                 let _ = mutate(&pair.path("from"), &mut random);
             }
+
             match random.random_range(0..6) {
                 0 => receiver = pair.connect(),
                 1 => {}
                 _ => std::thread::sleep(2 * TICK),
             }
+
             pair.pass(&mut receiver);
             pair.assert_equal(&mut receiver, &format!("seed {seed}, round {round}"));
         }
+
         assert_eq!(paths(&pair.path("outside")).len(), 2);
     }
 }
@@ -178,6 +187,7 @@ fn random_trees_are_equal_after_every_pass() {
 fn changes_during_a_pass_fail_nothing_and_the_next_pass_has_them() {
     let pair = Pair::new();
     let is_done = Arc::new(AtomicBool::new(false));
+
     let root = pair.path("from");
     let done = is_done.clone();
     let writer = thread(move || {
@@ -187,6 +197,7 @@ fn changes_during_a_pass_fail_nothing_and_the_next_pass_has_them() {
         }
         done.store(true, Relaxed);
     });
+
     let mut receiver = pair.connect();
     while !is_done.load(Relaxed) {
         pair.pass(&mut receiver);
@@ -195,6 +206,7 @@ fn changes_during_a_pass_fail_nothing_and_the_next_pass_has_them() {
         };
         assert!(!paths(&pair.path("to")).iter().any(is_secret), "a symlink was followed");
     }
+
     writer.join().unwrap();
     receiver.pass(true).unwrap();
     pair.assert_equal(&mut receiver, "final");
@@ -204,14 +216,17 @@ fn changes_during_a_pass_fail_nothing_and_the_next_pass_has_them() {
 fn only_data_and_changed_blocks_are_sent() {
     let pair = Pair::new();
     fs::write(pair.path("from/small"), "small").unwrap();
+
     let large = File::create(pair.path("from/large")).unwrap();
     large.write_all_at(&vec![1; 2 << 20], 1 << 30).and_then(|()| large.set_len(1 << 40)).unwrap();
     std::thread::sleep(2 * TICK);
     let mut receiver = pair.connect();
     assert_eq!(pair.pass(&mut receiver), (2 << 20) + 5);
     assert!(fs::metadata(pair.path("to/large")).unwrap().blocks() * 512 < 3 << 20);
+
     let resent = pair.pass(&mut receiver);
     assert!(resent == 0 || resent == 5 && !send::reports_mapped_writes(&large), "{resent}");
+
     overwrite(&pair.path("from/large"), (1 << 30) + 100_000, b"x").unwrap();
     assert_eq!(pair.pass(&mut receiver), BLOCK + resent);
     assert_eq!(pair.pass(&mut pair.connect()), 5, "a new stream continues with what is there");
@@ -225,12 +240,15 @@ fn swapped_directories_with_files_of_equal_size_and_time_are_noticed() {
         fs::create_dir(path.parent().unwrap()).and_then(|()| fs::write(&path, name)).unwrap();
         File::open(path).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     }
+
     std::thread::sleep(2 * TICK);
     let mut receiver = pair.connect();
     pair.pass(&mut receiver);
+
     for (from, to) in [("from/a", "from/c"), ("from/b", "from/a"), ("from/c", "from/b")] {
         fs::rename(pair.path(from), pair.path(to)).unwrap();
     }
+
     pair.pass(&mut receiver);
     pair.assert_equal(&mut receiver, "swapped");
     fs::write(pair.path("to/a/file"), "longer").unwrap();
@@ -257,9 +275,11 @@ fn invalid_names_are_refused_and_nothing_outside_is_touched() {
         let pair = Pair::new();
         let [near, mut far] = channels();
         let before = describe(&pair.path("outside"));
+
         for message in messages.iter() {
             far.send_now(message).unwrap();
         }
+
         let result = pair.receiver(near, 0).pass(false);
         assert!(matches!(result, Err(CopyError::Failed(_))), "{messages:?}: {result:?}");
         assert!(before == describe(&pair.path("outside")) && !pair.path("to/z").exists(), "{messages:?}");
@@ -270,11 +290,13 @@ fn invalid_names_are_refused_and_nothing_outside_is_touched() {
 fn a_copy_stops_at_the_reserve_and_at_the_depth_limit() {
     let pair = Pair::new();
     fs::write(pair.path("from/large"), vec![1; 8 << 20]).unwrap();
+
     let [near, far] = channels();
     let root = File::open(pair.path("from")).unwrap();
     thread(move || serve(far, Ok(root), Path::new("/nonexistent"), TICK));
     let error = pair.receiver(near, u64::MAX).pass(false).unwrap_err();
     assert!(error.to_string().contains("not enough disk space"), "{error}");
+
     fs::create_dir_all(pair.path("from").join("d/".repeat(MAX_DEPTH))).unwrap();
     let error = pair.connect().pass(false).unwrap_err();
     assert!(error.to_string().contains("nested more than"), "{error}");

@@ -36,6 +36,7 @@ async fn respond(
         assert_eq!(request.headers()[AUTHORIZATION], "Bearer t");
         log.lock().push(format!("{index} {}", request.method()));
     }
+
     let (code, body) = match (node, path) {
         (Node::Removed, _) => (503, "not ready: this node has been removed from the cluster"),
         (Node::NoQuorum, "/readyz") => (503, "not ready: this node cannot reach a quorum"),
@@ -43,6 +44,7 @@ async fn respond(
         (Node::Freezing, "/" | "/livez") => std::future::pending().await,
         _ => (200, "ok"),
     };
+
     Ok(Response::builder().status(code).body(full(body)).unwrap())
 }
 
@@ -53,6 +55,7 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
     let hour = Duration::from_secs(3600);
     let certificate = authority.sign_member(&request, "node", &[], agent::clock::wall(), hour).unwrap();
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
+
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let server =
         rustls::ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
@@ -61,22 +64,27 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server));
     let mut servers = Vec::new();
     let log = Log::default();
+
     for (index, &node) in nodes.iter().enumerate() {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         servers.push(socket.local_addr().unwrap().to_string());
+
         let acceptor = acceptor.clone();
         let log = log.clone();
+
         if node == Node::Refusing {
             // Keeps the port reserved.
             std::mem::forget(socket);
             continue;
         }
+
         let listener: TcpListener = socket.listen(16).unwrap();
         start(async move {
             if node == Node::Frozen {
                 std::future::pending::<()>().await;
             }
+
             while let Ok((stream, _)) = listener.accept().await {
                 let (Ok(stream), log) = (acceptor.accept(stream).await, log.clone()) else { continue };
                 let service = service_fn(move |request| respond(node, index, log.clone(), request));
@@ -86,8 +94,10 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
             }
         });
     }
+
     let mut roots = rustls::RootCertStore::empty();
     roots.add(pki::certificate_der(&authority.certificate).unwrap()).unwrap();
+
     let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let context = Context {
         name: String::new(),
@@ -99,6 +109,7 @@ async fn cluster(nodes: &[Node]) -> (Remote, Log) {
         authorization: "Bearer t".parse().ok(),
         namespace: None,
     };
+
     (Remote::new(context), log)
 }
 

@@ -61,6 +61,7 @@ async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Res
     let kind = resources::kind("addresspools")?;
     client.ask(Method::POST, &kind.path(None), "application/json", body.into_bytes()).await?;
     println!("{} created", resources::title(kind, &name));
+
     let subnets: Vec<String> = client.fetch("/skein/v1/network/subnets").await?;
     let subnets: Vec<Ipv4Net> = subnets.iter().filter_map(|subnet| subnet.parse().ok()).collect();
     for first in firsts.iter().filter(|first| !subnets.iter().any(|subnet| subnet.contains(**first))) {
@@ -68,6 +69,7 @@ async fn add(client: &Client, addresses: &[String], name: Option<String>) -> Res
             "{first} is not in any subnet of this node: clients need a route for it to the nodes' network segment"
         ));
     }
+
     Ok(())
 }
 
@@ -83,15 +85,18 @@ async fn list(client: &Client) -> Result<(), CommandError> {
                 [address.to_string(), format!("{}/{}", service.namespace(), service.name()), holder.into()]
             })
         });
+
         let addresses: Vec<&str> =
             pool.list("/spec/addresses").iter().filter_map(|one| one.as_str()).collect();
         let own = [pool.name().to_string(), addresses.join(",")];
         rows.push([&own[..], &used.next().unwrap_or_default()].concat());
         rows.extend(used.map(|used| [&own[..], &used].concat()));
     }
+
     output::print(&output::layout(
         &["NAME", "ADDRESSES", "IN USE", "SERVICE", "HOLDER"].map(String::from),
         &rows,
     ));
+
     Ok(())
 }

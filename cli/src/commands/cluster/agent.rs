@@ -113,19 +113,23 @@ impl Agent {
             .with_writer(std::io::stderr)
             .with_ansi(false)
             .init();
+
         if std::io::stderr().is_terminal() {
             eprintln!(
                 "The agent logs to this terminal until Ctrl-C. To run it in the background: 'skein agent 2>>/var/log/skein.log &'"
             );
         }
+
         // A panic in one task would leave a partly working agent, so exit and let the supervisor restart it.
         let tell = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             tell(panic);
             std::process::abort();
         }));
+
         // Whether container users can read a file must not depend on the invoking shell's umask.
         umask(Mode::from_bits_truncate(0o022));
+
         let config = ::agent::Config {
             data: self.data,
             run: self.run,
@@ -157,6 +161,7 @@ impl Agent {
             built: option_env!("SKEIN_BUILD_TIME")
                 .and_then(|seconds| jiff::Timestamp::from_second(seconds.parse().ok()?).ok()),
         };
+
         config.apply_client_limits();
         let workers = std::thread::available_parallelism().map_or(0, usize::from).clamp(2, MAX_WORKERS);
         let runtime =
@@ -167,6 +172,7 @@ impl Agent {
         } else {
             runtime.block_on(::agent::run(config))?;
         }
+
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -23,17 +23,21 @@ impl ApiAddress {
             println!("API address: {}", describe(&old).unwrap_or("off".into()));
             return Ok(());
         };
+
         let change = ApiAddressChange { address: Some(address), ..ApiAddressChange::default() };
         let new: skein_v1::ApiAddress = client.put(PATH, &change).await?;
         println!("API address: {}", describe(&new).unwrap_or("off".into()));
+
         if let Some(old) = old.address.filter(|old| Some(*old) != new.address) {
             output::warn(&format!(
                 "kubectl no longer works with kubeconfigs that name {old}: issue new ones"
             ));
         }
+
         if new.address.is_some() {
             println!("New kubeconfigs use it: run 'skein kubeconfig --merge'.");
         }
+
         Ok(())
     }
 }
@@ -77,6 +81,7 @@ impl TlsSan {
                 client.put(PATH, &ApiAddressChange { remove_names: names, ..none }).await?
             }
         };
+
         let rows: Vec<_> = status.names.into_iter().map(|name| vec![name]).collect();
         output::print(&output::layout(&["NAME".into()], &rows));
         Ok(())

@@ -113,6 +113,7 @@ impl Backup {
                 for warning in status.warnings.iter() {
                     output::warn(warning);
                 }
+
                 print_settings(&status);
                 if change.repository.is_some() {
                     println!(
@@ -149,6 +150,7 @@ impl Backup {
                 restore(client, &request).await?;
             }
         }
+
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -175,10 +177,12 @@ fn print_settings(status: &BackupStatus) {
     let Some(repository) = &status.repository else {
         return println!("Backups are not configured: run 'skein backup configure'.");
     };
+
     println!(
         "Repository: {repository}{}",
         status.node.as_ref().map_or(String::new(), |node| format!(" on {node}"))
     );
+
     let every = recovery::interval(status.every_s).map_or("off".into(), |every| format!("every {every}"));
     println!("Schedule:   {every}; the last {} are kept", status.keep);
 }
@@ -187,18 +191,21 @@ fn print_status(status: &BackupStatus) {
     print_settings(status);
     print_lines("Running:", status.running.as_slice());
     print_lines("Queued:", status.queued.as_slice());
+
     if let Some(BackupRun { id, started, ended, result, problems, warnings }) = &status.last {
         let took = api::duration::human(ended.as_second() - started.as_second());
         println!("Last:       {id}, {} after {took}", result.as_str());
         print_lines("Problem:", problems);
         print_lines("Warning:", warnings);
     }
+
     if let Some(time) = status.health.last_success {
         println!("Succeeded:  {time:.0}");
     }
     if status.health.overdue {
         println!("Problem:    a backup is overdue");
     }
+
     for (claim, node) in &status.restoring {
         println!("Restoring:  volume {claim} on {node}, once that node has joined and is ready");
     }
@@ -221,16 +228,19 @@ fn print_contents(contents: &BackupContents) {
     print_lines("Left out:", &contents.left_out);
     print_lines("Problem:", &contents.problems());
     print_lines("Warning:", &contents.warnings);
+
     let rows = contents.volumes.iter().map(|volume| {
         let copy = volume.copy.as_ref();
         let copy =
             copy.map(|copy| [format!("{:.0}", copy.time), size(copy.bytes), format!("{:.8}", copy.snapshot)]);
+
         [
             vec![volume.claim.clone(), volume.node.clone()],
             copy.unwrap_or(["<none>"; 3].map(String::from)).into(),
         ]
         .concat()
     });
+
     let headers = ["VOLUME", "NODE", "SAVED", "SIZE", "SNAPSHOT"].map(String::from);
     output::print(&format!("\n{}", output::layout(&headers, &rows.collect::<Vec<_>>())));
 }
@@ -251,6 +261,7 @@ async fn wait_for(
                 return Err(CommandError::Incomplete(format!("{error}. See 'skein backup status'")));
             }
         }
+
         tokio::time::sleep(POLL).await;
     }
 }
@@ -258,10 +269,12 @@ async fn wait_for(
 async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError> {
     let created: Value = client.post(BACKUPS, &()).await?;
     let id = created["id"].as_str().unwrap_or("");
+
     if detach {
         println!("{id}");
         return Ok(ExitCode::SUCCESS);
     }
+
     eprintln!("Waiting for backup {id}. It continues if you stop this command.");
     let has_ended =
         |status: &BackupStatus| ![&status.queued, &status.running].contains(&&Some(id.to_string()));
@@ -270,15 +283,18 @@ async fn create(client: &Client, detach: bool) -> Result<ExitCode, CommandError>
             "the result of backup {id} is unknown: see 'skein backup ls'"
         )));
     };
+
     for warning in run.warnings.iter() {
         output::warn(&output::one_line(warning));
     }
+
     if run.result == BackupResult::Failed {
         return Err(CommandError::Remote(format!(
             "backup {id} failed: {}",
             output::one_line(&run.problems.concat())
         )));
     }
+
     println!("Backup {id} is {}.", run.result.as_str());
     print_lines("Problem:", &run.problems);
     Ok(if run.result == BackupResult::Partial { PARTIAL.into() } else { ExitCode::SUCCESS })
@@ -293,20 +309,24 @@ async fn restore(client: &Client, request: &ClusterRestore) -> Result<(), Comman
         restored.from,
         restored.objects.unwrap_or(0)
     );
+
     for (note, _) in restored.images.iter().flat_map(|images| images.notes()) {
         output::warn(&note);
     }
+
     super::print_created(&restored);
     let BackupStatus { restoring, .. } = client.fetch(STATUS).await?;
     if !restoring.is_empty() {
         println!(
             "Each of these volumes is restored once a node of its name has joined, and its pods wait until then:\n"
         );
+
         let rows: Vec<_> = restoring.into_iter().map(|(claim, node)| vec![claim, node]).collect();
         output::print(&output::layout(&["VOLUME", "NODE"].map(String::from), &rows));
         println!(
             "\nFollow them with 'skein backup status'. For another node: 'skein volume restore NAME --node NODE'."
         );
     }
+
     Ok(())
 }

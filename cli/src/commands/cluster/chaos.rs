@@ -95,15 +95,18 @@ impl Chaos {
                 for drill in &stopped {
                     println!("Stopped the {} drill on {}.", drill.kind, drill.node);
                 }
+
                 if stopped.is_empty() {
                     println!(
                         "No drill is running{}.",
                         node.map(|node| format!(" on {node}")).unwrap_or_default()
                     );
                 }
+
                 Ok(())
             }
         };
+
         done.map(|()| ExitCode::SUCCESS)
     }
 }
@@ -114,6 +117,7 @@ impl Start {
         let request = DrillRequest { kind, node, seconds, force, dry_run: false };
         let effects = preview(client, &request).await?;
         confirm(&format!("Drill: {kind} {} for {seconds}s", request.node), &effects, yes)?;
+
         let Drill { node, .. } = start(client, &request).await?;
         println!("Started. The drill ends in {seconds}s; to end it earlier, run 'skein chaos stop {node}'.");
         Ok(())
@@ -132,6 +136,7 @@ pub fn confirm(title: &str, effects: &[String], yes: bool) -> Result<(), Command
     for effect in effects {
         eprintln!("  - {effect}");
     }
+
     if yes {
         Ok(())
     } else if !std::io::stdin().is_terminal() {
@@ -163,6 +168,7 @@ pub async fn list(client: &Client) -> Result<DrillStatus, CommandError> {
 async fn drill_without_agent(client: &Client) -> Option<(&Path, Drill)> {
     let run = client.socket()?.parent()?;
     local::running(run)?;
+
     match tokio::time::timeout(AGENT_TIMEOUT, client.poll("/version")).await {
         Ok(Ok(_)) => None,
         _ => Some((run, local::running(run)?.current())),
@@ -185,9 +191,11 @@ pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, Com
     let Some((run, drill)) = own.filter(|(_, drill)| node.is_none_or(|node| node == drill.node)) else {
         return stop_through_agent(client, node).await;
     };
+
     let is_waiting = drill.kind != DrillKind::Isolate && client.socket().is_some_and(is_claimed);
     local::end(run)
         .map_err(|error| CommandError::Environment(format!("cannot end this node's drill: {error}")))?;
+
     let has_agent = is_waiting && client.wait_for_agent().await.is_ok();
     let mut stopped = vec![drill];
     match node {
@@ -197,6 +205,7 @@ pub async fn stop(client: &Client, node: Option<&str>) -> Result<Vec<Drill>, Com
             output::warn("the agent on this node is not running, so drills on other nodes were not stopped")
         }
     }
+
     Ok(stopped)
 }
 
@@ -224,21 +233,25 @@ async fn print_status(client: &Client, format: Option<StatusFormat>) -> Result<(
         output::raw(&format!("{:#}\n", json!(status)));
         return Ok(());
     }
+
     let setting = if status.enabled { "enabled" } else { "disabled" };
     if status.drills.is_empty() {
         println!("Drills are {setting}. None is running.");
         return Ok(());
     }
+
     let row = |drill: &Drill| {
         let [duration, remaining] =
             [drill.seconds, drill.remaining_seconds].map(|seconds| format!("{seconds}s"));
         vec![drill.node.clone(), drill.kind.to_string(), duration, remaining, drill.user.clone()]
     };
+
     let rows: Vec<_> = status.drills.iter().map(row).collect();
     println!("Drills are {setting}.");
     output::print(&output::layout(
         &["NODE", "DRILL", "DURATION", "REMAINING", "USER"].map(String::from),
         &rows,
     ));
+
     Ok(())
 }

@@ -46,6 +46,7 @@ impl Credential {
                     Some(_) => output::raw(&output::yaml(&json!(list))),
                     None => output::print(&table(&list)),
                 }
+
                 Ok(())
             }
             Credential::Revoke { mut ids, user } => {
@@ -54,12 +55,14 @@ impl Credential {
                     let list = list(client, &format!("{PATH}?expired=true"), Some(&user)).await?;
                     ids.extend(list.items.into_iter().map(|credential| credential.id));
                     ids.extend(list.accepts_legacy.then(|| LEGACY_CREDENTIALS.into()));
+
                     if ids.is_empty() {
                         let why =
                             format!("user {user} has no credentials: list them with 'skein credential ls'");
                         return Err(CommandError::NotFound(why));
                     }
                 }
+
                 let mut failures = Vec::new();
                 for id in ids {
                     match client.delete::<Value>(&format!("{PATH}/{}", escape(&id))).await {
@@ -72,6 +75,7 @@ impl Credential {
                         Err(error) => failures.push(explained(error)),
                     }
                 }
+
                 containers::outcome(failures)
             }
         }
@@ -107,5 +111,6 @@ fn table(list: &CredentialList) -> String {
         .into();
     let rows: Vec<Vec<String>> =
         list.accepts_legacy.then_some(legacy).into_iter().chain(list.items.iter().map(row)).collect();
+
     output::layout(&["ID", "USER", "GROUPS", "ISSUED BY", "CREATED", "EXPIRES"].map(String::from), &rows)
 }

@@ -31,11 +31,13 @@ impl Doctor {
             let why = "an address is checked from this machine: omit --kubeconfig and --context";
             return Err(CommandError::Usage(why.into()));
         }
+
         if !client.is_remote() && !nix::unistd::geteuid().is_root() {
             return Err(CommandError::Environment(
                 "these checks require root: run the command with 'sudo', or check a cluster with --kubeconfig".into(),
             ));
         }
+
         let member = self.address.as_deref().map(super::member_at).transpose()?;
         if let Some(path) = &self.bundle {
             let checks =
@@ -43,8 +45,10 @@ impl Doctor {
             bundle::write(client, path, checks).await?;
             return Ok(ExitCode::SUCCESS);
         }
+
         let machines = Self::check(client, member).await?;
         output::print(&report(&machines));
+
         let has_faults = machines.iter().flat_map(|(_, findings)| findings).any(|finding| finding.is_fault);
         Ok(u8::from(has_faults).into())
     }
@@ -66,7 +70,9 @@ impl Doctor {
             }
             Err(error) => doctor::check_unjoined(&config, Err(error.to_string().replace("\n ", ";"))).await,
         };
+
         machines.sort_by(|one, other| one.0.cmp(&other.0));
+
         if let Some(mesh) = member {
             let peer = doctor::Peer {
                 name: mesh.ip().to_string(),
@@ -77,6 +83,7 @@ impl Doctor {
             };
             machines.push((format!("this machine to {}", mesh.ip()), peer.examine().await));
         }
+
         Ok(machines)
     }
 }
@@ -85,6 +92,7 @@ fn report(machines: &[(String, Vec<Finding>)]) -> String {
     let mut report = String::new();
     for (name, findings) in machines {
         report += &format!("{name}\n");
+
         for Finding { topic, is_fault, is_note, text } in findings {
             let verdict = match (is_fault, is_note) {
                 (true, _) => "FAULT",
@@ -94,6 +102,7 @@ fn report(machines: &[(String, Vec<Finding>)]) -> String {
             report += &format!("  {verdict:<5} {topic:<9} {}\n", with_line_apart(text));
         }
     }
+
     report
 }
 

@@ -35,6 +35,7 @@ impl NodeNames {
             client.ask(Method::PATCH, &path, "application/merge-patch+json", patch).await?;
             println!("node/{name} cordoned");
         }
+
         Ok(())
     }
 
@@ -94,6 +95,7 @@ pub(super) async fn mark(client: &Client, name: &str, drained: bool) -> Result<(
     });
     let path = format!("/api/v1/nodes/{name}");
     client.ask(Method::PATCH, &path, "application/merge-patch+json", patch.to_string().into_bytes()).await?;
+
     Ok(())
 }
 
@@ -127,10 +129,12 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
             "draining \"{name}\" timed out after {seconds} s: {what}. The node stays cordoned: run the command again, with a longer --timeout if needed"
         ))
     };
+
     let left = |seconds: u64| match seconds {
         0 => Duration::MAX,
         _ => Duration::from_secs(seconds).saturating_sub(Duration::from_millis(clock::millis() - began)),
     };
+
     let seconds = options.timeout.unwrap_or(0);
     let move_volumes = async |skips_refused| {
         let moving = async {
@@ -138,6 +142,7 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
             check_controllers(client, name, options.force).await?;
             moves::move_all(client, planned).await
         };
+
         let all = tokio::time::timeout(left(seconds), moving).await;
         all.map_err(|_| {
             CommandError::Timeout(format!(
@@ -145,20 +150,25 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
             ))
         })?
     };
+
     // Before the node is cordoned, so that the pods of a failed move can start there again.
     if options.move_volumes {
         move_volumes(options.force).await?;
     }
+
     let evicted = tokio::time::timeout(left(seconds), evict_pods(client, name, options.force)).await;
     let moved = evicted.map_err(|_| timed_out(seconds, "pods are still running on the node"))??;
+
     // New volumes, and those of the pods that --force has deleted.
     if options.move_volumes {
         move_volumes(false).await?;
     }
+
     moves::warn_about_remaining(client, name).await;
     crate::commands::cluster::backup::repository_warning(client, name)
         .await
         .inspect(|warning| output::warn(warning));
+
     if !options.skip_images {
         let (seconds, time) = match options.timeout {
             Some(seconds) => (seconds, left(seconds)),
@@ -167,9 +177,11 @@ pub(super) async fn drain(client: &Client, name: &str, options: &Options) -> Res
         let copied = tokio::time::timeout(time, copy_images(client, name)).await;
         copied.map_err(|_| timed_out(seconds, "not all of its images are on other nodes yet"))??;
     }
+
     println!(
         "\"{name}\" is drained: {moved} pods evicted. Run 'skein node undrain {name}' to make it schedulable again."
     );
+
     Ok(())
 }
 
@@ -198,29 +210,35 @@ async fn copy_images(client: &Client, name: &str) -> Result<(), CommandError> {
             }
             Err(error) => return Err(error.into()),
         };
+
         if let Some(images) = progress.all_cordoned.filter(|images| !images.is_empty()) {
             output::warn(&format!(
                 "every node is cordoned, so no node can take these images, and \"{name}\" keeps their last copy:\n  {}",
                 images.join("\n  ")
             ));
         }
+
         if progress.copied > 0 {
             failing_since = None;
         }
+
         if progress.remaining == 0 {
             if shown + progress.copied > 0 {
                 println!("The images of \"{name}\" have been copied to other nodes.");
             }
             return Ok(());
         }
+
         if std::mem::replace(&mut shown, progress.remaining) != progress.remaining {
             let size = api::tables::bytes(i64::try_from(progress.remaining_bytes).unwrap_or(i64::MAX));
             println!("Copying images to other nodes: {} left ({size})...", progress.remaining);
         }
+
         if progress.copied == 0 {
             if is_last_try && progress.failures.len() == progress.remaining {
                 return give_up(name, progress.failures);
             }
+
             failing_since.get_or_insert(clock::millis());
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -231,6 +249,7 @@ fn give_up(name: &str, failures: Vec<CopyFailure>) -> Result<(), CommandError> {
     let list = |failures: &[CopyFailure]| -> String {
         failures.iter().map(|failure| format!("\n  {} ({})", failure.image, failure.reason)).collect()
     };
+
     let (safe, at_risk): (Vec<_>, Vec<_>) = failures.into_iter().partition(|failure| failure.is_safe);
     if !safe.is_empty() {
         output::warn(&format!(
@@ -238,9 +257,11 @@ fn give_up(name: &str, failures: Vec<CopyFailure>) -> Result<(), CommandError> {
             list(&safe)
         ));
     }
+
     if at_risk.is_empty() {
         return Ok(());
     }
+
     Err(CommandError::Incomplete(format!(
         "no node could take these images of \"{name}\":{}\nThe node stays cordoned, and removing it now may lose them. Start or uncordon another node or free disk space on one, then drain again; or add --skip-images",
         list(&at_risk)
@@ -259,17 +280,21 @@ fn ended(pod: &Value) -> bool {
 async fn check_controllers(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
     let mut pods = pods_of(client, name).await?;
     pods.retain(|pod| !ended(pod) && pod["metadata"]["ownerReferences"].as_array().is_none_or(Vec::is_empty));
+
     if pods.is_empty() || force {
         return Ok(());
     }
+
     let names: Vec<_> =
         pods.iter().map(|pod| format!("{}/{}", text(pod, "namespace"), text(pod, "name"))).collect();
+
     let hint =
         if pods.iter().any(|pod| pod["metadata"]["annotations"][api::containers::RESCHEDULE].is_string()) {
             "\n  --reschedule applies only to a failed node: run such a container again on another node"
         } else {
             ""
         };
+
     Err(CommandError::Conflict(format!(
         "these pods have no controller to recreate them: {}; delete them, or add --force{hint}",
         names.join(", ")
@@ -280,12 +305,14 @@ async fn check_controllers(client: &Client, name: &str, force: bool) -> Result<(
 async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, CommandError> {
     check_controllers(client, name, force).await?;
     mark(client, name, true).await?;
+
     // The pods are listed after cordoning, so the list includes every pod bound before that.
     let mut moved = 0;
     let mut waits = false;
     for pod in pods_of(client, name).await?.iter().filter(|pod| !ended(pod)) {
         let path = format!("/api/v1/namespaces/{}/pods/{}", text(pod, "namespace"), text(pod, "name"));
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction"}).to_string().into_bytes();
+
         let place = format!("{path}/eviction");
         let evict = || client.ask(Method::POST, &place, "application/json", eviction.clone());
         let mut answer = evict().await;
@@ -295,13 +322,16 @@ async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, C
             if !std::mem::replace(&mut waits, true) {
                 println!("Waiting for disruption budgets ('skein get poddisruptionbudgets -A'): {error}");
             }
+
             tokio::time::sleep(BUDGET_PAUSE).await;
             answer = evict().await;
         }
+
         // An older agent without the eviction API also returns 404.
         if answer.as_ref().is_err_and(|error| error.code() == Some(404)) {
             answer = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
         }
+
         match answer {
             Ok(_) => moved += 1,
             // The pod is already gone.
@@ -309,6 +339,7 @@ async fn evict_pods(client: &Client, name: &str, force: bool) -> Result<usize, C
             Err(error) => return Err(error.into()),
         }
     }
+
     wait_until_left(client, name).await?;
     Ok(moved)
 }
@@ -319,16 +350,20 @@ async fn wait_until_left(client: &Client, name: &str) -> Result<(), CommandError
     loop {
         let mut left = pods_of(client, name).await?;
         left.retain(|pod| pod["metadata"]["deletionTimestamp"].is_string());
+
         let ends = left.iter().filter_map(|pod| pod["metadata"]["deletionTimestamp"].as_str()?.parse().ok());
         let Some(last) = ends.max().map(|last: jiff::Timestamp| last.as_second()) else { return Ok(()) };
+
         let names: Vec<&str> = left.iter().filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
         let advice = format!("If the node is powered off, run 'skein node confirm-dead {name}'");
+
         if clock::wall().as_second() > last + STALL_SECONDS {
             return Err(CommandError::Timeout(format!(
                 "{} did not terminate on {name} in time: check with 'skein node ls' that the node's agent is responding. {advice}",
                 names.join(", ")
             )));
         }
+
         if !std::mem::replace(&mut told, true) {
             println!("Waiting for {} pods to terminate...", left.len());
             let node = client.get(&format!("/api/v1/nodes/{name}")).await.unwrap_or_default();
@@ -340,6 +375,7 @@ async fn wait_until_left(client: &Client, name: &str) -> Result<(), CommandError
                 );
             }
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -54,20 +54,25 @@ impl Encryption {
             Encryption::Rotate(waiting) => (EncryptionAction::Rotate, None, waiting),
             Encryption::Cancel(waiting) => (EncryptionAction::Cancel, None, waiting),
         };
+
         let mut status: EncryptionStatus = client.put(PATH, &EncryptionRequest { action, port }).await?;
         let target = status.generation;
         println!("Encryption is {}.", summary(&status));
+
         if timeout == 0 {
             return Ok(());
         }
+
         let _ = tokio::time::timeout(Duration::from_secs(timeout), wait(client, &mut status)).await;
         if status.generation != target {
             return Err(CommandError::Environment("another command has reversed the change".into()));
         }
+
         let Some(phase) = status.phase else { return Ok(()) };
         let waits: String =
             status.waits_for.iter().map(|wait| format!("\n  {}: {}", wait.node, wait.reason)).collect();
         let cancel = if phase < 3 { "; to reverse it, run 'skein cluster encryption cancel'" } else { "" };
+
         Err(CommandError::Environment(format!(
             "not all nodes have confirmed phase {phase} of 3:{waits}\nThe change continues once they do{cancel}"
         )))
@@ -80,11 +85,14 @@ async fn wait(client: &Client, status: &mut EncryptionStatus) {
     let mut failed = 0;
     while status.phase.is_some() && status.generation == target && failed < FAILED_POLLS {
         tokio::time::sleep(POLL_INTERVAL).await;
+
         // The change survives an election or a restart of this node's agent.
         let Ok(new) = client.fetch::<EncryptionStatus>(PATH).await else { continue };
+
         if new.phase != status.phase {
             println!("Encryption is {}.", summary(&new));
         }
+
         failed = if new.waits_for.iter().any(|wait| wait.has_failed) { failed + 1 } else { 0 };
         *status = new;
     }
@@ -103,6 +111,7 @@ async fn status(client: &Client, output: &Output) -> Result<(), CommandError> {
             }
         }
     }
+
     Ok(())
 }
 

@@ -35,15 +35,18 @@ impl CheckFailover {
             }
             response => response?,
         };
+
         let check: FailoverCheck = decode(response.clone())?;
         if !check.is_current {
             output::warn("the cluster has no quorum now, so this node's state may be outdated");
         }
+
         match self.output.format {
             Some(Format::Json) => output::raw(&output::json(&response)),
             Some(Format::Yaml) => output::raw(&output::yaml(&response)),
             _ => output::print(&report(&check.nodes)),
         }
+
         let is_at_risk =
             check.nodes.iter().flat_map(|node| &node.risks).any(|risk| self.fail_on.contains(risk));
         Ok(if is_at_risk { AT_RISK.into() } else { ExitCode::SUCCESS })
@@ -61,6 +64,7 @@ fn report(nodes: &[NodeForecast]) -> String {
             vec![node.node.clone(), node.pods.to_string(), quorum, risks]
         }
     };
+
     let headers = ["NODE", "PODS", "QUORUM", "RISKS"].map(String::from);
     let mut text = output::layout(&headers, &nodes.iter().map(row).collect::<Vec<_>>());
     for node in nodes {
@@ -69,6 +73,7 @@ fn report(nodes: &[NodeForecast]) -> String {
             text += &format!("\nIf {} dies:\n  {}\n", node.node, lines.join("\n  "));
         }
     }
+
     text
 }
 
@@ -77,7 +82,9 @@ fn details(node: &NodeForecast) -> Vec<String> {
     if !node.quorum.holds && !node.is_down {
         lines.push("The quorum is lost: nothing can be changed or replaced until a voter returns".into());
     }
+
     lines.extend(node.workloads.iter().map(workload));
+
     // The scheduler's reason is on the line of the workload, if it has one.
     let is_explained =
         |pod: &&PodForecast| node.workloads.iter().any(|workload| workload.reason == pod.reason);
@@ -86,6 +93,7 @@ fn details(node: &NodeForecast) -> Vec<String> {
         let reason = Some(pod).filter(|pod| !is_explained(pod)).map(|pod| format!(": {}", pod.reason));
         *waiting.entry((owner(pod), reason.unwrap_or_default())).or_default() += 1;
     }
+
     for ((owner, reason), count) in waiting {
         let pods = if count == 1 {
             format!("1 pod of {owner} fits")
@@ -94,6 +102,7 @@ fn details(node: &NodeForecast) -> Vec<String> {
         };
         lines.push(format!("{pods} on no other node{reason}"));
     }
+
     let displaced = node.displaced.iter();
     lines.extend(
         displaced.map(|pod| format!("Pod {}/{} is stopped: {}", pod.namespace, pod.name, pod.reason)),
@@ -103,6 +112,7 @@ fn details(node: &NodeForecast) -> Vec<String> {
     lines.extend(
         node.backup_repository.iter().map(|path| format!("The backup repository {path} is on this node")),
     );
+
     lines
 }
 
@@ -118,11 +128,13 @@ fn workload(workload: &WorkloadForecast) -> String {
         (0, Some(seconds)) => format!("stops and is restarted after about {seconds} s"),
         _ => "keeps running".to_string(),
     };
+
     let count = if (1..*ready).contains(recovered) {
         format!(" with {recovered} of {ready} replicas")
     } else {
         String::new()
     };
+
     let separator = if reason.is_empty() { "" } else { ": " };
     format!("{kind} {namespace}/{name} {effect}{count}{separator}{reason}")
 }

@@ -50,25 +50,30 @@ impl Kubeconfig {
         {
             context["namespace"] = json!(namespace);
         }
+
         if !self.merge {
             output::raw(&output::yaml(&new));
             return Ok(());
         }
+
         let path = kubeconfig::default_paths().into_iter().next().ok_or_else(|| {
             CommandError::Environment(
                 "HOME is not set: specify the file in KUBECONFIG, for example KUBECONFIG=./kubeconfig".into(),
             )
         })?;
+
         let refused = |why: String| CommandError::Input(format!("{}: {why}", path.display()));
         let old = match std::fs::read_to_string(&path) {
             Ok(text) => read(&text).map_err(refused)?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Value::Null,
             Err(cause) => return Err(CommandError::File { path, cause }),
         };
+
         let merged = merge(old, new).map_err(refused)?;
         write(&path, &output::yaml(&merged))
             .map_err(|cause| CommandError::File { path: path.clone(), cause })?;
         println!("Updated {}: the current context is now {}.", path.display(), merged["current-context"]);
+
         Ok(())
     }
 
@@ -83,6 +88,7 @@ impl Kubeconfig {
             None if self.ttl.is_none() => return Ok(client.get("/skein/v1/kubeconfig").await?),
             None => credentials::PATH.into(),
         };
+
         let wanted = NewCredential { groups: self.group.clone(), ttl_seconds: self.ttl };
         client.post(&path, &wanted).await.map_err(credentials::explained)
     }
@@ -106,6 +112,7 @@ fn named(mut new: Value, name: &str, user: Option<&str>) -> Value {
             *field = json!(value);
         }
     }
+
     new
 }
 
@@ -133,15 +140,18 @@ fn merge(old: Value, new: Value) -> Result<Value, String> {
             "\"{name}\" already refers to another cluster: choose a different name with --name"
         ));
     }
+
     for list in ["clusters", "users", "contexts"] {
         let mut all = fields.get(list).and_then(Value::as_array).cloned().unwrap_or_default();
         all.retain(|entry| entry["name"] != new[list][0]["name"]);
         all.push(new[list][0].clone());
         fields.insert(list.into(), json!(all));
     }
+
     for field in ["apiVersion", "kind", "current-context"] {
         fields.insert(field.into(), new[field].clone());
     }
+
     Ok(Value::Object(fields))
 }
 
@@ -149,6 +159,7 @@ fn merge(old: Value, new: Value) -> Result<Value, String> {
 fn write(path: &Path, text: &str) -> std::io::Result<()> {
     // Preserve a symlink by writing to its target.
     let path = path.canonicalize().unwrap_or_else(|_| path.to_path_buf());
+
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if !folder.exists() {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
@@ -157,6 +168,7 @@ fn write(path: &Path, text: &str) -> std::io::Result<()> {
             chown(folder, Some(owner.uid()), Some(owner.gid()))?;
         }
     }
+
     let owner = path.metadata().or_else(|_| folder.metadata())?;
     // Created with owner-only permissions.
     let file = tempfile::NamedTempFile::new_in(folder)?;
@@ -164,6 +176,7 @@ fn write(path: &Path, text: &str) -> std::io::Result<()> {
     chown(file.path(), Some(owner.uid()), Some(owner.gid()))?;
     file.as_file().sync_all()?;
     file.persist(&path)?;
+
     Ok(())
 }
 
@@ -187,15 +200,18 @@ mod tests {
         let other = "clusters:\n- name: work\n  cluster: {server: w}\ncurrent-context: work\npreferences: {colors: true}\n";
         let merged = merge(read(other).unwrap(), ours("a")).unwrap();
         assert_eq!(merged["clusters"][0]["cluster"]["server"], "w");
+
         assert_eq!(
             (&merged["current-context"], &merged["preferences"]["colors"]),
             (&json!("skein"), &json!(true))
         );
         assert_eq!(merge(merged.clone(), ours("a")).unwrap(), merged, "a second time changes nothing");
         assert!(merge(merged.clone(), ours("b")).unwrap_err().contains("--name"));
+
         let both = merge(merged, named(ours("b"), "second", None)).unwrap();
         assert_eq!(both["clusters"].as_array().unwrap().len(), 3);
         assert_eq!(both["contexts"][1]["context"], json!({"cluster": "second", "user": "second-admin"}));
+
         let with_user = merge(ours("a"), named(ours("a"), "skein", Some("admin"))).unwrap();
         assert_eq!(
             (&with_user["users"][0], &with_user["contexts"][1]["name"]),
@@ -214,6 +230,7 @@ mod tests {
         let mode = |path: &Path| path.metadata().unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(&path), mode(path.parent().unwrap())), (0o600, 0o700));
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "two");
+
         let link = home.path().join("link");
         std::os::unix::fs::symlink(&path, &link).unwrap();
         write(&link, "three").unwrap();

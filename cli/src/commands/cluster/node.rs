@@ -112,12 +112,14 @@ impl Node {
                     }
                     return Err(CommandError::Usage("nothing was removed. A reset removes all containers, images and emptyDir volumes from this node, its cluster membership, and all its copies of the cluster state. If it is the only voter, the cluster state is lost: run 'skein snapshot save FILE' first. To proceed, add --yes".into()));
                 }
+
                 reset::reset(&config, output::warn)
                     .await
                     .map_err(|error| CommandError::Environment(error.to_string()))?;
                 println!("Node reset complete.");
             }
         }
+
         Ok(())
     }
 }
@@ -156,12 +158,14 @@ async fn last_copies(client: &Client, name: &str) -> Vec<String> {
         }
         Err(error) => return vec![unchecked(&error)],
     };
+
     let mut warnings = data.last_copies.warnings(name);
     if data.is_current {
         warnings.extend(crate::commands::cluster::backup::repository_warning(client, name).await);
     } else {
         warnings.push("could not check recently added images and volumes: the cluster has no quorum".into());
     }
+
     warnings
 }
 
@@ -171,29 +175,35 @@ fn unchecked(why: &dyn std::fmt::Display) -> String {
 
 async fn remove(client: &Client, name: &str, force: bool) -> Result<(), CommandError> {
     client.get("/version").await?;
+
     // Read both first, because removing the node deletes its records.
     let (pods, warnings) = tokio::join!(pods_of(client, name), last_copies(client, name));
     for warning in warnings.iter() {
         output::warn(warning);
     }
+
     let removed: RemovedNode = client.delete(&format!("/skein/v1/nodes/{name}?force={force}")).await?;
     println!(
         "\"{name}\" is no longer a member of the cluster. Existing join tokens are now invalid: create a new one with 'skein token create'."
     );
+
     if !removed.still_trusted_by.is_empty() {
         output::warn(&format!(
             "these nodes did not respond, and accept the WireGuard key of \"{name}\" until their agents reach the cluster again: {}",
             removed.still_trusted_by.join(", ")
         ));
     }
+
     if pods.unwrap_or_default().iter().any(runs_at_most_once) {
         println!(
             "Note: \"{name}\" still has pods of StatefulSets or Jobs. Pods that must run at most once are replaced after about 13 s plus their toleration. Make sure that the node is powered off or reset: it does not freeze pods that have no lease, so they would run twice."
         );
     }
+
     for (note, _) in client.fetch::<ClusterStatus>(STATUS_PATH).await.unwrap_or_default().images.notes() {
         println!("Note: {note}");
     }
+
     Ok(())
 }
 
@@ -212,6 +222,7 @@ async fn locate(client: &Client, addresses: &[String]) -> Result<(), CommandErro
     if let Some(invalid) = addresses.iter().find(|text| !is_valid(text)) {
         return Err(CommandError::Usage(format!("invalid address {invalid:?}: use IP or IP:PORT")));
     }
+
     let mut failure = None;
     for address in addresses {
         match client.post(&format!("/skein/v1/locate/{address}"), &()).await {
@@ -223,6 +234,7 @@ async fn locate(client: &Client, addresses: &[String]) -> Result<(), CommandErro
             }
         }
     }
+
     Ok(failure.map_or(Ok(()), Err)?)
 }
 
@@ -235,6 +247,7 @@ async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
                 "node \"{name}\" still responds, so its pods may be running: power it off and wait until 'skein node ls' shows it as dead, or move its pods with 'skein node drain {name}'"
             )));
         };
+
         // With the resource version, the patch fails if the node has returned in the meantime.
         let version = &node["metadata"]["resourceVersion"];
         let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}}).to_string();
@@ -245,6 +258,7 @@ async fn confirm_dead(client: &Client, name: &str) -> Result<(), CommandError> {
         println!("\"{name}\" is confirmed dead: its pods are replaced now.");
         return Ok(());
     }
+
     Err(CommandError::Conflict(format!("node \"{name}\" was modified concurrently: try again")))
 }
 
@@ -255,10 +269,12 @@ fn out_of_service_taints(node: &Value) -> Option<Vec<Value>> {
     if ready["status"] != "Unknown" || ready["reason"] == "AgentAway" {
         return None;
     }
+
     let mut taints = node["spec"]["taints"].as_array().cloned().unwrap_or_default();
     if !taints.iter().any(|taint| taint["key"] == OUT_OF_SERVICE && taint["effect"] == "NoExecute") {
         taints.push(json!({"key": OUT_OF_SERVICE, "value": "confirmed-dead", "effect": "NoExecute"}));
     }
+
     Some(taints)
 }
 
@@ -271,9 +287,11 @@ mod tests {
         let node = |ready: &str, taints: &[Value]| json!({"spec": {"taints": taints}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
         assert_eq!(out_of_service_taints(&node("True", &[])), None);
         assert_eq!(out_of_service_taints(&node("False", &[])), None);
+
         let mut away = node("Unknown", &[]);
         away["status"]["conditions"][0]["reason"] = json!("AgentAway");
         assert_eq!(out_of_service_taints(&away), None);
+
         let other = json!({"key": "other", "effect": "NoSchedule"});
         let taints = out_of_service_taints(&node("Unknown", std::slice::from_ref(&other))).unwrap();
         assert_eq!(

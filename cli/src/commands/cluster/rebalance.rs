@@ -41,19 +41,24 @@ impl Rebalance {
         if waits {
             new_events(client, &mut seen).await?;
         }
+
         let plan: RebalancePlan =
             if self.dry_run { client.fetch(PLAN).await? } else { client.post(PLAN, &json!({})).await? };
+
         match self.output {
             Some(_) => output::raw(&output::json(&json!(plan))),
             None => print_plan(&plan),
         }
+
         if !waits || plan.moves.is_empty() {
             return Ok(());
         }
+
         let mut failures = 0;
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let status: RebalancingStatus = fetch_patiently(client, SETTING).await?;
+
             for (is_failure, text) in new_events(client, &mut seen).await? {
                 failures += usize::from(is_failure);
                 match is_failure {
@@ -62,10 +67,12 @@ impl Rebalance {
                     false => {}
                 }
             }
+
             if !status.requested {
                 break;
             }
         }
+
         // A leader that fails during a move leaves no event.
         if let Some(status) = if_allowed(fetch_patiently::<ClusterStatus>(client, STATUS_PATH).await)? {
             let mut failed = status.members.iter().filter(|member| member.state == member_state::DEAD);
@@ -76,6 +83,7 @@ impl Rebalance {
                 )));
             }
         }
+
         let remaining: RebalancePlan = fetch_patiently(client, PLAN).await?;
         match remaining.moves.len().max(failures) {
             0 => Ok(()),
@@ -96,6 +104,7 @@ async fn fetch_patiently<T: DeserializeOwned>(client: &Client, path: &str) -> Re
             result => return decode(result?),
         }
     }
+
     client.fetch(path).await
 }
 
@@ -116,6 +125,7 @@ async fn new_events(
             Err(error) if error.code() == Some(403) => continue,
             list => list?,
         };
+
         for event in list["items"].as_array().into_iter().flatten() {
             let [namespace, message] = [&event["metadata"]["namespace"], &event["message"]]
                 .map(|text| output::one_line(text.as_str().unwrap_or("")));
@@ -124,6 +134,7 @@ async fn new_events(
             }
         }
     }
+
     Ok(found)
 }
 
@@ -136,6 +147,7 @@ fn print_plan(plan: &RebalancePlan) {
     } else {
         output::raw(&output::layout(&headers, &rows));
     }
+
     for skipped in &plan.skipped {
         println!("Skipped {}/{}: {}.", skipped.namespace, skipped.deployment, skipped.reason);
     }
@@ -159,6 +171,7 @@ impl Rebalancing {
             let after_seconds = self.after.unwrap_or(setting.after_seconds);
             setting = client.put(SETTING, &RebalancingSetting { enabled, after_seconds }).await?;
         }
+
         let after = SignedDuration::from_secs(setting.after_seconds.cast_signed());
         if setting.enabled {
             println!(
@@ -167,6 +180,7 @@ impl Rebalancing {
         } else {
             println!("Automatic rebalancing is off. 'skein rebalance' moves pods on request.");
         }
+
         Ok(())
     }
 }

@@ -23,6 +23,7 @@ pub async fn recover(client: &Client, lost: Vec<String>, yes: bool) -> Result<()
     let Verdict { best, unconfirmed, survivors, silent, .. } =
         client.post("/skein/v1/recover", &request).await?;
     let best = best.name;
+
     let headers = ["SURVIVOR", "TERM", "INDEX", "CONFIRMED", "TAKEN"].map(String::from);
     let row = |Survivor { name, last: (term, index), commit, .. }: &Survivor| {
         let taken = if *name == best { "this log" } else { "" };
@@ -30,25 +31,30 @@ pub async fn recover(client: &Client, lost: Vec<String>, yes: bool) -> Result<()
     };
     output::print(&output::layout(&headers, &survivors.iter().map(row).collect::<Vec<_>>()));
     println!();
+
     for Survivor { name, failed, .. } in &survivors {
         if let Some(why) = failed {
             println!("Last attempt:    {name} could not start the recovery: {why}");
         }
     }
+
     if !silent.is_empty() {
         println!(
             "Unreachable:     {} (not voters; they rejoin when they are back. Do not run this command on them: it would create a second cluster)",
             silent.join(", ")
         );
     }
+
     println!("Lost voters:     {}", if lost.is_empty() { "none".into() } else { lost.join(", ") });
     println!(
         "Kept:            all of {best}'s log, including {unconfirmed} entries not known to be committed"
     );
+
     let missed =
         if silent.is_empty() { "the lost voters" } else { "the lost voters and the unreachable nodes" };
     println!("May be missing:  writes that only {missed} had; whether there are any cannot be determined");
     println!("Watches:         must restart (410 Gone); the revision jumps ahead");
+
     if yes {
         println!(
             "\n{best} is starting the new cluster epoch; the other nodes follow automatically. Check progress with 'skein cluster status'."
@@ -57,6 +63,7 @@ pub async fn recover(client: &Client, lost: Vec<String>, yes: bool) -> Result<()
         let flags: String = lost.iter().map(|name| format!(" --lost {name}")).collect();
         println!("\nNothing was changed. To proceed, run: skein cluster recover{flags} --yes");
     }
+
     Ok(())
 }
 
@@ -66,9 +73,11 @@ pub fn audit(recovery: &Value) -> String {
     if recovery["from"] == "backup" {
         return format!("{} from a backup of cluster {}", text("at"), text("cluster"));
     }
+
     let lost = recovery["lost"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let lost: Vec<&str> = lost.collect();
     let lost = if lost.is_empty() { "none".to_string() } else { lost.join(", ") };
+
     format!("{} from the log of {}; lost: {lost}", text("at"), text("from"))
 }
 
@@ -93,6 +102,7 @@ pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandEr
     // In the same directory, under a unique name.
     let mut aside = file.as_os_str().to_owned();
     aside.push(format!(".{}.part", std::process::id()));
+
     let aside = std::path::PathBuf::from(aside);
     let downloaded = download(client, &aside).await;
     let written = downloaded.and_then(|bytes| Ok(std::fs::rename(&aside, file).map(|()| bytes)?));
@@ -108,6 +118,7 @@ pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandEr
             });
         }
     };
+
     // Otherwise a power loss could undo the rename.
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
     let synced = std::fs::File::open(directory.unwrap_or(Path::new("."))).and_then(|found| found.sync_all());
@@ -117,6 +128,7 @@ pub async fn save_snapshot(client: &Client, file: &Path) -> Result<(), CommandEr
             file.display()
         ));
     }
+
     println!("{} written, {bytes} bytes. Restore it with 'skein snapshot restore'.", file.display());
     Ok(())
 }
@@ -125,6 +137,7 @@ async fn download(client: &Client, aside: &Path) -> Result<u64, CommandError> {
     let mut body = client.stream("/skein/v1/backup", "application/octet-stream").await?;
     let mut options = std::fs::OpenOptions::new();
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+
     let mut out = options.create_new(true).write(true).open(aside)?;
     let mut bytes = 0;
     let mut synced = 0;
@@ -134,12 +147,14 @@ async fn download(client: &Client, aside: &Path) -> Result<u64, CommandError> {
             out.write_all(piece)?;
             bytes += piece.len() as u64;
         }
+
         // Sync periodically, because the node's store may be on the same disk.
         if bytes - synced >= ::agent::identity::SYNC_EVERY as u64 {
             out.sync_data()?;
             synced = bytes;
         }
     }
+
     out.sync_all()?;
     Ok(bytes)
 }
@@ -193,9 +208,11 @@ pub async fn restore(
         }
         request.body(full(bytes.clone()))
     };
+
     let body = client.send_patiently(make).await?.into_body();
     let restored: SetupResponse<ImageHealth> = client::decode(client::read_json(body).await?)?;
     println!("{} objects of cluster {} restored.", restored.objects.unwrap_or(0), restored.from);
+
     Ok(restored)
 }
 

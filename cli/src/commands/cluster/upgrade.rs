@@ -50,8 +50,10 @@ impl Upgrade {
         let binaries = self.files.iter().map(|file| image::binary(file)).collect::<Result<Vec<_>, _>>()?;
         let refused = |why| CommandError::Conflict(format!("nothing was upgraded: {why}"));
         make_way(client).await.map_err(refused)?;
+
         let status = within(10, async || healthy_status(client).await).await.map_err(refused)?;
         let architectures = architectures(client, &status).await?;
+
         let mut archives = BTreeMap::new();
         for (architecture, binary) in self.assign(&architectures, &binaries).map_err(refused)? {
             // The stand-in is this command's own binary, which is known to work.
@@ -63,6 +65,7 @@ impl Upgrade {
             programs.extend(own);
             archives.insert(architecture, image::of(architecture, &programs)?);
         }
+
         self.back_up(client, archives.values().next().map_or("", |(id, _)| id)).await?;
         let local = &status.node;
         let mut images = BTreeMap::new();
@@ -74,6 +77,7 @@ impl Upgrade {
             loaded?;
             images.insert(architecture, image);
         }
+
         let pod = |node: &str| {
             let architecture = architectures[node].as_str();
             self.pod(client, (node, architecture), &images[architecture], needs_stand_in(&status))
@@ -85,10 +89,12 @@ impl Upgrade {
                 return Err(CommandError::Incomplete(why.into()));
             }
         };
+
         // Otherwise another upgrade is running and needs its image.
         if make_way(client).await.is_ok() {
             remove_images(client).await;
         }
+
         rolled
     }
 
@@ -112,11 +118,13 @@ impl Upgrade {
                 _ => return Err(format!("several files are for {architecture}: pass only one of them")),
             };
         }
+
         for (file, binary) in self.files.iter().zip(binaries) {
             if !assigned.values().any(|used| used == binary) {
                 crate::output::warn(&format!("{} is not used: no node has its architecture", file.display()));
             }
         }
+
         Ok(assigned)
     }
 
@@ -127,9 +135,11 @@ impl Upgrade {
         let first = earlier.filter(|path| path.to_string_lossy().ends_with(&end)).min();
         let name = format!("before-upgrade-{}{end}", clock::wall().strftime("%Y%m%d-%H%M%S"));
         recovery::save_snapshot(client, &self.backups.join(name)).await?;
+
         if let Some(first) = first {
             println!("The snapshot from before the first attempt with this binary is {}.", first.display());
         }
+
         Ok(())
     }
 
@@ -142,6 +152,7 @@ impl Upgrade {
         // The leader is last, so that there is only one election.
         let mut names: Vec<&str> = status.members.iter().map(|member| member.name.as_str()).collect();
         names.sort_by_key(|name| (status.leader.as_deref() == Some(*name), *name));
+
         for (done, name) in names.iter().enumerate() {
             let back = if done > 0 { ", or run it with the old file to roll back" } else { "" };
             let stopped = |why| {
@@ -150,9 +161,11 @@ impl Upgrade {
                     names.len()
                 ))
             };
+
             eprintln!("Node {} of {}, {name}…", done + 1, names.len());
             let pod = pod(name);
             self.mark(client, name).await.map_err(stopped)?;
+
             let upgraded = async {
                 println!("{name}: {}", self.step(client, &pod).await?);
                 within(self.recovery_timeout(), async || healthy_status(client).await).await
@@ -161,9 +174,11 @@ impl Upgrade {
             unmark(client, name).await;
             upgraded.map_err(stopped)?;
         }
+
         if names.len() > 1 {
             println!("All {} nodes run the new binary.", names.len());
         }
+
         Ok(())
     }
 
@@ -189,6 +204,7 @@ impl Upgrade {
     async fn step(&self, client: &Client, pod: &Value) -> Result<String, String> {
         let path = &format!("{PODS}/{POD}");
         make_way(client).await?;
+
         let made: Value = match client.post(PODS, pod).await {
             Ok(made) => made,
             Err(error) => return make_way(client).await.and(Err(error.to_string())),
@@ -201,6 +217,7 @@ impl Upgrade {
             Err(error) if error.code() == Some(404) => Ok(None),
             Err(error) => Err(error.to_string()),
         });
+
         let pod = ended.await?.ok_or(
             "the upgrade pod was deleted, manually or by another upgrade: check the node with 'skein node ls'",
         )?;
@@ -210,6 +227,7 @@ impl Upgrade {
         .await;
         let said = said.map_or_else(|why| why, |said| String::from_utf8_lossy(&said).trim().into());
         let _ = make_way(client).await;
+
         match pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"].as_str() {
             _ if pod["status"]["phase"] == "Succeeded" => Ok(said),
             message => Err(said + message.unwrap_or("")),
@@ -229,6 +247,7 @@ impl Upgrade {
         let names = names.filter(|name| *name != "lib64" || architecture == "amd64");
         let volume = |name: &str| json!({"name": name, "hostPath": {"path": format!("/{}", name.replace("machine", ""))}});
         let volumes: Value = names.clone().map(volume).collect();
+
         let mounts: Value =
             names.map(|name| json!({"name": name, "mountPath": format!("/{name}")})).collect();
         let line = r#"own=/own; [ -e $own ] || own=/skein; exec chroot /machine sh -c "`cat /step.sh`" step "$0" "$@" </skein 3<$own 2>&1"#;
@@ -240,6 +259,7 @@ impl Upgrade {
             "nodeName": node, "restartPolicy": "Never", "hostNetwork": true, "hostPID": true, "tolerations": [{"operator": "Exists"}],
             "containers": [container], "volumes": volumes,
         });
+
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": POD}, "spec": spec})
     }
 }
@@ -259,6 +279,7 @@ async fn architectures(
             node["status"]["nodeInfo"]["architecture"].as_str().ok_or_else(unknown)?.into(),
         );
     }
+
     Ok(all)
 }
 
@@ -292,6 +313,7 @@ async fn remove_images(client: &Client) {
         .into_iter()
         .flatten()
         .filter_map(|image| image["spec"]["reference"].as_str());
+
     for name in names.filter(|name| name.starts_with(&format!("localhost/{POD}:"))) {
         let _ = client.ask(Method::DELETE, &image_path(name), "application/json", Vec::new()).await;
     }
@@ -310,6 +332,7 @@ async fn make_way(client: &Client) -> Result<(), String> {
             pod["spec"]["nodeName"].as_str().unwrap_or("a node")
         ));
     }
+
     let path = format!("{PODS}/{POD}?gracePeriodSeconds=0");
     let _ = client.ask(Method::DELETE, &path, "application/json", Vec::new()).await;
     Ok(())
@@ -329,6 +352,7 @@ async fn healthy_status(client: &Client) -> Result<ClusterStatus, String> {
     {
         return Err(format!("{} is unfit: {}", stalled.name, Cause::StoreStalled.message()));
     }
+
     let unhealthy = status.members.iter().find(|member| member.state != ALIVE || member.disk_full);
     match unhealthy.map(|member| (&member.name, member.state.as_str())) {
         Some((name, ALIVE)) => Err(format!("the disk of {name} is full: free some space on it")),

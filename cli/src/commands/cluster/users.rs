@@ -61,11 +61,13 @@ impl User {
                 let password = if no_password { String::new() } else { password(password_stdin)? };
                 let user = NewUser { name: name.clone(), password, administrator: admin, no_password };
                 client.post::<Value>("/skein/v1/users", &user).await?;
+
                 if no_password {
                     println!("user {name} added: issue a credential with 'skein kubeconfig --user {name}'");
                 } else {
                     println!("user {name} added: log in with 'podman login {OWN_REGISTRY} -u {name}'")
                 }
+
                 warn_about_bindings(client, &name).await;
                 if has_images(client, |path| path.starts_with(&format!("{name}/"))).await == Some(true) {
                     output::warn(&format!(
@@ -89,6 +91,7 @@ impl User {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -100,17 +103,21 @@ fn password(from_stdin: bool) -> Result<String, CommandError> {
         std::io::stdin().read_to_string(&mut text)?;
         return Ok(text.trim_end_matches(['\r', '\n']).into());
     }
+
     if !std::io::stdin().is_terminal() {
         return Err(CommandError::Usage(
             "cannot prompt for a password without a terminal: use --password-stdin".into(),
         ));
     }
+
     eprint!("Password: ");
     let password = terminal::read_hidden()?;
     eprint!("Confirm password: ");
+
     if terminal::read_hidden()? != password {
         return Err(CommandError::Input("the passwords do not match: try again".into()));
     }
+
     Ok(password)
 }
 
@@ -120,6 +127,7 @@ async fn list(client: &Client, kind: &str) -> Result<(), CommandError> {
     for row in table["rows"].as_array_mut().into_iter().flatten().filter(|_| kind == "repositories") {
         row["cells"][0] = row["cells"][0].as_str().unwrap_or("").replace(':', "/").into();
     }
+
     output::print(&output::table(&table, false, false));
     Ok(())
 }
@@ -138,6 +146,7 @@ async fn warn_about_bindings(client: &Client, user: &str) {
             }
         }
     }
+
     if !found.is_empty() {
         output::warn(&format!("any user named {user} has the permissions of {}", found.join(", ")));
     }
@@ -182,6 +191,7 @@ impl Repository {
         let Repository::Share { repository, read, write, without, public, private } = self else {
             return list(client, "repositories").await;
         };
+
         let repository = repository.strip_prefix(&format!("{OWN_REGISTRY}/")).unwrap_or(&repository);
         let public = (public || private).then_some(public);
         let change = Sharing { public, readers: read, writers: write, without };
@@ -189,9 +199,11 @@ impl Repository {
         let names = |names: &[String]| if names.is_empty() { "nobody else".into() } else { names.join(", ") };
         let readers = if spec.public == Some(true) { "everybody".into() } else { names(&spec.readers) };
         println!("{repository}: read by {readers}, written by {}", names(&spec.writers));
+
         if has_images(client, |path| path == repository).await == Some(false) {
             output::warn(&format!("repository {repository} has no images yet: check the name"));
         }
+
         Ok(())
     }
 }
@@ -211,11 +223,13 @@ impl Registry {
             output::print(&ca);
             return Ok(());
         }
+
         for folder in TRUSTED {
             let path = Path::new(folder).join(OWN_REGISTRY).join("ca.crt");
             write(&path, &ca)?;
             println!("wrote {}", path.display());
         }
+
         let host = OWN_REGISTRY.split(':').next().unwrap_or(OWN_REGISTRY);
         let path = Path::new(HOSTS);
         let failed = |cause| CommandError::File { path: path.into(), cause };
@@ -224,12 +238,14 @@ impl Registry {
             std::fs::write(path, after).map_err(failed)?;
             println!("wrote {HOSTS}: {host} is {}", addresses.join(" and "));
         }
+
         println!(
             "podman, docker, skopeo and buildah now trust {OWN_REGISTRY}: log in with 'podman login {OWN_REGISTRY}'"
         );
         println!(
             "helm, oras and cosign use the system trust store: add the output of 'skein registry ca' to it"
         );
+
         Ok(())
     }
 }
@@ -248,9 +264,11 @@ fn with_host(before: &str, host: &str, addresses: &[String]) -> Option<String> {
         if !names.split_whitespace().skip(1).any(|name| name == host) {
             return Some(line.to_string());
         }
+
         let others: Vec<&str> = names.split_whitespace().filter(|name| *name != host).collect();
         (others.len() > 1).then(|| format!("{} {comment}", others.join(" ")).trim_end().into())
     });
+
     let own = addresses.iter().map(|address| format!("{address} {host}"));
     let after: String = lines.chain(own).map(|line| line + "\n").collect();
     (after != before).then_some(after)

@@ -72,6 +72,7 @@ pub fn check_origin(headers: &HeaderMap, is_get: bool) -> Result<(), &'static st
         // Browsers omit it only from a plain GET.
         None => is_get && !headers.contains_key(UPGRADE),
     };
+
     is_own.then_some(()).ok_or("the request does not come from the console's page")
 }
 
@@ -112,6 +113,7 @@ mod tests {
         assert!(!sessions.sign_in(&headers(""), "a", "unused".into()));
         assert!(sessions.sign_in(&bearer("login"), "b", "next".into()));
         assert!(!sessions.sign_in(&bearer("login"), "c", "unused".into()));
+
         assert_eq!(sessions.login_token(), "next");
         assert_eq!(["a", "b", "c"].map(|token| sessions.is_signed_in(&bearer(token))), [false, true, false]);
         assert!(sessions.is_signed_in(&headers("sec-websocket-protocol: skein, skein.session.b")));

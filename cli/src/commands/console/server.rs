@@ -68,6 +68,7 @@ impl Server {
                 tokio::time::sleep(ACCEPT_RETRY).await;
                 continue;
             };
+
             let _ = connection.set_nodelay(true);
             let server = Arc::clone(&self);
             let service = service_fn(move |request| {
@@ -80,6 +81,7 @@ impl Server {
                     Ok::<_, Infallible>(response)
                 }
             });
+
             let connection = http1::Builder::new()
                 .timer(TokioTimer::new())
                 .serve_connection(TokioIo::new(connection), service);
@@ -105,9 +107,11 @@ impl Server {
         if path == "/session" && request.method() == Method::POST {
             return self.sign_in(&request);
         }
+
         if !self.sessions().is_signed_in(request.headers()) {
             return failure(StatusCode::UNAUTHORIZED, "open the link that 'skein console' printed last");
         }
+
         let is_upgrade = is_get && request.headers().contains_key(UPGRADE);
         let target = request.uri().path_and_query().map(ToString::to_string).unwrap_or_default();
         match routes::find(if is_upgrade { "WEBSOCKET" } else { request.method().as_str() }, path) {
@@ -126,6 +130,7 @@ impl Server {
         if !self.sessions().sign_in(request.headers(), &session, random_token()) {
             return failure(StatusCode::UNAUTHORIZED, "the link is invalid or has already been used");
         }
+
         println!("A browser signed in. For another one, use {}", self.link());
         let body = json!({"token": session, "namespace": self.namespace});
         response(StatusCode::OK, JSON, body.to_string())
@@ -138,17 +143,21 @@ impl Server {
         let Ok(body) = Limited::new(body, BODY_BYTES).collect().await else {
             return Ok(failure(StatusCode::PAYLOAD_TOO_LARGE, "the request is larger than 3 MiB"));
         };
+
         let media = head.headers.get(CONTENT_TYPE).cloned().unwrap_or(HeaderValue::from_static(JSON));
         let request = client::build(head.method, target).header(ACCEPT, routes::accept(target));
         let request = request.header(CONTENT_TYPE, media);
+
         let request = request.body(full(body.to_bytes()));
         let request = request.map_err(|error| ClientError::Broken(error.to_string()))?;
         let (head, body) = self.client.send(request).await?.into_parts();
         let mut response =
             response(head.status, JSON, "").map(|_| body.map_err(std::io::Error::other).boxed());
+
         for warning in head.headers.get_all(WARNING) {
             response.headers_mut().append(WARNING, warning.clone());
         }
+
         Ok(response)
     }
 }

@@ -65,6 +65,7 @@ pub fn accept(
                 () = async { while let Some(Ok(_)) = input.next().await {} } => return,
             },
         };
+
         let end = match result {
             Ok(code) => json!({"exit": code}),
             Err(error) => json!({"code": status_of(&error).as_u16(), "message": error.to_string()}),
@@ -72,9 +73,11 @@ pub fn accept(
         let _ = send_json(&mut output, end).await;
         let _ = output.close().await;
     });
+
     let response = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
     let response = response.header(CONNECTION, "upgrade").header(UPGRADE, "websocket");
     let proof = BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, &key));
+
     response.header(SEC_WEBSOCKET_PROTOCOL, "skein").header(SEC_WEBSOCKET_ACCEPT, proof).body(full("")).ok()
 }
 
@@ -83,11 +86,13 @@ async fn body(client: &Client, target: &str, output: &mut Output) -> Result<i32,
     let request = request.body(full("")).map_err(broken)?;
     let mut body = client.send(request).await?.into_body();
     send_json(output, json!({"open": true})).await?;
+
     while let Some(frame) = body.frame().await {
         if let Ok(bytes) = frame.map_err(broken)?.into_data() {
             output.send(Message::Binary(bytes)).await.map_err(broken)?;
         }
     }
+
     Ok(0)
 }
 
@@ -99,6 +104,7 @@ async fn terminal(
 ) -> Result<i32, ClientError> {
     let (mut reader, mut writer) = tokio::io::split(client.upgrade(target, "skein-exec").await?);
     send_json(output, json!({"open": true})).await?;
+
     let to_process = async {
         while let Some(Ok(message)) = input.next().await {
             for frame in frames(&message) {
@@ -107,6 +113,7 @@ async fn terminal(
             }
         }
     };
+
     let to_browser = async {
         loop {
             match read_frame(&mut reader).await {
@@ -124,6 +131,7 @@ async fn terminal(
             }
         }
     };
+
     tokio::select! {
         result = to_browser => result,
         () = to_process => Ok(0),

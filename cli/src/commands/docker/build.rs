@@ -144,6 +144,7 @@ impl Builder {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -152,47 +153,59 @@ impl Build {
     pub async fn run(mut self, client: &Client) -> Result<(), CommandError> {
         let Destination { kind, name, push } = self.output.take().unwrap_or_default();
         self.tag.extend(name);
+
         if push && self.tag.is_empty() {
             return Err(CommandError::Usage("pushing needs a name for the image: add --tag".into()));
         }
+
         self.warn_about_ignored_flags();
         let keeps_git = self
             .build_arg
             .iter()
             .any(|arg| matches!(arg.strip_prefix("BUILDKIT_CONTEXT_KEEP_GIT_DIR="), Some("1" | "true")));
+
         let context = Context::of(&self.context, keeps_git).await?;
         let dockerfile = self.dockerfile(&context)?;
         let mut request = self.request(&context, &dockerfile)?;
         let _named = self.name_contexts(&mut request.options.contexts, keeps_git).await?;
+
         let files = kind.wants_files().then(tempfile::NamedTempFile::new).transpose()?;
         request.options.export = files.as_ref().map(|file| file.path().to_string_lossy().into());
+
         let path = format!("/skein/v1/build-plan?inode={}", context.directory.metadata()?.ino());
         let plan: BuildPlan = dockerfile.check(client.post(&path, &request).await?)?;
         for name in plan.unused.into_iter().filter(|name| name != "BUILDKIT_CONTEXT_KEEP_GIT_DIR") {
             output::warn(&format!("the Dockerfile has no ARG {}", json!(name)));
         }
+
         for (image, line) in plan.images {
             let ready = images::ready(client, &image, if self.pull { "always" } else { "missing" }, false);
             ready.await.map_err(|error| dockerfile.error_at(line, &error.to_string()))?;
         }
+
         let style = if self.quiet { Style::Quiet } else { self.progress };
         let ImageId { id } = dockerfile.check(follow(client, &request, style).await?)?;
         files.map(|file| kind.deliver(file.into_file())).transpose()?;
+
         if let Kind::Archive(path) = &kind {
             let names = if self.tag.is_empty() { vec![id.clone()] } else { self.tag.clone() };
             images::Save { images: names, output: Some(path.clone()) }.run(client).await?;
         }
+
         match style {
             _ if kind.is_stdout() || (kind.wants_files() && self.tag.is_empty()) => {}
             Style::Quiet => println!("{id}"),
             _ => eprintln!("Built {}", [&self.tag[..], std::slice::from_ref(&id)].concat().join(" ")),
         }
+
         if let Some(path) = self.iidfile {
             std::fs::write(&path, id).map_err(|cause| CommandError::File { path, cause })?;
         }
+
         for tag in self.tag.into_iter().filter(|_| self.push || push) {
             images::Push::of(tag, self.quiet).run(client).await?;
         }
+
         Ok(())
     }
 
@@ -208,6 +221,7 @@ impl Build {
                 "--cache-from and --cache-to have no effect: all nodes share the cluster's build cache",
             ),
         ];
+
         for (_, warning) in flags.into_iter().filter(|(is_given, _)| *is_given) {
             output::warn(warning);
         }
@@ -226,6 +240,7 @@ impl Build {
                     "invalid --build-context {text:?}: use NAME=DIRECTORY, NAME=URL of a Git repository or tar archive, or NAME=docker-image://IMAGE"
                 ))
             };
+
             let (name, source) = text
                 .split_once('=')
                 .filter(|(_, source)| *source != "-" && !source.starts_with("oci-layout:"))
@@ -234,12 +249,14 @@ impl Build {
                 named.insert(name.into(), source.into());
                 continue;
             }
+
             let context = Some(Context::of(source, keeps_git).await?)
                 .filter(|context| context.dockerfile.is_none())
                 .ok_or_else(wrong)?;
             named.insert(name.into(), context.directory.to_string_lossy().into());
             contexts.push(context);
         }
+
         Ok(contexts)
     }
 
@@ -250,12 +267,14 @@ impl Build {
                 .into_iter()
                 .find(|name| context.directory.join(name).exists())
         };
+
         let missing = || {
             CommandError::NotFound(format!(
                 "no Dockerfile found in {}: specify one with -f FILE",
                 self.context
             ))
         };
+
         let (path, name) = match (self.file.clone(), &context.dockerfile) {
             (Some(file), _)
                 if file == Path::new("-") && self.context == "-" && context.dockerfile.is_none() =>
@@ -277,6 +296,7 @@ impl Build {
                 if context.is_fetched() { (context.inner(&name)?, name) } else { (own.clone(), own) }
             }
         };
+
         Ok(Dockerfile { text: text(&path)?, path, name })
     }
 
@@ -286,6 +306,7 @@ impl Build {
             context.directory.join(".dockerignore"),
             context.directory.join(".containerignore"),
         ];
+
         let is_usable =
             |path: &&PathBuf| if context.is_fetched() { context.inner(path).is_ok() } else { path.exists() };
         let ignore = ignores.iter().find(is_usable).map_or(Ok(String::new()), |path| text(path))?;
@@ -294,6 +315,7 @@ impl Build {
             None => Some((text.clone(), std::env::var(text).ok()?)),
         });
         let labels = self.label.iter().map(|text| text.split_once('=').unwrap_or((text, "")));
+
         let options = BuildOptions {
             dockerfile: dockerfile.text.clone(),
             context: context.directory.to_string_lossy().into(),
@@ -305,6 +327,7 @@ impl Build {
             no_cache: self.no_cache,
             ..BuildOptions::default()
         };
+
         Ok(BuildRequest {
             options,
             tags: self.tag.clone(),
@@ -325,6 +348,7 @@ async fn follow(
     let mut lines = Lines::new(client.send_patiently(make).await?.into_body());
     let mut progress = Progress::new(style);
     let mut tick = tokio::time::interval(TICK);
+
     let outcome = loop {
         let line = tokio::select! {
             line = lines.next() => line,
@@ -333,16 +357,19 @@ async fn follow(
                 continue;
             }
         };
+
         let Some(line) = line else {
             let error = "the agent stopped during the build: run the build again; completed steps are cached";
             break BuildOutcome::Failed { error: error.into(), line: 0 };
         };
+
         if let Ok(event) = BuildEvent::deserialize(&line) {
             progress.show(event);
         } else if let Ok(outcome) = BuildOutcome::deserialize(&line) {
             break outcome;
         }
     };
+
     progress.end(matches!(outcome, BuildOutcome::Failed { .. }));
     Ok(outcome)
 }
@@ -351,6 +378,7 @@ fn secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
     let wrong = |why: &str| CommandError::Usage(format!("--secret {text}: {why}"));
     let parts: BTreeMap<&str, &str> = text.split(',').filter_map(|part| part.split_once('=')).collect();
     let id = *parts.get("id").ok_or_else(|| wrong("expected id=NAME,src=FILE or id=NAME,env=VARIABLE"))?;
+
     let source = parts.get("src").or(parts.get("source"));
     let value = match source.filter(|_| parts.get("type") != Some(&"env")) {
         Some(file) => bytes(Path::new(file))?,
@@ -363,6 +391,7 @@ fn secret(text: &str) -> Result<(String, Vec<u8>), CommandError> {
                 .into_encoded_bytes()
         }
     };
+
     Ok((id.into(), value))
 }
 
@@ -374,6 +403,7 @@ fn bytes(path: &Path) -> Result<Vec<u8>, CommandError> {
     } else {
         Box::new(std::fs::File::open(path).map_err(failed)?)
     };
+
     match file.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 {
         0..=FILE_MAX => Ok(bytes),
         _ => Err(CommandError::Input(format!("{} is larger than {} KiB", path.display(), FILE_MAX >> 10))),

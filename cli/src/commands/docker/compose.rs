@@ -26,11 +26,13 @@ pub fn program() -> Result<Command, CommandError> {
         &["/usr/libexec/docker/cli-plugins/docker-compose"],
         &["/usr/local/lib/docker/cli-plugins/docker-compose"],
     ];
+
     let command = |words: &[&str]| {
         let mut command = Command::new(words[0]);
         command.args(&words[1..]);
         command
     };
+
     let works = |words: &&[&str]| {
         command(words)
             .arg("version")
@@ -38,6 +40,7 @@ pub fn program() -> Result<Command, CommandError> {
             .output()
             .is_ok_and(|output| output.status.success())
     };
+
     candidates.into_iter().find(works).map(command).ok_or_else(|| {
         CommandError::NotFound(
             "Docker Compose is not installed: install version 2 or later, such as the package docker-compose (Debian 13), docker-compose-v2 (Ubuntu) or docker-compose-plugin. It needs no Docker daemon".into(),
@@ -57,9 +60,11 @@ impl Compose {
             .env("DOCKER_HOST", format!("unix://{}", socket.display()))
             .env_remove("DOCKER_CONTEXT");
         command.env_remove("DOCKER_TLS_VERIFY");
+
         if std::env::var_os("DOCKER_BUILDKIT").is_none() {
             command.env("DOCKER_BUILDKIT", "0");
         }
+
         Err(command.exec().into())
     }
 }

@@ -99,12 +99,14 @@ async fn each(
     };
     let mut all = stream::iter(&named.containers).map(&one).buffered(at_once);
     let mut failures = Vec::new();
+
     while let Some(done) = all.next().await {
         match done {
             Ok(word) => println!("{word}"),
             Err(error) => failures.push(error),
         }
     }
+
     failures
 }
 
@@ -149,6 +151,7 @@ async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<Status
             "container {name} is on node {node}, which is not ready: wait for the node, or remove the container with 'skein rm -f {name}'"
         )));
     }
+
     let mut watch = StatusWatch::of(client, &request(client, pod, verb).await?).await?;
     if let Err(error) = watch.started().await {
         // The start error matters more than a failure to remove or stop.
@@ -158,8 +161,10 @@ async fn begin<'a>(client: &'a Client, pod: &Value, verb: &str) -> Result<Status
             let settled = async { while let Ok(Status::Blocked(_)) = watch.next().await {} };
             let _ = tokio::time::timeout(TIMEOUT, settled).await;
         }
+
         return Err(error);
     }
+
     Ok(watch)
 }
 
@@ -207,9 +212,11 @@ impl Start {
             let start = async |pod| begin(client, &pod, "start").await.map(drop);
             return outcome(each(client, &self.named, 1, start).await).map(|()| ExitCode::SUCCESS);
         }
+
         let [word] = self.named.containers.as_slice() else {
             return Err(CommandError::Usage("-a and -i can only be used with a single container".into()));
         };
+
         let pod = pods::found(client, &self.named.namespace, word).await?;
         begin(client, &pod, "start?attach=true").await?.attach(exec::Streams::all(self.interactive)).await
     }
@@ -224,6 +231,7 @@ impl Kill {
             "KILL" | "SIGKILL" | "9" => end(client, &pod, "kill").await,
             signal => request(client, &pod, &format!("kill?signal={}", escape(signal))).await.map(drop),
         };
+
         outcome(each(client, &self.named, AT_ONCE, kill).await)
     }
 }
@@ -240,6 +248,7 @@ impl Named {
                 )))
             })
         };
+
         outcome(each(client, &self, AT_ONCE, pause).await)
     }
 
@@ -259,8 +268,10 @@ impl Named {
                     _ => {}
                 }
             };
+
             println!("{code}");
         }
+
         Ok(())
     }
 
@@ -268,6 +279,7 @@ impl Named {
         // `port NAME 80`: the second word is a port.
         let word = &self.containers[0];
         let wanted = self.containers.get(1);
+
         let pod = pods::found(client, &self.namespace, word).await?;
         let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
         let nodes = ports::NodeAddresses::of(client, &[&pod]).await;
@@ -281,12 +293,14 @@ impl Named {
                 }
             }
         });
+
         let text: String = lines.collect();
         if let Some(wanted) = wanted.filter(|_| text.is_empty()) {
             return Err(CommandError::NotFound(format!(
                 "port {wanted} is not published: 'skein port {word}' lists the published ports"
             )));
         }
+
         output::print(&text);
         Ok(())
     }
@@ -375,6 +389,7 @@ impl Container {
             Container::Inspect(inspect) => inspect.run(client).await?,
             Container::Prune(prune) => prune.run(client).await?,
         }
+
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -62,6 +62,7 @@ impl Cp {
                     ));
                 }
             };
+
         match remote.stat(remote.path).await {
             Err(CommandError::Client(ClientError::Api { code: 404, object: None, .. })) => {}
             // An earlier release does not know the route, for which it then requires every permission.
@@ -70,6 +71,7 @@ impl Cp {
             stat if is_download => return remote.download(stat?, &self).await,
             stat => return remote.upload(stat?, &self).await,
         }
+
         if self.needs_agent(local) {
             Err(CommandError::Usage(
                 "-a, -L and - need a container from 'skein run' or 'skein create', in a cluster whose nodes are all upgraded: run tar with 'skein exec -i' instead".into(),

@@ -64,6 +64,7 @@ impl Image {
                     Some(Format::Name) => names(&client.get(&path).await?),
                     format => output::table(&client.table(&path).await?, format == Some(Format::Wide), false),
                 };
+
                 output::raw(&text);
                 Ok(())
             }

@@ -73,6 +73,7 @@ pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Resu
     {
         return Ok(docker_compat::image::pinned_name(image));
     }
+
     let reference = full(name)?;
     let wanted = reference.to_string();
     let known = images.find(|image| {
@@ -80,6 +81,7 @@ pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Resu
         text(image, "/spec/reference") == wanted
             || reference.digest().is_some_and(|digest| known.contains(&digest))
     });
+
     match when {
         "always" => {}
         _ if known.is_some() => {
@@ -96,6 +98,7 @@ pub async fn ready(client: &Client, name: &str, when: &str, quiet: bool) -> Resu
         _ if quiet => {}
         _ => eprintln!("Unable to find image '{}' in the cluster", familiar_name(&wanted)),
     }
+
     transfer::Pull::silently(client, name).await.map(|()| name.into())
 }
 
@@ -135,6 +138,7 @@ impl Rmi {
                     ));
                 }
             }
+
             if let Some(digest) = &gone.deleted {
                 println!("Deleted: {digest}");
             }
@@ -161,6 +165,7 @@ impl Rmi {
                 }
             }
         }
+
         failed.map_or(Ok(()), Err)
     }
 }
@@ -173,6 +178,7 @@ fn users(pods: &Value, name: &str) -> Vec<String> {
         let mut images = containers.filter_map(|container| container["image"].as_str());
         images.any(|image| Reference::parse(image).is_ok_and(|image| image.to_string() == name))
     };
+
     let pods = pods["items"].as_array().into_iter().flatten().filter(names);
     let pods = pods.filter(|pod| pod["metadata"]["annotations"][CONTAINER] != "true");
     pods.map(|pod| format!("{}/{}", text(pod, "/metadata/namespace"), text(pod, "/metadata/name"))).collect()

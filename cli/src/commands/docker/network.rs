@@ -150,6 +150,7 @@ impl Network {
                 for name in &names {
                     found.push(request(client, Method::GET, "networks/inspect", name).await?);
                 }
+
                 match format.filter(|format| format != "json") {
                     Some(format) => fill(&format, &found)?,
                     None => output::raw(&output::json(&json!(found))),
@@ -167,6 +168,7 @@ impl Network {
                         }
                     }
                 }
+
                 return Ok(code);
             }
             Network::Prune { force } => {
@@ -177,6 +179,7 @@ impl Network {
             }
             Network::Check => return check(client).await,
         }
+
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -234,6 +237,7 @@ async fn list(client: &Client, filters: &[String], format: Option<String>) -> Re
                 .map(|field| network.text(field).to_string()),
         );
         row.push(network.int("/VNI").to_string());
+
         row
     });
     let Some(format) = format else {
@@ -260,9 +264,11 @@ async fn check(client: &Client) -> Result<ExitCode, CommandError> {
         } else {
             code = ExitCode::FAILURE;
         }
+
         for difference in differences.iter() {
             println!("{name}: {difference}");
         }
     }
+
     Ok(code)
 }

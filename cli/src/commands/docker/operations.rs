@@ -60,6 +60,7 @@ pub fn needs_new_agent(error: ClientError) -> CommandError {
         ClientError::Api { code: 403, message, .. } => message.contains(r#"cannot * resource "*""#),
         _ => false,
     };
+
     if is_unknown_route { CommandError::OlderAgent } else { error.into() }
 }
 

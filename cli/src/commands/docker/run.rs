@@ -56,9 +56,11 @@ impl Run {
     async fn start(&self, client: &Client) -> Result<ExitCode, CommandError> {
         let flags = &self.flags;
         exec::check_terminal(flags.tty && flags.interactive && !self.detach)?;
+
         let pod = flags
             .create(client, self.detach, if self.detach { "start=true" } else { "start=true&attach=true" })
             .await?;
+
         let mut watch = StatusWatch::of(client, &pod).await?;
         if let Err(error) = watch.started().await {
             flags.discard(client, &pod).await;
@@ -66,10 +68,12 @@ impl Run {
             output::error(&error);
             return Ok(ExitCode::from(code));
         }
+
         if self.detach {
             println!("{}", pods::id(&pod));
             return Ok(ExitCode::SUCCESS);
         }
+
         let [stdout, stderr] = ["stdout", "stderr"].map(|stream| flags.attaches(stream));
         watch
             .attach(exec::Streams { stdin: flags.interactive, stdout, stderr, signals: self.sig_proxy })
@@ -86,9 +90,11 @@ impl Flags {
                 self.discard(client, &pod).await;
                 return Err(error);
             }
+
             println!("{}", pods::id(&pod));
             Ok(ExitCode::SUCCESS)
         };
+
         exit_code(created.await)
     }
 
@@ -104,12 +110,14 @@ impl Flags {
         for warning in self.unsupported.warnings.iter() {
             output::warn(warning);
         }
+
         let node = select_node(client, self.node.as_deref()).await?;
         // If the user may not pull the image, the container's node does.
         let reference = if_allowed(images::ready(client, self.image(), &self.pull, self.quiet).await)?;
         for reference in reference.iter() {
             request["Image"] = json!(reference);
         }
+
         let mut path = format!("/skein/v1/containers/{}?{start}", escape(&self.namespace));
         path += &format!(
             "&pull={}&nodePulls={}&reschedule={}",
@@ -117,21 +125,26 @@ impl Flags {
             reference.is_none(),
             self.reschedule
         );
+
         for (name, value) in [("name", &self.name), ("node", &node), ("platform", &self.platform)] {
             path.extend(value.iter().map(|value| format!("&{name}={}", escape(value))));
         }
+
         let unwritable = |error| CommandError::Usage(format!("--cidfile must name a new file: {error}"));
         let id_file = self.cidfile.as_ref().map(std::fs::File::create_new).transpose().map_err(unwritable)?;
         let created =
             client.ask(Method::POST, &path, "application/json", request.to_string().into_bytes()).await;
         let created = created.inspect_err(|_| drop(self.cidfile.as_ref().map(std::fs::remove_file)));
+
         let created = created.map_err(containers::needs_new_agent)?;
         for warning in created.warnings.iter() {
             output::warn(warning);
         }
+
         if let Some(mut file) = id_file {
             file.write_all(pods::id(&created.value).as_bytes())?;
         }
+
         Ok(created.value)
     }
 
@@ -143,9 +156,11 @@ impl Flags {
                     .into(),
             );
         }
+
         if !matches!(self.pull.as_str(), "always" | "missing" | "never") {
             return Err(format!("invalid --pull {:?}: use always, missing or never", self.pull));
         }
+
         // The working directory may have been deleted. Only relative paths need it.
         let directory = std::env::current_dir().unwrap_or_else(|_| "/".into());
         let environment = request::Environment {
@@ -153,6 +168,7 @@ impl Flags {
             file: &|file| std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}")),
             directory: &directory.to_string_lossy(),
         };
+
         let request = request::of(self, is_detached, &environment)?;
         match request::host_path(&request).filter(|_| client.is_remote() && self.node.is_none()) {
             Some(path) => Err(format!(

@@ -106,6 +106,7 @@ async fn list(
             all.push(Object(item));
         }
     }
+
     Ok(all)
 }
 
@@ -136,6 +137,7 @@ async fn ls(client: &Client, namespace: &str) -> Result<(), CommandError> {
         *all = *all + 1;
         *ready = *ready + usize::from(have >= want);
     }
+
     let rows = stacks.into_iter().map(|(name, (all, ready))| vec![name, all.to_string(), ready.to_string()]);
     print_table(&["NAME", "SERVICES", "READY"], rows.collect());
     Ok(())
@@ -169,6 +171,7 @@ impl Deployed<'_> {
                 .flat_map(|service| service.list("/spec/ports"))
                 .map(|port| ("*:", port, "nodePort", "targetPort"));
             let on_host = workload.list("/spec/template/spec/containers/0/ports").iter();
+
             let ports = on_all.chain(on_host.map(|port| ("", port, "hostPort", "containerPort"))).map(
                 |(nodes, port, from, to)| {
                     format!(
@@ -179,6 +182,7 @@ impl Deployed<'_> {
                     )
                 },
             );
+
             let (have, want) = counts(&workload);
             vec![
                 workload.label(SERVICE).unwrap_or("").into(),
@@ -188,12 +192,14 @@ impl Deployed<'_> {
                 ports.collect::<Vec<_>>().join(", "),
             ]
         });
+
         print_table(&["SERVICE", "WORKLOAD", "REPLICAS", "IMAGE", "PORTS"], rows.collect());
         Ok(())
     }
 
     async fn ps(self) -> Result<(), CommandError> {
         self.workloads().await?;
+
         let rows = self.own(&[Pod::KIND]).await?.into_iter().map(|pod| {
             let trouble = pods::trouble(&pod.0);
             let state = match pod.text("/status/phase") {
@@ -201,6 +207,7 @@ impl Deployed<'_> {
                 "Running" if !waiting::has_condition(&pod, "Ready") => "NotReady",
                 phase => phase,
             };
+
             vec![
                 pod.label(SERVICE).unwrap_or("").into(),
                 pod.name().into(),
@@ -210,6 +217,7 @@ impl Deployed<'_> {
                 output::one_line(&trouble.unwrap_or_default()),
             ]
         });
+
         print_table(&["SERVICE", "POD", "NODE", "STATE", "RESTARTS", "ERROR"], rows.collect());
         Ok(())
     }
@@ -224,6 +232,7 @@ impl Deployed<'_> {
             }
             Err(error) => return Err(error.into()),
         }
+
         Ok(())
     }
 
@@ -235,6 +244,7 @@ impl Deployed<'_> {
                 output::warn(&format!("network {} is kept: {error}", network.name()));
             }
         }
+
         Ok(())
     }
 
@@ -257,14 +267,17 @@ impl Deployed<'_> {
         if objects.is_empty() && networks.is_empty() {
             return Err(self.not_found());
         }
+
         for object in &objects {
             self.delete(object).await?;
         }
+
         self.delete_networks(&networks).await?;
         for claim in self.own(&[PersistentVolumeClaim::KIND]).await? {
             let name = api::containers::names::shown(&claim.0);
             println!("volume {name} kept: 'skein volume rm {name}' deletes its data");
         }
+
         Ok(())
     }
 }

@@ -59,6 +59,7 @@ fn spaced(name: &str) -> String {
         }
         title.extend(c.to_uppercase());
     }
+
     title
 }
 
@@ -73,6 +74,7 @@ fn filled(parts: &[Part], variables: &Variables<'_>) -> Result<String, String> {
                 inner.extend((word != "if").then_some(("", item)));
                 filled(body, &inner)
             };
+
             match (word.as_str(), value(term, variables)?) {
                 (_, value) if !is_true(&value) => filled(other, variables),
                 ("range", Value::Array(items)) => {
@@ -85,6 +87,7 @@ fn filled(parts: &[Part], variables: &Variables<'_>) -> Result<String, String> {
             }
         }
     });
+
     texts.collect()
 }
 
@@ -186,6 +189,7 @@ mod tests {
         ] {
             assert_eq!(Template::parse(template).unwrap().fill(&image).unwrap(), text, "{template}");
         }
+
         for (template, words) in [
             ("{{.Id", "unclosed"),
             ("{{range .RepoTags}}", "without a matching {{end}}"),
@@ -196,6 +200,7 @@ mod tests {
             let said = Template::parse(template).and_then(|t| t.fill(&image)).unwrap_err().to_string();
             assert!(said.contains(words), "{said}");
         }
+
         assert_eq!(
             Template::parse(r"{{.ID}}\t{{.CreatedSince}}").unwrap().titles(),
             "IMAGE ID\tCREATED SINCE"

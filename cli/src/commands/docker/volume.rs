@@ -132,6 +132,7 @@ pub async fn remove_anonymous(client: &Client, namespace: &str, pod: &Object) ->
             Err(error) => return Err(error),
         }
     }
+
     Ok(())
 }
 
@@ -195,6 +196,7 @@ impl Volume {
                         Ok(_) => println!("{name}"),
                     }
                 }
+
                 outcome(failures)?;
             }
             Volume::Prune { force, all, filter, namespace } => {
@@ -208,6 +210,7 @@ impl Volume {
                 }
             }
         }
+
         Ok(())
     }
 }

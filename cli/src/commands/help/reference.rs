@@ -27,6 +27,7 @@ impl Page {
         if rows.is_empty() {
             return;
         }
+
         let first = self.tables.entry(rows.clone()).or_insert_with(|| path.to_string()).clone();
         if first != path && rows.len() > REPEATED_ROWS {
             let anchor = first.replace(' ', "-");
@@ -39,20 +40,25 @@ impl Page {
     fn command(&mut self, command: &Command, parent: &str) {
         let path = format!("{parent} {}", command.get_name());
         self.paragraph(&format!("### {path}"));
+
         let about = command.get_long_about().or(command.get_about());
         let about = about.unwrap_or_else(|| panic!("{path} has no description")).to_string();
+
         let mut about = format!("{}.", escape(about.trim_end_matches('.')));
         let aliases: Vec<String> = command.get_visible_aliases().map(|alias| format!("`{alias}`")).collect();
         if !aliases.is_empty() {
             about += &format!(" Also called {}.", aliases.join(" or "));
         }
+
         self.paragraph(&about);
         let mut usage = command.clone().render_usage().to_string();
         if let Some(examples) = command.get_after_help() {
             usage += &format!("\n\n{examples}");
         }
+
         self.paragraph(&format!("```text\n{usage}\n```"));
         self.table(arguments(command).filter(|arg| !arg.is_global_set()).map(row).collect(), &path);
+
         for child in command.get_subcommands().filter(|child| !child.is_hide_set()) {
             self.command(child, &path);
         }
@@ -68,6 +74,7 @@ fn row(arg: &Arg) -> String {
         (Some(short), Some(_)) => format!("-{short}, {arg}"),
         _ => arg.to_string(),
     };
+
     let mut help = arg.get_help().map(ToString::to_string).unwrap_or_default();
     if arg.get_action().takes_values() {
         let values = arg.get_possible_values();
@@ -76,13 +83,16 @@ fn row(arg: &Arg) -> String {
         if !values.is_empty() {
             help += &format!(" [values: {}]", values.join(", "));
         }
+
         for default in arg.get_default_values().iter().filter(|default| !default.is_empty()) {
             help += &format!(" [default: {}]", default.to_string_lossy());
         }
     }
+
     if let Some(variable) = arg.get_env() {
         help += &format!(" [env: {}]", variable.to_string_lossy());
     }
+
     format!("| `{}` | {} |", name.replace('|', "\\|"), escape(help.trim()))
 }
 
@@ -94,18 +104,22 @@ fn escape(text: &str) -> String {
 fn generate() -> String {
     let mut root = super::command().disable_help_subcommand(true);
     root.build();
+
     let mut page = Page { text: "# CLI reference\n".into(), ..Page::default() };
     page.paragraph(&format!("<!-- Generated file. To update it, run: {REGENERATE} -->"));
     page.paragraph("`skein COMMAND --help` shows the same information. Every command accepts:");
     page.table(arguments(&root).filter(|arg| arg.is_global_set()).map(row).collect(), "skein");
+
     for (heading, names) in GROUPS {
         page.paragraph(&format!("## {heading}"));
         let links: Vec<String> = names.split(' ').map(|name| format!("[{name}](#skein-{name})")).collect();
         page.paragraph(&links.join(", "));
+
         for name in names.split(' ') {
             page.command(root.find_subcommand(name).expect(name), "skein");
         }
     }
+
     page.text
 }
 
@@ -115,6 +129,7 @@ fn cli_reference_is_current() {
     if std::env::var_os("SKEIN_UPDATE_DOCS").is_some() {
         std::fs::write(FILE, &generated).unwrap();
     }
+
     let is_current = std::fs::read_to_string(FILE).unwrap() == generated;
     assert!(is_current, "docs/reference/cli.md is out of date; regenerate it with: {REGENERATE}");
 }

@@ -61,14 +61,17 @@ fn plain(object: &Object) -> Value {
     let mut plain = object.value.clone();
     api::decode::fill_empty_texts(object.kind.type_name, &mut plain);
     api::managed::replace(&mut plain, None);
+
     if object.kind.namespaced {
         plain["metadata"]["namespace"] = json!(object.namespace);
     }
+
     // Byte for byte as kubectl writes it, so that alternating between the two changes nothing.
     match plain["metadata"]["annotations"].as_object_mut() {
         Some(annotations) => drop(annotations.remove(LAST_APPLIED)),
         None => plain["metadata"]["annotations"] = json!({}),
     }
+
     plain
 }
 
@@ -89,10 +92,12 @@ fn patch(kind: &Kind, last: &Value, plain: &Value) -> Value {
     if wanted["metadata"]["annotations"].is_null() {
         wanted["metadata"]["annotations"] = json!({});
     }
+
     // Without a type, the result is a JSON merge patch.
     let type_name = if discovery::may_be_custom(kind) { "" } else { kind.type_name };
     let mut patch = three_way::create(type_name, last, &wanted);
     patch["metadata"]["annotations"][LAST_APPLIED] = record(kind, plain);
+
     patch
 }
 
@@ -113,6 +118,7 @@ fn record(kind: &Kind, plain: &Value) -> Value {
         short.set(&["spec", "versions"], json!([]));
         text = short.0.to_string();
     }
+
     json!(text + "\n")
 }
 
@@ -123,6 +129,7 @@ impl Apply {
                 "no manifests specified: use 'skein apply -f FILE', or '-f -' for standard input".into(),
             ));
         }
+
         let is_dry = self.dry_run != "none";
         let mut applier =
             Applier { validate: self.validate, is_dry, ownership: self.ownership, namespaces: Vec::new() };
@@ -130,6 +137,7 @@ impl Apply {
         let mut all = true;
         let mut guarded = Vec::new();
         let mut resolver = Resolver::new(client, &self.scope, is_dry);
+
         // As with kubectl, an object that fails to apply does not affect the others.
         for object in self.files.objects(&self.more, "apply", &self.scope)? {
             let mut object = match resolver.resolve(object).await? {
@@ -140,9 +148,11 @@ impl Apply {
                     continue;
                 }
             };
+
             for field in &object.repeated {
                 output::warn(&format!("{}: duplicate field {field}; the last value is used", object.source));
             }
+
             let is_guarded = self.rollback_on_failure && opt_into_rollback(&mut object);
             match applier.apply(client, &object).await {
                 Ok(applied) => {
@@ -156,9 +166,11 @@ impl Apply {
                 }
             }
         }
+
         if self.rollback_on_failure && all && guarded.is_empty() {
             output::warn("--rollback-on-failure has no effect: the manifests contain no Deployment");
         }
+
         let mut rolled_out = true;
         for deployment in guarded.into_iter().filter(|_| !is_dry) {
             if let Err(error) = rollout::await_outcome(client, deployment).await {
@@ -166,6 +178,7 @@ impl Apply {
                 rolled_out = false;
             }
         }
+
         match (all, rolled_out) {
             (true, true) => Ok(()),
             (true, false) => Err(CommandError::Incomplete("some rollouts did not succeed".into())),
@@ -179,10 +192,12 @@ fn opt_into_rollback(object: &mut Object) -> bool {
     if object.kind.is_custom() {
         return false;
     }
+
     if matches!(object.kind.kind, "StatefulSet" | "DaemonSet") {
         let title = resources::title(object.kind, &object.name);
         output::warn(&format!("{title} will not be rolled back: only Deployments are"));
     }
+
     let annotations = &object.value["metadata"]["annotations"];
     // The server rejects annotations that are not a map.
     let is_deployment =
@@ -190,6 +205,7 @@ fn opt_into_rollback(object: &mut Object) -> bool {
     if is_deployment {
         object.value["metadata"]["annotations"][api::annotations::ROLLBACK] = json!("true");
     }
+
     is_deployment
 }
 
@@ -218,6 +234,7 @@ impl Applied {
             object["metadata"]["managedFields"] = Value::Null;
             object
         };
+
         match &self.before {
             None => "created",
             Some(before) if wanted(before) == wanted(&self.after) => "unchanged",
@@ -245,6 +262,7 @@ impl Applier {
         let namespace = &object.namespace;
         let plain = plain(object);
         let path = resources::path(kind, namespace, &object.name);
+
         // The server cannot validate objects of a kind, or in a namespace, that does not exist.
         if !object.is_served || kind.namespaced && self.namespaces.contains(namespace) {
             if object.is_served {
@@ -253,8 +271,10 @@ impl Applier {
                     "{title} was not checked: run 'skein create namespace {namespace}' first"
                 ));
             }
+
             return Ok(Applied { before: None, after: plain });
         }
+
         let before = match client.get(&path).await {
             Err(ClientError::Api { code: 404, .. }) => None,
             live => Some(live?),
@@ -264,6 +284,7 @@ impl Applier {
             Validate::Warn => "Warn",
             Validate::Ignore => "Ignore",
         };
+
         let dry = if self.is_dry { "&dryRun=All" } else { "" };
         let query = format!("{}&fieldValidation={validation}{dry}", self.ownership.query());
         let answer = if self.ownership.server_side {
@@ -286,14 +307,18 @@ impl Applier {
                     (Method::PATCH, path, patch_media_type(kind), patch)
                 }
             };
+
             client.ask(method, &format!("{path}?{query}"), media, body.to_string().into_bytes()).await?
         };
+
         for text in answer.warnings.iter() {
             output::warn(text);
         }
+
         if self.is_dry && before.is_none() && kind == api::typed::Namespace::KIND {
             self.namespaces.push(object.name.clone());
         }
+
         Ok(Applied { before, after: answer.value })
     }
 }

@@ -57,6 +57,7 @@ impl Auth {
                 let rules = ["resourceRules", "nonResourceRules"]
                     .into_iter()
                     .filter_map(|list| status[list].as_array());
+
                 let fields = ["resources", "apiGroups", "resourceNames", "nonResourceURLs", "verbs"];
                 let rows: Vec<Vec<String>> =
                     rules.flatten().map(|rule| fields.map(|field| joined(&rule[field])).into()).collect();
@@ -68,15 +69,18 @@ impl Auth {
                     review(client, "authorization", "SelfSubjectAccessReview", question.spec(client).await?)
                         .await?;
                 let is_allowed = status["allowed"] == true;
+
                 match status["reason"].as_str() {
                     _ if question.quiet => {}
                     _ if is_allowed => println!("yes"),
                     Some(reason) => println!("no - {reason}"),
                     None => println!("no"),
                 }
+
                 return Ok(ExitCode::from(u8::from(!is_allowed)));
             }
         }
+
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -93,6 +97,7 @@ impl CanI {
                 (kind.group, kind.plural, kind.namespaced)
             }
         };
+
         let namespace = (is_namespaced && !self.all_namespaces).then_some(&self.scope.namespace);
         Ok(json!({"resourceAttributes": {
             "verb": self.verb, "group": group, "resource": resource, "subresource": self.subresource,

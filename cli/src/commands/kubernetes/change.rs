@@ -48,9 +48,11 @@ impl MetadataEdit {
                 "no changes specified: use NAME=VALUE to set, or NAME- to remove".into(),
             ));
         }
+
         for (kind, object) in self.selection.objects(client, &self.scope.namespace, &typed).await? {
             let name = object["metadata"]["name"].as_str().unwrap_or("");
             let own = &object["metadata"][field];
+
             let other =
                 |(key, value): &&Pair| value.is_some() && own[key].is_string() && own[key] != json!(value);
             if let Some((key, _)) = pairs.iter().find(other).filter(|_| !self.overwrite) {
@@ -60,14 +62,17 @@ impl MetadataEdit {
                     "{title} already has {key}={old}: use --overwrite to change it"
                 )));
             }
+
             let fields: Map<String, Value> =
                 pairs.iter().map(|(key, value)| (key.clone(), json!(value))).collect();
             let patch = json!({"metadata": {field: fields}});
             send(client, (kind, &object), "merge-patch", &patch).await?;
+
             // The resource version also changes when a controller writes in the meantime.
             let changed = fields.iter().any(|(key, value)| own[key] != *value);
             println!("{} {}", resources::title(kind, name), if changed { done } else { "unchanged" });
         }
+
         Ok(())
     }
 }
@@ -80,6 +85,7 @@ pub fn pairs(typed: &[String]) -> (Vec<String>, Vec<Pair>) {
         Some((key, value)) => (key.into(), Some(value.into())),
         None => (word.trim_end_matches('-').into(), None),
     };
+
     (objects.into_iter().cloned().collect(), pairs.into_iter().map(pair).collect())
 }
 
@@ -108,11 +114,13 @@ async fn send_to(
         }
         path = format!("{path}/{subresource}");
     }
+
     let media = format!("application/{format}+json");
     let answer = client.ask(Method::PATCH, &path, &media, patch.to_string().into_bytes()).await?;
     for warning in answer.warnings.iter() {
         output::warn(warning);
     }
+
     let ignores_status = subresource.is_none() && kind.subresources.contains(&"status");
     Ok(content(&answer.value, ignores_status) != content(object, ignores_status))
 }
@@ -125,9 +133,11 @@ fn content(object: &Value, ignores_status: bool) -> Value {
             !(matches!(&**name, "apiVersion" | "kind") || ignores_status && name == "status")
         });
     }
+
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.retain(|name, _| !matches!(&**name, "resourceVersion" | "managedFields"));
     }
+
     object
 }
 
@@ -173,6 +183,7 @@ impl Patch {
             }
             (None, None) => String::new(),
         };
+
         let wrong = |why: String| CommandError::Input(format!("invalid patch: {why}"));
         let document = api::document::yaml::read(&text).into_iter().next();
         let (_, document) =
@@ -191,12 +202,14 @@ impl Patch {
                 Some(Form::Merge) => "merge-patch",
                 Some(Form::Json) => "json-patch",
             };
+
             let changed =
                 send_to(client, (kind, &object), self.subresource.as_deref(), format, &document.value)
                     .await?;
             let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
             println!("{title} patched{}", if changed { "" } else { " (no change)" });
         }
+
         Ok(())
     }
 }
@@ -225,12 +238,15 @@ async fn edit(client: &Client, kind: &'static Kind, mut object: Value) -> Result
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("managedFields");
     }
+
     let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
     let before = output::yaml(&object);
     let file = tempfile::Builder::new().prefix("skein-edit-").suffix(".yaml").tempfile()?;
     std::fs::write(file.path(), &before)?;
+
     let set = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
     let editor = set("KUBE_EDITOR").or(set("VISUAL")).or(set("EDITOR")).unwrap_or("vi".into());
+
     // Run through a shell, as git does, because the editor setting may include flags.
     let status =
         Command::new("sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(file.path()).status()?;
@@ -239,11 +255,13 @@ async fn edit(client: &Client, kind: &'static Kind, mut object: Value) -> Result
             "the editor '{editor}' failed, and nothing was changed; set EDITOR to use another editor"
         )));
     }
+
     let after = std::fs::read_to_string(file.path())?;
     if after == before || after.trim().is_empty() {
         println!("Edit cancelled, no changes made.");
         return Ok(());
     }
+
     let saved = replace(client, kind, &object, &after).await;
     if let Err(error) = saved {
         let (_, path) = file.keep().map_err(|error| error.error)?;
@@ -252,6 +270,7 @@ async fn edit(client: &Client, kind: &'static Kind, mut object: Value) -> Result
             "{error}\n  your changes are saved in {path}: retry with 'skein apply -f {path}'"
         )));
     }
+
     println!("{title} edited");
     Ok(())
 }
@@ -269,6 +288,7 @@ async fn replace(
     if edited.kind != kind || edited.name != metadata("name") || edited.namespace != metadata("namespace") {
         return Err(CommandError::Input("kind, name and namespace cannot be changed".into()));
     }
+
     let path =
         format!("{}?fieldValidation=Strict", resources::path(kind, metadata("namespace"), metadata("name")));
     let body = edited.value.to_string().into_bytes();
@@ -276,6 +296,7 @@ async fn replace(
     for warning in answer.warnings.iter() {
         output::warn(warning);
     }
+
     Ok(())
 }
 
@@ -299,6 +320,7 @@ mod tests {
         let words = ["pod", "web", "a=b", "x.y/c-", "d=", "e=f=g"].map(String::from);
         let (objects, pairs) = pairs(&words);
         assert_eq!(objects, ["pod", "web"]);
+
         let pair = |key: &str, value: Option<&str>| (key.to_string(), value.map(String::from));
         let expected =
             [pair("a", Some("b")), pair("x.y/c", None), pair("d", Some("")), pair("e", Some("f=g"))];

@@ -207,10 +207,12 @@ impl Create {
                 if let (Some(port), Some(first)) = (port, all.first_mut()) {
                     first["ports"] = json!([{"containerPort": port}]);
                 }
+
                 let labels = json!({"app": name});
                 let template = json!({"metadata": {"labels": labels}, "spec": {"containers": all}});
                 let spec =
                     json!({"replicas": replicas, "selector": {"matchLabels": labels}, "template": template});
+
                 (
                     common,
                     json!({"kind": "Deployment", "metadata": {"name": name, "labels": labels}, "spec": spec}),
@@ -225,6 +227,7 @@ impl Create {
                         json!({"template": {"spec": pod}})
                     }
                 };
+
                 (common, json!({"kind": "Job", "metadata": {"name": name}, "spec": spec}))
             }
             Resource::ConfigMap { name, sources, common } => (common, sources.config_map(&name)?),
@@ -243,6 +246,7 @@ impl Create {
             }
             Resource::Token(token) => return token.run(client).await,
         };
+
         common.make(client, object).await
     }
 }
@@ -272,6 +276,7 @@ impl Secret {
                 if !docker_email.is_empty() {
                     login["email"] = json!(docker_email);
                 }
+
                 let text = json!({"auths": {docker_server: login}}).to_string().into_bytes();
                 let entries = vec![(".dockerconfigjson".into(), text)];
                 (common, data::secret(&name, "kubernetes.io/dockerconfigjson", entries))
@@ -289,8 +294,10 @@ fn containers_of(images: &[String], command: &[String]) -> Vec<Value> {
         if !command.is_empty() {
             container["command"] = json!(command);
         }
+
         container
     };
+
     images.iter().map(container).collect()
 }
 
@@ -309,20 +316,24 @@ impl CommonOptions {
     pub async fn make(&self, client: &Client, mut object: Value) -> Result<(), CommandError> {
         let kind = resources::kind(object["kind"].as_str().unwrap_or(""))?;
         object["apiVersion"] = json!(kind.api_version());
+
         // Omit the default namespace, so that a generated manifest works in any namespace.
         if kind.namespaced && self.scope.namespace != "default" {
             object["metadata"]["namespace"] = json!(self.scope.namespace);
         }
+
         let note = match self.dry_run {
             DryRun::None => "",
             DryRun::Client => " (dry run)",
             DryRun::Server => " (server dry run)",
         };
+
         if self.dry_run != DryRun::Client {
             let query = if self.dry_run == DryRun::Server { "?dryRun=All" } else { "" };
             object = post(client, kind, &self.scope.namespace, query, &object).await?;
             api::managed::replace(&mut object, None);
         }
+
         let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
         match self.output.format {
             Some(Format::Yaml) => output::raw(&output::yaml(&object)),
@@ -330,6 +341,7 @@ impl CommonOptions {
             Some(Format::Name) => println!("{title}"),
             Some(Format::Wide) | None => println!("{title} created{note}"),
         }
+
         Ok(())
     }
 }
@@ -355,6 +367,7 @@ async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(),
             "nothing to create: specify -f FILE, or a resource such as 'deployment web --image=nginx'; see 'skein create --help'".into(),
         ));
     }
+
     let mut all = true;
     let mut resolver = Resolver::new(client, scope, false);
     for object in files.objects(&[], "create", scope)? {
@@ -374,8 +387,10 @@ async fn from_files(client: &Client, files: &Files, scope: &Scope) -> Result<(),
             }
             Err(refused) => refused.to_string(),
         };
+
         output::error(&refused);
         all = false;
     }
+
     if all { Ok(()) } else { Err(CommandError::Incomplete("some resources could not be created".into())) }
 }

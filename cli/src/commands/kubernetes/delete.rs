@@ -64,11 +64,13 @@ impl Delete {
     pub async fn run(mut self, client: &Client) -> Result<(), CommandError> {
         let mut all = true;
         let mut targets = Vec::new();
+
         if let Some(flag) = self.selector_flag().filter(|_| self.files.are_named()) {
             return Err(CommandError::Usage(format!(
                 "{flag} cannot be combined with -f: specify a kind instead"
             )));
         }
+
         self.all |= self.selector_flag().is_some() && !self.words.is_empty();
         let more = self.more_files()?;
         if self.files.are_named() {
@@ -87,17 +89,21 @@ impl Delete {
                     }
                 }
             }
+
             // Deleting a definition deletes its objects too.
             targets.sort_by_key(|target| target.kind == CustomResourceDefinition::KIND);
         }
+
         if !self.words.is_empty() {
             targets.extend(self.by_words(client).await?);
         }
+
         if targets.is_empty() && !self.all && all {
             return Err(CommandError::Usage(
                 "nothing to delete: specify KIND NAME, KIND/NAME or -f FILE".into(),
             ));
         }
+
         let mut gone = Vec::new();
         for target in &targets {
             let path = resources::path(target.kind, &target.namespace, &target.name);
@@ -113,6 +119,7 @@ impl Delete {
                 }
             }
         }
+
         if self.wait.unwrap_or(!self.no_wait) {
             // An object that is recreated with the same name is a different one.
             for (old, path) in gone.iter().filter(|(old, _)| old.is_some()) {
@@ -121,6 +128,7 @@ impl Delete {
                 }
             }
         }
+
         if all { Ok(()) } else { Err(CommandError::Incomplete("some resources could not be deleted".into())) }
     }
 
@@ -155,6 +163,7 @@ impl Delete {
                 }
             }
         }
+
         Ok(targets)
     }
 
@@ -164,12 +173,14 @@ impl Delete {
             let separator = if self.selector.is_some() { '&' } else { '?' };
             path = format!("{path}{separator}fieldSelector={}", escape(selector));
         }
+
         let list = resources::list_if_served(client, &path).await?;
         let items = list["items"].as_array().into_iter().flatten();
         let target = |item: &serde_json::Value| {
             let name = item["metadata"]["name"].as_str().unwrap_or("").to_string();
             Target { kind, namespace: self.scope.namespace.clone(), name }
         };
+
         Ok(items.map(target).collect())
     }
 
@@ -178,6 +189,7 @@ impl Delete {
         if let Some(seconds) = self.grace_period.or(self.force.then_some(0)) {
             options["gracePeriodSeconds"] = json!(seconds);
         }
+
         let path = resources::path(target.kind, &target.namespace, &target.name);
         let body = options.to_string().into_bytes();
         match client.ask(Method::DELETE, &path, "application/json", body).await {
@@ -185,6 +197,7 @@ impl Delete {
             Err(ClientError::Api { code: 404, .. }) if self.ignore_not_found => {}
             Err(error) => return Err(error),
         }
+
         Ok(())
     }
 }

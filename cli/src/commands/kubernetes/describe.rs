@@ -51,16 +51,19 @@ impl Describe {
                         .collect()
                 }
             };
+
             for name in names {
                 let object = client.get(&resources::path(kind, &self.scope.namespace, &name)).await?;
                 // Separate objects with an empty line.
                 if std::mem::replace(&mut apart, true) {
                     println!();
                 }
+
                 output::print(&self.page(client, kind, &object).await?);
                 self.events(client, kind, &object).await?;
             }
         }
+
         Ok(())
     }
 
@@ -86,6 +89,7 @@ impl Describe {
                 let ended =
                     |pod: &Value| pod["status"]["phase"] == "Succeeded" || pod["status"]["phase"] == "Failed";
                 bound.retain(|pod| !ended(pod));
+
                 nodes::node(object, &bound)
             }
             "Service" => {
@@ -102,11 +106,13 @@ impl Describe {
                     )?;
                     Ok::<_, CommandError>(items(list.unwrap_or_default()))
                 };
+
                 quotas::namespace(object, &all("resourcequotas").await?, &all("limitranges").await?)
             }
             "Secret" => return Ok(text(&without_content(object))),
             _ => return Ok(text(object)),
         };
+
         Ok(page.text())
     }
 
@@ -122,12 +128,14 @@ impl Describe {
             kind.kind,
             object["metadata"]["name"].as_str().unwrap_or("")
         );
+
         let events = resources::kind("events")?;
         let path = format!(
             "{}?fieldSelector={}&includeObject=Object",
             events.path(Some(namespace)),
             escape(&selector)
         );
+
         output::print(&happened(&client.table(&path).await?, &object["metadata"]["uid"]));
         Ok(())
     }
@@ -142,10 +150,12 @@ fn items(list: Value) -> Vec<Value> {
 fn happened(table: &Value, uid: &Value) -> String {
     let mut rows: Vec<&Value> = table["rows"].as_array().into_iter().flatten().collect();
     rows.retain(|row| row["object"]["involvedObject"]["uid"] == *uid);
+
     // Timestamps have second precision, so ties are broken by write order.
     let revision =
         |row: &Value| page::at(row, "/object/metadata/resourceVersion").parse::<u64>().unwrap_or(0);
     rows.sort_by_key(|row| (page::at(row, "/object/lastTimestamp"), revision(row)));
+
     let line = |row: &&Value| {
         let age = page::plain(&row["cells"][0]);
         let age = match row["object"]["count"].as_i64() {
@@ -154,11 +164,14 @@ fn happened(table: &Value, uid: &Value) -> String {
         };
         let text = |pointer: &str| page::at(row, &format!("/object{pointer}"));
         let message = text("/message").trim().replace('\n', " ");
+
         vec![text("/type"), text("/reason"), age, text("/source/component"), message]
     };
+
     let mut page = Page::default();
     let rows: Vec<Vec<String>> = rows.iter().map(line).collect();
     page.table(0, "Events", &["Type", "Reason", "Age", "From", "Message"], &rows);
+
     page.text()
 }
 
@@ -170,18 +183,21 @@ fn text(object: &Value) -> String {
     if let Some(namespace) = metadata["namespace"].as_str() {
         text.push_str(&format!("Namespace:    {namespace}\n"));
     }
+
     for (title, field) in [("Labels:      ", "labels"), ("Annotations: ", "annotations")] {
         let pairs = metadata[field]
             .as_object()
             .into_iter()
             .flatten()
             .filter(|(key, _)| !key.starts_with("kubectl.kubernetes.io/last-applied"));
+
         let lines: Vec<String> = pairs
             .map(|(key, value)| output::one_line(&format!("{key}={}", value.as_str().unwrap_or(""))))
             .collect();
         let shown = if lines.is_empty() { "<none>".to_string() } else { lines.join("\n              ") };
         text.push_str(&format!("{title} {shown}\n"));
     }
+
     text.push_str(&format!("Created:      {}\n", metadata["creationTimestamp"].as_str().unwrap_or("")));
     for owner in metadata["ownerReferences"].as_array().into_iter().flatten() {
         text.push_str(&format!(
@@ -190,6 +206,7 @@ fn text(object: &Value) -> String {
             owner["name"].as_str().unwrap_or("")
         ));
     }
+
     let rest: Map<String, Value> = object
         .as_object()
         .into_iter()
@@ -197,6 +214,7 @@ fn text(object: &Value) -> String {
         .filter(|(key, _)| !matches!(key.as_str(), "metadata" | "apiVersion" | "kind"))
         .map(|(key, value)| (capitalised(key), value.clone()))
         .collect();
+
     text.push_str(&output::yaml(&Value::Object(rest)));
     text
 }
@@ -209,6 +227,7 @@ fn without_content(secret: &Value) -> Value {
         let text = value.as_str().unwrap_or("");
         *value = format!("{} bytes", text.trim_end_matches('=').len() * 3 / 4).into();
     }
+
     shown
 }
 

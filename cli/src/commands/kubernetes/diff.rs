@@ -48,8 +48,10 @@ impl Diff {
                 .filter(|name| !is_file(name) && self.ownership == Ownership::default())
                 .ok_or(CommandError::Usage(usage.into()))?;
             crate::commands::docker::containers::diff(client, &self.scope.namespace, name).await?;
+
             return Ok(0);
         }
+
         let mut applier = Applier::dry().with(self.ownership);
         let mut worst = 0;
         for object in self.files.objects(&self.more, "diff", &self.scope)? {
@@ -60,6 +62,7 @@ impl Diff {
                     continue;
                 }
             };
+
             match applier.apply(client, &object).await {
                 Ok(applied) => {
                     let place =
@@ -73,6 +76,7 @@ impl Diff {
                 Err(error) => worst = failed(&format!("{}: {error}", object.source)),
             }
         }
+
         Ok(worst)
     }
 }
@@ -91,6 +95,7 @@ fn difference(kind: &Kind, title: &str, applied: Applied) -> String {
         hide(&mut before, &after, "(hidden, old)");
         hide(&mut after, &old, "(hidden, new)");
     }
+
     let [before, after] = [before, after].map(shown);
     let lines = TextDiff::from_lines(&before, &after);
     lines.unified_diff().header(&format!("live/{title}"), &format!("applied/{title}")).to_string()
@@ -109,15 +114,19 @@ fn hide(secret: &mut Value, other: &Value, changed: &str) {
 fn shown(mut object: Value) -> String {
     let Some(fields) = object.as_object_mut() else { return String::new() };
     fields.remove("status");
+
     if let Some(metadata) = object["metadata"].as_object_mut() {
         for field in ["creationTimestamp", "generation", "managedFields", "resourceVersion", "uid"] {
             metadata.remove(field);
         }
+
         if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
             annotations.remove(LAST_APPLIED);
         }
+
         metadata.retain(|_, value| *value != json!({}));
     }
+
     output::yaml(&object)
 }
 

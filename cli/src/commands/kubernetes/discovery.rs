@@ -46,6 +46,7 @@ impl Discovered {
                 }
             }
         }
+
         Discovered(kinds)
     }
 
@@ -63,6 +64,7 @@ impl Discovered {
         if let Some(kind) = Kind::by_user_word(word) {
             return vec![kind];
         }
+
         let word = word.to_lowercase();
         let (name, suffix) = word.split_once('.').unwrap_or((&word, ""));
         let is_placed = |kind: &&Kind| {
@@ -70,6 +72,7 @@ impl Discovered {
                 || suffix == kind.group
                 || suffix.split_once('.') == Some((kind.version, kind.group))
         };
+
         let with = |is_named: &dyn Fn(&Kind) -> bool| {
             preferred(self.0.iter().copied().filter(is_placed).filter(|kind| is_named(kind)))
         };
@@ -87,6 +90,7 @@ impl Discovered {
             let second = second.resource();
             output::warn(&format!("\"{word}\" means {first} here: for another group, write it as {second}"));
         }
+
         kinds.first().copied()
     }
 
@@ -140,6 +144,7 @@ pub mod tests {
         let kind = |version: &str, kind: &str, short: &str| {
             let singular = kind.to_lowercase();
             let short_names = vec![short.into()];
+
             let categories = vec!["toys".into()];
             let group = "a.test".into();
             let version = version.into();
@@ -156,6 +161,7 @@ pub mod tests {
             }
             .intern()
         };
+
         let custom = [kind("v1", "Widget", "wd"), kind("v2", "Widget", "wd"), kind("v1", "Service", "ksvc")];
         Discovered::parse(&Discovery::with(custom).aggregated(false))
     }
@@ -164,12 +170,15 @@ pub mod tests {
     fn a_word_means_a_built_in_kind_first_and_otherwise_the_preferred_version() {
         let discovered = sample();
         let path = |word: &str| discovered.find(word).map(|kind| kind.path(None)).unwrap_or_default();
+
         for word in ["widgets", "Widget", "wd", "wd.a.test", "widgets.v2.a.test"] {
             assert_eq!(path(word), "/apis/a.test/v2/widgets", "{word}");
         }
+
         assert_eq!(path("widgets.v1.a.test"), "/apis/a.test/v1/widgets");
         assert_eq!([path("services"), path("ksvc")], ["/api/v1/services", "/apis/a.test/v1/services"]);
         assert_eq!([path("deployments.v1.apps"), path("widgets.b.test")], ["/apis/apps/v1/deployments", ""]);
+
         let toys: Vec<String> =
             discovered.category("toys").iter().map(|kind| discovered.word_for(kind)).collect();
         assert_eq!(toys, ["widgets", "services.a.test"]);

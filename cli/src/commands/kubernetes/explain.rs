@@ -39,6 +39,7 @@ impl Explain {
         let Some((kind, word, fields)) = custom::split(&discovered, &self.path) else {
             return resources::kind_in(&discovered, word).map(|_| None);
         };
+
         match custom::Document::fetch(client, kind).await {
             Ok(document) if !document.is_built_in() => document.page(word, fields, self.recursive).map(Some),
             Err(error) if kind.is_custom() => Err(error),
@@ -52,11 +53,13 @@ impl Explain {
         if kind.idle {
             page += "NOTE:      objects of this kind are stored, but have no effect in this release\n";
         }
+
         if let Some(inside) = inside {
             let mut rows = Vec::new();
             self.list(inside, &[], &mut rows);
             page += &table(&rows);
         }
+
         Ok(page)
     }
 
@@ -101,6 +104,7 @@ type Found = (&'static Kind, Option<&'static Field>, Option<&'static Type>);
 fn find(path: &str) -> Result<Found, CommandError> {
     let (word, rest) = path.split_once('.').unwrap_or((path, ""));
     let kind = resources::kind(word)?;
+
     let rest = rest.strip_prefix(kind.group).unwrap_or(rest);
     let mut at = word.to_string();
     let mut last = None;
@@ -109,10 +113,12 @@ fn find(path: &str) -> Result<Found, CommandError> {
         let Some(field) = inside.and_then(|inside| inside.fields.get(name)) else {
             return Err(no_field(&at, name, names(inside)));
         };
+
         at = format!("{at}.{name}");
         last = Some(field);
         inside = held(&field.shape);
     }
+
     Ok((kind, last, inside))
 }
 
@@ -142,6 +148,7 @@ fn cells(field: &Field, depth: usize) -> Vec<String> {
     let notes =
         [field.required.then(|| "required".into()), default.map(|value| format!("default {value}")), idle];
     let notes: Vec<String> = notes.into_iter().flatten().collect();
+
     vec!["  ".repeat(depth) + &field.name, format!("<{}>", spelled(&field.shape)), notes.join("; ")]
 }
 
@@ -160,6 +167,7 @@ fn spelled(shape: &Shape) -> String {
         Shape::IntOrString => "integer or string",
         Shape::Any => "any",
     };
+
     word.into()
 }
 

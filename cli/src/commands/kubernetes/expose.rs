@@ -45,10 +45,12 @@ impl Expose {
                 |why: &str| CommandError::Conflict(format!("{}: {why}", resources::title(kind, &name)));
             let selector = selector(&object)
                 .ok_or_else(|| refused("it has no labels to use as the Service's selector"))?;
+
             let ports = self.ports(&object);
             if ports.is_empty() {
                 return Err(refused("its containers declare no ports: specify one with --port"));
             }
+
             let spec = json!({"selector": selector, "ports": ports, "type": self.form});
             let name = self.name.as_deref().unwrap_or(&name);
             let labels = &object["metadata"]["labels"];
@@ -56,6 +58,7 @@ impl Expose {
                 json!({"kind": "Service", "metadata": {"name": name, "labels": labels}, "spec": spec});
             self.made.make(client, service).await?;
         }
+
         Ok(())
     }
 
@@ -68,8 +71,10 @@ impl Expose {
             };
             return vec![json!({"port": port, "targetPort": target, "protocol": self.protocol})];
         }
+
         let spec = object.pointer("/spec/template/spec").unwrap_or(&object["spec"]);
         let ports: Vec<&Value> = PodSpec::new(spec).ports().map(|port| port.json()).collect();
+
         let several = ports.len() > 1;
         let port = |(index, port): (usize, &&Value)| {
             let number = &port["containerPort"];
@@ -78,8 +83,10 @@ impl Expose {
             if several {
                 shown["name"] = json!(format!("port-{}", index + 1));
             }
+
             shown
         };
+
         ports.iter().enumerate().map(port).collect()
     }
 }
@@ -90,10 +97,12 @@ fn selector(object: &Value) -> Option<&Value> {
     if selector["matchExpressions"].is_array() {
         return None;
     }
+
     let is_core =
         |kind: &str| object["kind"] == kind && !object["apiVersion"].as_str().unwrap_or("").contains('/');
     let plain = if is_core("Service") { Some(selector) } else { None };
     let own = if is_core("Pod") { Some(&object["metadata"]["labels"]) } else { None };
     let found = plain.or(own).unwrap_or(&selector["matchLabels"]);
+
     found.as_object().is_some_and(|labels| !labels.is_empty()).then_some(found)
 }

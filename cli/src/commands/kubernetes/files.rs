@@ -70,15 +70,18 @@ impl Files {
                 format!("Kustomize is not built in: use kubectl kustomize {directory} | skein {verb} -f -");
             return Err(CommandError::Usage(text));
         }
+
         let mut found = Vec::new();
         for path in self.named.iter().chain(more) {
             for (name, bytes) in self.read(path, verb)? {
                 found.extend(parse(&name, &bytes, scope));
             }
         }
+
         found.sort_by_key(|one| {
             !one.as_ref().is_ok_and(|object| object.kind == CustomResourceDefinition::KIND)
         });
+
         if found.is_empty() {
             Err(CommandError::Input("the files contain no objects".into()))
         } else {
@@ -92,19 +95,23 @@ impl Files {
             let path = path.to_path_buf();
             move |cause| CommandError::File { path, cause }
         };
+
         let text = path.to_string_lossy();
         if text == "-" {
             let mut bytes = Vec::new();
             std::io::Read::read_to_end(&mut std::io::stdin(), &mut bytes)?;
             return Ok(vec![("standard input".into(), bytes)]);
         }
+
         if text.starts_with("https://") || text.starts_with("http://") {
             let text = format!("URLs are not supported: use curl -fsSL {text} | skein {verb} -f -");
             return Err(CommandError::Usage(text));
         }
+
         if !path.is_dir() {
             return Ok(vec![(text.into(), std::fs::read(path).map_err(failed(path))?)]);
         }
+
         let mut inside = Vec::new();
         let mut open = vec![path.to_path_buf()];
         while let Some(directory) = open.pop() {
@@ -117,12 +124,15 @@ impl Files {
                 }
             }
         }
+
         if inside.is_empty() {
             return Err(CommandError::Input(format!("{text} contains no .yaml, .yml or .json files")));
         }
+
         inside.sort();
         let read =
             |path: PathBuf| Ok((path.display().to_string(), std::fs::read(&path).map_err(failed(&path))?));
+
         inside.into_iter().map(read).collect()
     }
 }
@@ -135,6 +145,7 @@ pub fn parse(name: &str, bytes: &[u8], scope: &Scope) -> Vec<Found> {
             Err(ManifestError { source_name: name.into(), message: error.to_string(), unknown_kind: None })
         }
     });
+
     objects.collect()
 }
 
@@ -165,6 +176,7 @@ fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static
         let similar = Kind::by_user_word(word).filter(|kind| kind.group == group || !group.contains('.'));
         return Err(unknown_kind(file, manifest, similar));
     };
+
     let Manifest { place, value, repeated } = manifest;
     let refused =
         |message: String| ManifestError { source_name: named(file, place), message, unknown_kind: None };
@@ -174,11 +186,13 @@ fn object(file: &str, manifest: Manifest, scope: &Scope, custom: Option<&'static
         "" => scope.namespace.as_str(),
         namespace => namespace,
     };
+
     // The server validates everything else, but this field is written below.
     let annotations = value.pointer("/metadata/annotations");
     if annotations.is_some_and(|value| !value.is_object() && !value.is_null()) {
         return Err(refused("metadata.annotations is not a map: write it as \"key: value\" lines".into()));
     }
+
     let namespace = namespace.to_string();
     let name = name.to_string();
     Ok(Object { source: named(file, place), kind, namespace, name, value, repeated, is_served: true })
@@ -189,6 +203,7 @@ fn unknown_kind(file: &str, manifest: Manifest, similar: Option<&Kind>) -> Manif
     let version = text("/apiVersion");
     let word = text("/kind");
     let name = text("/metadata/name");
+
     let advice = match (api::alternatives::advice(version, word), similar) {
         (Some(advice), _) => advice.into(),
         (None, Some(kind)) => format!("use kind: {} with apiVersion: {}", kind.kind, kind.api_version()),
@@ -196,6 +211,7 @@ fn unknown_kind(file: &str, manifest: Manifest, similar: Option<&Kind>) -> Manif
             "this cluster does not support that kind; if it is a custom kind, install its definition".into()
         }
     };
+
     ManifestError {
         source_name: named(file, manifest.place),
         message: format!(
@@ -226,12 +242,14 @@ mod tests {
              apiVersion: v1\nkind: ConfigMap\nmetadata: {name: left}\n---\n\
              apiVersion: extensions/v1beta1\nkind: deployment\nmetadata: {name: old, namespace: b}\n",
         );
+
         let said = |index: usize| found[index].as_ref().unwrap_err().to_string();
         assert_eq!(
             said(0),
             "a.yaml: document 1, line 1: no matches for kind \"Gateway\" in version \"gateway.networking.k8s.io/v1\" \
              (name \"door\"): this cluster does not support that kind; if it is a custom kind, install its definition"
         );
+
         let kept = found[1].as_ref().unwrap();
         assert_eq!((kept.namespace.as_str(), kept.name.as_str()), ("own", "left"));
         assert!(said(2).ends_with("use kind: Deployment with apiVersion: apps/v1"), "{}", said(2));
@@ -253,9 +271,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name);
         std::fs::create_dir(at("c")).unwrap();
+
         for name in ["b.yml", "a.yaml", "c/d.json", "notes.txt", "a.yaml~"] {
             std::fs::write(at(name), "x").unwrap();
         }
+
         let names = |recursive| {
             let files = Files { named: Vec::new(), recursive, kustomization: None };
             let found = files.read(directory.path(), "apply").unwrap();
@@ -264,6 +284,7 @@ mod tests {
         };
         assert_eq!(names(false), ["a.yaml", "b.yml"]);
         assert_eq!(names(true), ["a.yaml", "b.yml", "c/d.json"]);
+
         std::fs::create_dir(at("e")).unwrap();
         let files = Files { named: vec![at("e")], recursive: false, kustomization: None };
         let said = |path: &Path| files.read(path, "apply").unwrap_err().to_string();

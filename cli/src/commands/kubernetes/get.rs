@@ -66,19 +66,24 @@ impl Get {
                 _ => Err(CommandError::Usage("-w can only watch a single kind or a single object".into())),
             };
         }
+
         let mut failures = Vec::new();
         match &self.output {
             None | Some(Shape::Plain(Format::Wide)) => self.tables(client, &wanted, &mut failures).await?,
             Some(shape) => self.documents(client, &wanted, shape, &mut failures).await?,
         }
+
         if self.ignore_not_found {
             failures.clear();
         }
+
         // Existing objects have been printed. Report the failures, and return one as the command's error.
         let last = failures.pop();
+
         for failure in failures.iter() {
             output::error(failure);
         }
+
         last.map_or(Ok(()), |failure| Err(failure.into()))
     }
 
@@ -107,6 +112,7 @@ impl Get {
                     path.push_str(if path.contains('?') { "&" } else { "?" });
                     path.push_str("includeObject=Object");
                 }
+
                 match client.table(&path).await {
                     Ok(more) => append(&mut table, more),
                     // An agent of an earlier release lacks some of the kinds of `all`.
@@ -115,6 +121,7 @@ impl Get {
                     Err(failure) => return Err(failure.into()),
                 }
             }
+
             if table["rows"].as_array().is_none_or(Vec::is_empty) {
                 continue;
             }
@@ -124,19 +131,23 @@ impl Get {
             if std::mem::replace(&mut found, true) {
                 println!();
             }
+
             if let (Some(path), Some(rows)) =
                 (&self.sort_by, table.get_mut("rows").and_then(Value::as_array_mut))
             {
                 shape::sort(rows, path, "/object");
             }
+
             output::print(&self.table(table, wide, one.0));
         }
+
         if !found && failures.is_empty() {
             let scoped = !self.all_namespaces && wanted.iter().all(|(kind, _)| kind.namespaced);
             let place =
                 if scoped { format!(" in {} namespace", self.scope.namespace) } else { String::new() };
             eprintln!("No resources found{place}.");
         }
+
         Ok(())
     }
 
@@ -167,6 +178,7 @@ impl Get {
         if !extra.is_empty() {
             parts.push(extra.into());
         }
+
         if parts.is_empty() { String::new() } else { format!("?{}", parts.join("&")) }
     }
 
@@ -199,9 +211,11 @@ impl Get {
                 }
             }
         }
+
         if let Some(path) = &self.sort_by {
             shape::sort(&mut items, path, "");
         }
+
         let format = match shape {
             Shape::Plain(Format::Name) => {
                 for item in items.iter() {
@@ -216,9 +230,11 @@ impl Get {
             Shape::Plain(format) => Ok(*format),
             Shape::Path(template) => Err(template),
         };
+
         if format.is_ok() {
             items = items.into_iter().map(|item| self.shown(item)).collect();
         }
+
         let whole = match items.pop() {
             Some(only) if single => only,
             None if single => return Ok(()),
@@ -227,6 +243,7 @@ impl Get {
                 json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": items})
             }
         };
+
         output::raw(&format.map_or_else(|template| template.fill(&whole), |format| document(&whole, format)));
         Ok(())
     }
@@ -241,6 +258,7 @@ impl Get {
         let namespace = (!self.all_namespaces).then_some(self.scope.namespace.as_str());
         let only = name.map(|name| format!("fieldSelector=metadata.name%3D{}", escape(name)));
         let only = only.unwrap_or_default();
+
         let (wide, documents) = match self.output {
             None => (false, None),
             Some(Shape::Plain(Format::Wide)) => (true, None),
@@ -249,6 +267,7 @@ impl Get {
                 return Err(CommandError::Usage("-w supports only table, json, yaml and name output".into()));
             }
         };
+
         let table = client.table(&format!("{}{}", kind.path(namespace), self.query(&only))).await?;
         if let Some(name) = name
             && table["rows"].as_array().is_none_or(Vec::is_empty)
@@ -256,6 +275,7 @@ impl Get {
             // Requested only to get its error.
             client.get(&resources::path(kind, &self.scope.namespace, name)).await?;
         }
+
         let mut since = table["metadata"]["resourceVersion"].clone();
         let accept = match documents {
             Some(format) => {
@@ -271,12 +291,14 @@ impl Get {
                 "application/json;as=Table;v=v1;g=meta.k8s.io"
             }
         };
+
         let only = if only.is_empty() { only } else { format!("{only}&") };
         let path = |since: &Value| {
             let since = since.as_str().unwrap_or("0");
             let query = self.query(&format!("{only}watch=true&resourceVersion={since}"));
             format!("{}{query}", kind.path(namespace))
         };
+
         let mut lines = Lines::new(client.stream(&path(&since), accept).await?);
         let mut definitions = table["columnDefinitions"].clone();
         while !output::has_ended() {
@@ -286,30 +308,36 @@ impl Get {
                 lines = Lines::new(across_restart(|| client.stream(&path, accept)).await?);
                 continue;
             };
+
             let mut object = event["object"].clone();
             if event["type"] == "ERROR" {
                 let why = object["message"].as_str().unwrap_or("the watch was closed");
                 return Err(CommandError::Remote(why.into()));
             }
+
             let places = ["/metadata/resourceVersion", "/rows/0/object/metadata/resourceVersion"];
             if let Some(revision) = places.iter().rev().find_map(|place| object.pointer(place)) {
                 since = revision.clone();
             }
+
             if let Some(format) = documents {
                 output::raw(&document(&self.shown(object), format));
                 continue;
             }
+
             if object["columnDefinitions"].as_array().is_some_and(|list| !list.is_empty()) {
                 definitions = object["columnDefinitions"].clone();
             }
             if let Some(fields) = object.as_object_mut() {
                 fields.insert("columnDefinitions".into(), definitions.clone());
             }
+
             let text = self.table(object, wide, kind);
             for line in text.lines().skip(usize::from(!self.no_headers)) {
                 println!("{line}");
             }
         }
+
         Ok(())
     }
 }
@@ -323,6 +351,7 @@ fn grouped(resolved: Vec<(&'static api::Kind, Option<String>)>) -> Vec<Query> {
             None => wanted.push((kind, name.into_iter().collect())),
         }
     }
+
     wanted
 }
 
@@ -390,11 +419,13 @@ mod tests {
         let words: Vec<String> = ["pod/a", "svc/x", "pod/b"].map(String::from).into();
         let wanted = grouped(resources::resolve_in(&Default::default(), &words).unwrap());
         assert_eq!(wanted[0].1, ["a", "b"]);
+
         let mut table =
             json!({"columnDefinitions": [{"name": "Name", "priority": 0}], "rows": [{"cells": ["a"]}]});
         append(&mut table, json!({"rows": [{"cells": ["b"]}]}));
         name_kinds(&mut table, wanted[0].0);
         assert_eq!(output::table(&table, false, false), "NAME\npod/a\npod/b\n");
+
         let deployment = resources::kind("deploy").unwrap();
         let item = whole(json!({"metadata": {"name": "web"}}), deployment);
         assert_eq!(document(&item, Format::Name), "deployment.apps/web\n");

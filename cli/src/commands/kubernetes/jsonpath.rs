@@ -28,6 +28,7 @@ impl Path {
                 "invalid JSONPath {text:?} ({why}): use a path such as .metadata.name or .spec.containers[*].image"
             )
         };
+
         let query = query(bare).ok_or_else(|| wrong(&"unclosed bracket or quote"))?;
         JsonPath::parse(&query).map(Path).map_err(|error| wrong(&error))
     }
@@ -52,6 +53,7 @@ impl Template {
         if !text.contains('{') {
             return Ok(Template(vec![Part::Values(Path::parse(text)?)]));
         }
+
         // The parts of each range that is open, outermost first.
         let mut open = vec![Vec::new()];
         let mut ranges = Vec::new();
@@ -61,29 +63,35 @@ impl Template {
             let end = before.len() + end.ok_or_else(|| format!("{text:?}: unclosed '{{'"))?;
             let inner = rest[before.len() + 1..end - 1].trim();
             rest = &rest[end..];
+
             let mut parts = open.pop().unwrap_or_default();
             if !before.is_empty() {
                 parts.push(Part::Text(before.into()));
             }
+
             if let Some(path) = inner.strip_prefix("range ") {
                 ranges.push(Path::parse(path)?);
                 open.extend([parts, Vec::new()]);
                 continue;
             }
+
             if inner == "end" {
                 let (Some(path), Some(mut outer)) = (ranges.pop(), open.pop()) else {
                     return Err(format!("{text:?}: an {{end}} has no {{range …}}"));
                 };
+
                 outer.push(Part::Range(path, parts));
                 open.push(outer);
                 continue;
             }
+
             parts.push(match inner.strip_prefix(['"', '\'']) {
                 Some(quoted) => Part::Text(literal(quoted)),
                 None => Part::Values(Path::parse(inner)?),
             });
             open.push(parts);
         }
+
         let mut parts = open.pop().unwrap_or_default();
         if !ranges.is_empty() {
             return Err(format!("{text:?}: a {{range …}} has no {{end}}"));
@@ -91,6 +99,7 @@ impl Template {
         if !rest.is_empty() {
             parts.push(Part::Text(rest.into()));
         }
+
         Ok(Template(parts))
     }
 
@@ -108,6 +117,7 @@ fn filled(parts: &[Part], value: &Value) -> String {
             path.find(value).into_iter().map(|one| filled(inner, one)).collect::<String>()
         }
     };
+
     parts.iter().map(fill).collect()
 }
 
@@ -127,6 +137,7 @@ fn literal(quoted: &str) -> String {
             (other, false) => text.push(other),
         }
     }
+
     text
 }
 
@@ -143,6 +154,7 @@ mod tests {
              "status": {"host-ip": 1, "conditions": [{"type": "Ready", "status": "True"}, {"type": "Other", "status": "False"}]}},
             {"metadata": {"name": "b"}, "status": {"conditions": []}},
         ]});
+
         for (template, text) in [
             ("{.items[*].metadata.name}", "a b"),
             (".items[0].metadata.name", "a"),
@@ -162,6 +174,7 @@ mod tests {
         ] {
             assert_eq!(Template::parse(template).unwrap().fill(&pods), text, "{template}");
         }
+
         for (template, words) in [
             ("{.a", "unclosed '{'"),
             ("{range .a}x", "has no {end}"),

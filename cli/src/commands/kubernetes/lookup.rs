@@ -31,6 +31,7 @@ pub async fn resolve(
     let kinds: Vec<&'static Kind> =
         KINDS.iter().filter(|kind| !DERIVED.contains(&kind.kind) && is_candidate(kind)).collect();
     let mut targets = Vec::new();
+
     for name in arguments {
         match kinds_with_name(client, namespace, name, &kinds).await?.as_slice() {
             [] if resources::similar_kind(&discovered, name).is_some() => return Err(unknown),
@@ -45,6 +46,7 @@ pub async fn resolve(
             several => return Err(ambiguous(name, several)),
         }
     }
+
     Ok(targets)
 }
 
@@ -65,6 +67,7 @@ pub async fn kinds_with_name(
             Err(error) => return Err(error.into()),
         }
     }
+
     let are_all_denied = denials.len() == kinds.len();
     denials.into_iter().next().filter(|_| are_all_denied).map_or(Ok(found), |error| Err(error.into()))
 }
@@ -110,6 +113,7 @@ impl Selection {
                     return Err(CommandError::Usage(why));
                 }
             };
+
             let list = client.get(&format!("{}{selected}", kind.path(Some(namespace)))).await?;
             for mut item in list["items"].as_array().cloned().unwrap_or_default() {
                 // List items lack these fields.
@@ -118,11 +122,13 @@ impl Selection {
                 found.push((kind, item));
             }
         }
+
         if found.is_empty() {
             return Err(CommandError::NotFound(format!(
                 "no matching resources found in namespace {namespace}"
             )));
         }
+
         Ok(found)
     }
 }

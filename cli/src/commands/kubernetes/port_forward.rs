@@ -31,17 +31,20 @@ impl PortForward {
         let namespace = &self.scope.namespace;
         let pod = pods::named(client, namespace, &self.pod).await?;
         let document = client.get(&resources::path(resources::kind("pods")?, namespace, &pod)).await?;
+
         let phase = document["status"]["phase"].as_str().unwrap_or("Unknown");
         if phase != "Running" {
             let text = format!("pod {pod} is not running (phase {phase}): see 'skein describe pod {pod}'");
             return Err(CommandError::Conflict(text));
         }
+
         let service = match self.pod.split_once('/') {
             Some((kind, name)) if resources::kind(kind)?.kind == "Service" => {
                 Some(client.get(&resources::path(resources::kind("services")?, namespace, name)).await?)
             }
             _ => None,
         };
+
         for spec in &self.ports {
             let (local, remote) = spec.split_once(':').unwrap_or((spec, spec));
             let remote = port_of(&document, service.as_ref(), remote).ok_or_else(|| {
@@ -54,14 +57,17 @@ impl PortForward {
                     .parse()
                     .map_err(|_| CommandError::Usage(format!("{spec}: {text} is not a valid port")))?,
             };
+
             let listener = TcpListener::bind((self.address, local)).await.map_err(|error| {
                 CommandError::Environment(format!("cannot listen on {}:{local}: {error}", self.address))
             })?;
             println!("Forwarding from {} -> {}", listener.local_addr()?, remote.port);
+
             let path =
                 format!("/skein/v1/port-forward/{}/{}?port={}", escape(namespace), escape(&pod), remote.port);
             start(forward(client.clone(), listener, path));
         }
+
         // Runs until it is interrupted.
         std::future::pending().await
     }
@@ -103,6 +109,7 @@ fn port_of(pod: &Value, service: Option<&Value>, text: &str) -> Option<Port> {
         let port = text.parse().ok().filter(|port| *port > 0).or_else(|| by_name(text))?;
         return Some(Port { asked: port, port });
     };
+
     let mut ports = service["spec"]["ports"].as_array()?.iter();
     let wanted = text.parse::<u64>().ok();
     let found =
@@ -112,6 +119,7 @@ fn port_of(pod: &Value, service: Option<&Value>, text: &str) -> Option<Port> {
         Value::String(name) => by_name(name)?,
         target => number(target).unwrap_or(asked),
     };
+
     Some(Port { asked, port })
 }
 
@@ -130,6 +138,7 @@ mod tests {
         assert_eq!(found(None, "9000"), Some((9000, 9000)));
         assert_eq!(found(None, "web"), Some((8080, 8080)));
         assert_eq!(found(Some(&service), "80"), Some((80, 8080)));
+
         assert_eq!(found(Some(&service), "http"), Some((80, 8080)));
         assert_eq!(found(Some(&service), "81"), Some((81, 81)));
         assert_eq!((found(Some(&service), "8080"), found(None, "0"), found(None, "x")), (None, None, None));

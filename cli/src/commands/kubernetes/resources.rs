@@ -21,6 +21,7 @@ pub fn kind_in(discovered: &Discovered, word: &str) -> Result<&'static Kind, Com
         let custom = discovered.custom().map(|kind| discovered.word_for(kind));
         let mut known: Vec<String> = KINDS.iter().map(|row| row.plural.into()).collect();
         known.extend(custom.filter(|word| Kind::by_user_word(word).is_none()));
+
         CommandError::Usage(match similar_kind(discovered, word) {
             Some(near) => format!("unknown kind \"{word}\": did you mean {near}?"),
             None => format!("unknown kind \"{word}\"; supported kinds: {}", known.join(", ")),
@@ -42,10 +43,12 @@ pub async fn discover(client: &Client, words: &[String]) -> Result<Discovered, C
         }
         first => first.into_iter().flat_map(|list| list.split(',')).collect(),
     };
+
     let Some(unknown) = kinds.into_iter().find(|word| *word != "all" && Kind::by_user_word(word).is_none())
     else {
         return Ok(none);
     };
+
     match Discovered::fetch(client).await {
         // A typo is reported even without a cluster.
         Err(error) if error.is_unreachable() && similar_kind(&none, unknown).is_some() => Ok(none),
@@ -73,6 +76,7 @@ pub fn resolve_in(discovered: &Discovered, words: &[String]) -> Result<Vec<Targe
             })
             .collect();
     }
+
     let mut kinds = Vec::new();
     for word in first.split(',') {
         let category = discovered.category(word);
@@ -84,9 +88,11 @@ pub fn resolve_in(discovered: &Discovered, words: &[String]) -> Result<Vec<Targe
             _ => kinds.extend(category),
         }
     }
+
     if names.is_empty() {
         return Ok(kinds.into_iter().map(|kind| (kind, None)).collect());
     }
+
     Ok(kinds.into_iter().flat_map(|kind| names.iter().map(move |name| (kind, Some(name.clone())))).collect())
 }
 
@@ -178,8 +184,10 @@ mod tests {
             [("Service".into(), Some("x".into())), ("Deployment".into(), Some("y".into()))]
         );
         assert_eq!(resolved(&["pods,svc"]).len(), 2);
+
         let error = resolve(&["thing".to_string()]).unwrap_err().to_string();
         assert!(error.contains("supported kinds: "), "{error}");
+
         let error = resolve(&["pdos".to_string()]).unwrap_err().to_string();
         assert!(error.ends_with("did you mean pods?"), "{error}");
     }

@@ -43,6 +43,7 @@ impl Scale {
         for (kind, name) in lookup::resolve(client, &self.scope.namespace, &self.words, scalable).await? {
             let name =
                 name.ok_or_else(|| CommandError::Usage("specify the workload to scale: KIND/NAME".into()))?;
+
             if !scalable(kind) && kind.is_custom() {
                 let why = format!(
                     "{} cannot be scaled: their definition has no scale subresource",
@@ -56,11 +57,13 @@ impl Scale {
                 );
                 return Err(CommandError::Usage(why));
             }
+
             let path = format!("{}/scale", resources::path(kind, &self.scope.namespace, &name));
             let body = json!({"spec": {"replicas": self.replicas}}).to_string();
             client.ask(Method::PATCH, &path, "application/merge-patch+json", body.into_bytes()).await?;
             println!("{} scaled", resources::title(kind, &name));
         }
+
         Ok(())
     }
 }
@@ -142,6 +145,7 @@ impl Workload {
             let why = format!("{} is paused: run '{resume}' before rolling back", self.title());
             return Err(CommandError::Conflict(why));
         }
+
         let versions = self.versions(client).await?;
         let version = versions::wanted(&versions, to)?;
         if version.template == self.object.0["spec"]["template"] {
@@ -152,6 +156,7 @@ impl Workload {
             );
             return Ok(());
         }
+
         self.patch(client, "json-patch", &versions::back_to(&self.object, version)).await?;
         println!("{} rolled back", self.title());
         Ok(())
@@ -162,14 +167,17 @@ impl Workload {
         let Some(revision) = revision else {
             println!("{}", self.title());
             println!("{:<10}CHANGE-CAUSE", "REVISION");
+
             for version in &versions {
                 println!("{:<10}{}", version.revision, version.cause.as_deref().unwrap_or("<none>"));
             }
             return Ok(());
         };
+
         let version = versions::wanted(&versions, revision)?;
         println!("{} with revision #{}", self.title(), version.revision);
         output::raw(&output::yaml(&json!({"Pod Template": version.template})));
+
         Ok(())
     }
 
@@ -178,10 +186,12 @@ impl Workload {
         if self.kind.kind != "Deployment" {
             return Err(CommandError::Usage(format!("only deployments can be {done}")));
         }
+
         if self.is_paused() == paused {
             let why = if paused { "is already paused" } else { "is not paused" };
             return Err(CommandError::Conflict(format!("{} {why}", self.title())));
         }
+
         self.patch(client, "merge-patch", &json!({"spec": {"paused": paused}})).await?;
         println!("{} {done}", self.title());
         Ok(())
@@ -192,11 +202,13 @@ impl Workload {
             let why = format!("{} is paused: resume it with 'skein rollout resume' first", self.title());
             return Err(CommandError::Conflict(why));
         }
+
         let now = rfc3339(::agent::clock::wall());
         let annotations = json!({"kubectl.kubernetes.io/restartedAt": now});
         let patch = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});
         self.patch(client, "merge-patch", &patch).await?;
         println!("{} restarted", self.title());
+
         Ok(())
     }
 
@@ -214,6 +226,7 @@ impl Workload {
                 told.insert(trouble);
             }
         }
+
         Ok(())
     }
 
@@ -221,6 +234,7 @@ impl Workload {
     async fn follow(&self, client: &Client, through_rollback: bool) -> Result<(), CommandError> {
         let name = self.object.name();
         let collection = self.kind.path(Some(self.object.namespace()));
+
         let path = format!("{collection}?watch=true&fieldSelector=metadata.name%3D{}", escape(name));
         let mut lines = Lines::new(client.stream(&path, "application/json").await?);
         let mut last = String::new();
@@ -235,9 +249,11 @@ impl Workload {
                 lines = Lines::new(across_restart(|| client.stream(&path, "application/json")).await?);
                 continue;
             };
+
             if event["type"] == "DELETED" {
                 return Err(CommandError::NotFound(format!("{} \"{name}\" was deleted", self.kind.singular)));
             }
+
             let object = &event["object"];
             let rollback = progress::rollback(object);
             let progress = match &rollback {
@@ -246,6 +262,7 @@ impl Workload {
                 }
                 _ => progress::of(self.kind.kind, object)?,
             };
+
             match progress {
                 Progress::Done(text) => {
                     let is_replaced = object["spec"]["template"] != self.object.0["spec"]["template"];
@@ -261,6 +278,7 @@ impl Workload {
                         }
                         _ => {}
                     }
+
                     println!("{text}");
                     return Ok(());
                 }
@@ -281,10 +299,12 @@ impl Workload {
 pub async fn await_outcome(client: &Client, deployment: Value) -> Result<(), CommandError> {
     let workload = Workload { kind: api::typed::Deployment::KIND, object: Object(deployment) };
     let title = workload.title();
+
     if workload.is_paused() {
         output::warn(&format!("{title} is paused: not waiting for its rollout"));
         return Ok(());
     }
+
     workload.follow(client, true).await.map_err(|error| match error {
         CommandError::Timeout(_) => CommandError::Timeout(format!(
             "{title} exceeded its progress deadline, and has no working revision to roll back to"
@@ -308,6 +328,7 @@ impl Target {
                 );
                 return Err(CommandError::Usage(why));
             }
+
             let objects = match name {
                 Some(name) => vec![client.get(&resources::path(kind, &self.scope.namespace, &name)).await?],
                 None => {
@@ -315,8 +336,10 @@ impl Target {
                     list["items"].as_array().cloned().unwrap_or_default()
                 }
             };
+
             found.extend(objects.into_iter().map(|object| Workload { kind, object: Object(object) }));
         }
+
         if found.is_empty() {
             Err(CommandError::NotFound(format!(
                 "no matching resources found in namespace {}",
@@ -336,6 +359,7 @@ impl Rollout {
         | Rollout::Pause(target)
         | Rollout::Resume(target)
         | Rollout::Restart(target)) = &self;
+
         for workload in target.find(client).await? {
             match &self {
                 Rollout::Status { timeout: 0, .. } => workload.follow(client, false).await?,
@@ -347,6 +371,7 @@ impl Rollout {
                             "the rollout did not finish within {timeout} s: see 'skein describe {kind} {name}'"
                         ))
                     };
+
                     let followed =
                         tokio::time::timeout(Duration::from_secs(*timeout), workload.follow(client, false));
                     followed.await.map_err(late)??;
@@ -358,6 +383,7 @@ impl Rollout {
                 Rollout::Restart(_) => workload.restart(client).await?,
             }
         }
+
         Ok(())
     }
 }

@@ -46,38 +46,46 @@ impl Set {
             Set::Env { setting, .. } => (setting, "env"),
         };
         let (mut typed, mut pairs) = pairs(&setting.words);
+
         // `set image web nginx:1.27`: an object name cannot contain a colon.
         if what == "image" && typed.last().is_some_and(|word| word.contains(':')) {
             pairs.extend(typed.pop().map(|image| (String::new(), Some(image))));
         }
+
         if pairs.is_empty() {
             let example = if what == "image" { "CONTAINER=IMAGE" } else { "NAME=VALUE or NAME-" };
             return Err(CommandError::Usage(format!("no changes specified: use {example}")));
         }
+
         for (kind, object) in setting.selection.objects(client, &setting.scope.namespace, &typed).await? {
             let title = resources::title(kind, object["metadata"]["name"].as_str().unwrap_or(""));
             let place = PLACES.iter().find(|place| object.pointer(&format!("{place}/containers")).is_some());
             let refused = |why: String| CommandError::Conflict(format!("{title}: {why}"));
+
             if kind.is_custom() {
                 return Err(refused(
                     "'skein set' supports only built-in workloads: use 'skein edit' or 'skein patch'".into(),
                 ));
             }
+
             let place = place.ok_or_else(|| refused("it has no containers".into()))?;
             let spec = object.pointer(place).unwrap_or(&Value::Null);
             let changes = match &self {
                 Set::Image(_) => images(spec, &pairs),
                 Set::Env { container, .. } => variables(spec, &pairs, container.as_deref()),
             };
+
             let mut changes = changes.map_err(refused)?;
             for list in LISTS.iter() {
                 keep_order(spec, &mut changes, list);
             }
+
             let patch = place.rsplit('/').filter(|field| !field.is_empty());
             let patch = patch.fold(changes, |inner, field| json!({field: inner}));
             let changed = send(client, (kind, &object), "strategic-merge-patch", &patch).await?;
             println!("{title} {}", if changed { format!("{what} updated") } else { "unchanged".into() });
         }
+
         Ok(())
     }
 }
@@ -97,6 +105,7 @@ fn keep_order(old: &Value, patch: &mut Value, list: &str) {
             None => order.push(json!({"name": item["name"]})),
         }
     }
+
     patch[format!("$setElementOrder/{list}")] = order.into();
 }
 
@@ -117,11 +126,13 @@ fn images(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
             let changes = named(spec, list).filter(fits).map(|name| json!({"name": name, "image": image}));
             let changes: Vec<Value> = changes.collect();
             found |= !changes.is_empty();
+
             if !changes.is_empty() {
                 let all = patch[list].as_array().cloned().unwrap_or_default();
                 patch[list] = json!([all, changes].concat());
             }
         }
+
         if !found && wanted.is_empty() {
             let known: Vec<&str> = named(spec, "containers").collect();
             return Err(format!(
@@ -129,10 +140,12 @@ fn images(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
                 known.join("= or ")
             ));
         }
+
         if !found {
             return Err(missing(spec, wanted));
         }
     }
+
     Ok(patch)
 }
 
@@ -140,6 +153,7 @@ fn images(spec: &Value, pairs: &[Pair]) -> Result<Value, String> {
 fn variables(spec: &Value, pairs: &[Pair], only: Option<&str>) -> Result<Value, String> {
     let containers = spec["containers"].as_array().into_iter().flatten();
     let wanted = containers.filter(|container| only.is_none_or(|only| container["name"] == only));
+
     let change = |container: &Value| {
         let one = |(name, value): &Pair| {
             let mut old = container["env"].as_array().into_iter().flatten();
@@ -152,8 +166,10 @@ fn variables(spec: &Value, pairs: &[Pair], only: Option<&str>) -> Result<Value, 
                 Some(value) => json!({"name": name, "value": value}),
             }
         };
+
         json!({"name": container["name"], "env": pairs.iter().map(one).collect::<Vec<_>>()})
     };
+
     let changes: Vec<Value> = wanted.map(change).collect();
     match (changes.is_empty(), only) {
         (true, Some(name)) => Err(missing(spec, name)),
@@ -173,6 +189,7 @@ mod tests {
         assert_eq!(set("*").unwrap()["initContainers"], json!([{"name": "i", "image": "x:2"}]));
         assert!(set("c").unwrap_err().ends_with("available containers: a, b, i"));
         assert!(set("").unwrap_err().contains("a= or b=x:2"));
+
         let single = json!({"containers": [{"name": "a"}]});
         let patch = images(&single, &[(String::new(), Some("x:2".into()))]).unwrap();
         assert_eq!(patch, json!({"containers": [{"name": "a", "image": "x:2"}]}));
@@ -193,6 +210,7 @@ mod tests {
         let mut patch = variables(&spec, &[("B".into(), Some("$(A)".into()))], None).unwrap();
         keep_order(&spec, &mut patch, "containers");
         spec = json!({"spec": spec});
+
         let format = api::patch::PatchFormat::Strategic;
         api::patch::apply(api::typed::Pod::KIND, "p", format, &json!({"spec": patch}), &mut spec).unwrap();
         assert_eq!(

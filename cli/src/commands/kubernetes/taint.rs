@@ -33,9 +33,11 @@ impl Taint {
             .iter()
             .map(String::as_str)
             .partition(|word| word.contains([':', '=']) || word.ends_with('-'));
+
         if specs.is_empty() {
             return Err(CommandError::Usage(FORMS.into()));
         }
+
         let is_kind = |word: &str| resources::kind(word).is_ok_and(|kind| kind.kind == "Node");
         let names = named.iter().skip(usize::from(named.first().is_some_and(|word| is_kind(word))));
         let names = names.map(|word| {
@@ -43,6 +45,7 @@ impl Taint {
         });
         let typed: Vec<String> = std::iter::once("nodes").chain(names).map(String::from).collect();
         let mut refusals = Vec::new();
+
         for (_, node) in self.selection.objects(client, "", &typed).await? {
             let name = node["metadata"]["name"].as_str().unwrap_or("");
             match self.write(client, name, &specs).await {
@@ -54,6 +57,7 @@ impl Taint {
                 Err(error) => refusals.push(format!("node/{name}: {error}")),
             }
         }
+
         if refusals.is_empty() { Ok(()) } else { Err(CommandError::Incomplete(refusals.join("\n  "))) }
     }
 
@@ -66,6 +70,7 @@ impl Taint {
             for spec in specs {
                 follow(&mut taints, spec, self.overwrite)?;
             }
+
             let version = &node["metadata"]["resourceVersion"];
             let taints = (!taints.is_empty()).then_some(taints);
             let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"taints": taints}});
@@ -74,6 +79,7 @@ impl Taint {
                 written => return written,
             }
         }
+
         Err(CommandError::Conflict("the node was modified concurrently: try again".into()))
     }
 }
@@ -82,14 +88,17 @@ fn follow(taints: &mut Vec<Value>, spec: &str, overwrite: bool) -> Result<(), Co
     let (text, removes) = spec.strip_suffix('-').map_or((spec, false), |text| (text, true));
     let (pair, effect) = text.split_once(':').unwrap_or((text, ""));
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+
     if !(EFFECTS.contains(&effect) || removes && effect.is_empty()) {
         return Err(CommandError::Usage(format!("invalid taint \"{spec}\": {FORMS}")));
     }
+
     if !(removes || names::is_label_key(key) && names::is_label_value(value)) {
         return Err(CommandError::Usage(format!(
             "invalid taint \"{spec}\": the key and value can have up to 63 letters, digits, '-', '_' and '.', as in labels"
         )));
     }
+
     let is_meant = |taint: &Value| taint["key"] == key && (effect.is_empty() || taint["effect"] == effect);
     match taints.iter().find(|taint| is_meant(taint)).map(|taint| taint["value"].as_str().unwrap_or("")) {
         None if removes => return Err(CommandError::NotFound(format!("taint {text} not found"))),
@@ -101,11 +110,13 @@ fn follow(taints: &mut Vec<Value>, spec: &str, overwrite: bool) -> Result<(), Co
         }
         _ => taints.retain(|taint| !is_meant(taint)),
     }
+
     match value {
         _ if removes => {}
         "" => taints.push(json!({"key": key, "effect": effect})),
         _ => taints.push(json!({"key": key, "value": value, "effect": effect})),
     }
+
     Ok(())
 }
 
@@ -120,6 +131,7 @@ mod tests {
         {
             follow(&mut taints, spec, false).unwrap();
         }
+
         for wrong in [
             "a=2:NoSchedule",
             "c-",
@@ -131,10 +143,12 @@ mod tests {
         ] {
             assert!(follow(&mut taints, wrong, false).is_err(), "{wrong}");
         }
+
         assert_eq!(taints.len(), 4);
         for spec in ["a=2:NoSchedule", "a:NoExecute-", "x.y/b-"] {
             follow(&mut taints, spec, true).unwrap();
         }
+
         assert_eq!(taints, [json!({"key": "a", "value": "2", "effect": "NoSchedule"})]);
     }
 }

@@ -25,15 +25,18 @@ pub async fn run(logs: &Logs, client: &Client) -> Result<(), CommandError> {
             "these flags need a pod: 'skein logs --deleted' alone lists them".into(),
         ));
     }
+
     let found = match &logs.pod {
         Some(word) => find(client, namespace, word).await,
         None => client.fetch(&path(namespace, None)).await,
     };
+
     let found: DeletedPods = found.map_err(explain_old_agent)?;
     if !found.unreachable_nodes.is_empty() {
         let nodes = found.unreachable_nodes.join(", ");
         output::warn(&format!("these nodes did not respond, and may have more logs: {nodes}"));
     }
+
     match (&logs.pod, found.pods.as_slice()) {
         (None, []) => eprintln!("No logs of deleted pods are kept in namespace {namespace}."),
         (None, pods) => output::print(&table(pods)),
@@ -49,13 +52,16 @@ pub async fn run(logs: &Logs, client: &Client) -> Result<(), CommandError> {
                     "ambiguous ID prefix {word}: it matches several pods"
                 )));
             }
+
             if !earlier.is_empty() {
                 let table = table(pods);
                 eprintln!("Showing the most recent of these pods. Select another by its ID:\n{table}");
             }
+
             show(logs, client, newest).await?;
         }
     }
+
     Ok(())
 }
 
@@ -64,6 +70,7 @@ pub async fn with_hint(client: &Client, namespace: &str, word: &str, message: St
     let Ok(Ok(found)) = tokio::time::timeout(HINT_TIMEOUT, find(client, namespace, word)).await else {
         return message;
     };
+
     let command = format!("skein logs --deleted{} {word}", namespace_flag(namespace));
     match (found.pods.first(), found.unreachable_nodes.join(", ")) {
         (Some(pod), _) => {
@@ -80,11 +87,13 @@ pub async fn with_hint(client: &Client, namespace: &str, word: &str, message: St
 async fn find(client: &Client, namespace: &str, word: &str) -> Result<DeletedPods, ClientError> {
     let word = ["pod/", "pods/", "po/"].iter().find_map(|kind| word.strip_prefix(kind)).unwrap_or(word);
     let Ok(name) = api::containers::names::of_object(word) else { return Ok(DeletedPods::default()) };
+
     let named: DeletedPods = client.fetch(&path(namespace, Some(&name))).await?;
     let prefix = word.replace('-', "");
     if !named.pods.is_empty() || prefix.len() < 2 || !prefix.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(named);
     }
+
     let mut all: DeletedPods = client.fetch(&path(namespace, None)).await?;
     all.pods.retain(|pod| id(pod).starts_with(&prefix));
     Ok(all)
@@ -102,6 +111,7 @@ async fn show(logs: &Logs, client: &Client, pod: &DeletedPod) -> Result<(), Comm
         }
         None => pod.containers.as_slice(),
     };
+
     let place = path(&logs.scope.namespace, Some(&pod.name));
     let has_prefix = logs.prefix || containers.len() > 1;
     let mut failures = Vec::new();
@@ -117,6 +127,7 @@ async fn show(logs: &Logs, client: &Client, pod: &DeletedPod) -> Result<(), Comm
             Err(error) => failures.push(error),
         }
     }
+
     // With --previous, it is enough that one container has been restarted.
     let is_enough = logs.previous && failures.len() < containers.len();
     failures.pop().filter(|_| !is_enough).map_or(Ok(()), |error| Err(error.into()))
@@ -134,6 +145,7 @@ fn table(pods: &[DeletedPod]) -> String {
             pod.containers.join(","),
         ]
     };
+
     let headers = ["NAME", "ID", "NODE", "REMOVED", "SIZE", "CONTAINERS"].map(String::from);
     output::layout(&headers, &pods.iter().map(row).collect::<Vec<_>>())
 }

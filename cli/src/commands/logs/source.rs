@@ -46,6 +46,7 @@ impl Source {
     ) -> Result<Source, CommandError> {
         let namespace = &logs.scope.namespace;
         let query = logs.query(container, tail);
+
         let needs_frames = logs.split_streams || logs.until.is_some();
         if needs_frames || api::containers::is(pod, api::containers::CONTAINER) {
             let path = format!("/skein/v1/logs/{}/{}?{query}", escape(namespace), escape(pod.name()));
@@ -62,6 +63,7 @@ impl Source {
                 Err(error) => return Err(error.into()),
             }
         }
+
         let place = resources::path(resources::kind("pods")?, namespace, pod.name());
         Ok(Source::Merged {
             body: client.stream(&client.read_path(&format!("{place}/log?{query}")), "*/*").await?,

@@ -20,6 +20,7 @@ pub fn expand(mut arguments: Vec<OsString>, skein: &Command) -> Vec<OsString> {
         }
         words.get(index).map(|word| (index, word.as_str()))
     };
+
     match (next(0), skein.find_subcommand("create")) {
         (Some((index, "-v")), _) => arguments[index] = "--version".into(),
         (Some((index, "create")), Some(create)) => {
@@ -30,6 +31,7 @@ pub fn expand(mut arguments: Vec<OsString>, skein: &Command) -> Vec<OsString> {
         }
         _ => {}
     }
+
     arguments
 }
 
@@ -39,12 +41,14 @@ fn belongs_to(create: &Command, word: &str) -> bool {
         let name = long.split('=').next();
         return name == Some("dry-run") || create.get_arguments().any(|arg| arg.get_long() == name);
     }
+
     if let Some(short) = word.strip_prefix('-') {
         return create
             .get_arguments()
             .filter_map(clap::Arg::get_short)
             .any(|letter| letter != 'h' && short.starts_with(letter));
     }
+
     word == "help"
         || create.find_subcommand(word).is_some()
         || hints::find(&["create".into(), word.into()]).is_some()
@@ -61,6 +65,7 @@ pub fn resolve_switch(arguments: &mut Vec<OsString>, command: &Command) -> bool 
             "false" | "False" | "FALSE" | "f" | "F" | "0" => false,
             _ => return None,
         };
+
         let is_switch = match flag.strip_prefix("--") {
             Some(long) => switches().any(|arg| arg.get_long() == Some(long)),
             None => flag
@@ -68,18 +73,22 @@ pub fn resolve_switch(arguments: &mut Vec<OsString>, command: &Command) -> bool 
                 .chars()
                 .all(|letter| switches().any(|arg| arg.get_short() == Some(letter))),
         };
+
         (is_switch && flag.len() > 1).then(|| (index, flag.to_string(), is_on))
     });
+
     let Some((index, flag, is_on)) = found else { return false };
     let rest = arguments.split_off(index + 1);
     arguments.pop();
     arguments.retain(|earlier| *earlier != *flag);
+
     if is_on {
         arguments.push(flag.into());
     } else if !flag.starts_with("--") && flag.len() > 2 {
         // In a group of letters, the value belongs to the last.
         arguments.push(flag[..flag.len() - 1].into());
     }
+
     arguments.extend(rest);
     true
 }

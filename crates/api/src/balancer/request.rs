@@ -73,6 +73,7 @@ pub fn mark_movable(old: &Object, new: &mut Object) {
     let has_changed = (before.address.map(|(_, text)| text), before.pool)
         != (after.address.map(|(_, text)| text), after.pool);
     let is_annotated = annotations(new, ADDRESS).chain(annotations(new, POOL)).next().is_some();
+
     if is_annotated && (has_changed || is_movable(old)) {
         new.set_annotation(MOVABLE, "true");
     }
@@ -85,11 +86,13 @@ pub fn sharing_conflict(service: &Object, other: &Object, pool: Option<&Object>)
     if key(service).is_none() || key(service) != key(other) {
         return Some(format!("choose another address, or give both the same {} annotation", SHARING_KEY[0]));
     }
+
     let is_allowed = |service: &Object| {
         let listed = pool.and_then(|pool| pool.annotation(SHARED_BY)).unwrap_or("");
         listed.split(',').map(str::trim).any(|entry| entry == "*" || entry == service.namespace())
     };
     let is_same_namespace = service.namespace() == other.namespace();
+
     if !(is_same_namespace || is_allowed(service) && is_allowed(other)) {
         return Some(format!(
             "to share it between namespaces, an administrator must annotate address pool {} with {SHARED_BY}={},{}",
@@ -98,17 +101,21 @@ pub fn sharing_conflict(service: &Object, other: &Object, pool: Option<&Object>)
             service.namespace()
         ));
     }
+
     let own = Service::of(service).spec();
     let others = Service::of(other).spec();
+
     let mut used = own.ports().map(|port| (port.port(), port.protocol()));
     if let Some((port, protocol)) =
         used.find(|used| others.ports().any(|port| (port.port(), port.protocol()) == *used))
     {
         return Some(format!("both use port {port}/{}, so they cannot share it", protocol.as_str()));
     }
+
     let has_same_pods =
         is_same_namespace && !own.selector().is_empty() && own.selector().json() == others.selector().json();
     let is_local = [own, others].iter().any(|spec| spec.external_traffic_policy() == TrafficPolicy::Local);
+
     (is_local && !has_same_pods)
         .then(|| "to share it, both need externalTrafficPolicy: Cluster, or the same selector".into())
 }
@@ -117,11 +124,14 @@ pub fn sharing_conflict(service: &Object, other: &Object, pool: Option<&Object>)
 pub fn warnings(service: &Object) -> Vec<String> {
     let spec = Service::of(service).spec();
     let request = Request::of(service);
+
     if spec.load_balancer_class().is_some_and(|class| !class.is_empty()) {
         return Vec::new();
     }
+
     let is_foreign =
         |name: &str| METALLB.iter().chain(&["kube-vip.io/"]).any(|known| name.starts_with(known));
+
     let warning = |(name, text): (&str, &str)| {
         let Some(names) = [ADDRESS, POOL, SHARING_KEY].into_iter().find(|names| names.contains(&name)) else {
             return Some(format!("{name} has no effect: skein's load balancer ignores it"));
@@ -129,6 +139,7 @@ pub fn warnings(service: &Object) -> Vec<String> {
         if spec.type_() != ServiceType::LoadBalancer {
             return Some(format!("{name} has no effect: the Service's type is not LoadBalancer"));
         }
+
         let (winner, value) = annotations(service, names).next()?;
         let address = request.address.filter(|_| names == ADDRESS);
         match address {
@@ -145,6 +156,7 @@ pub fn warnings(service: &Object) -> Vec<String> {
             _ => None,
         }
     };
+
     service.meta().annotations().iter().filter(|(name, _)| is_foreign(name)).filter_map(warning).collect()
 }
 
@@ -193,8 +205,10 @@ mod tests {
             mark_movable(old, &mut new);
             new
         };
+
         let old = service(json!({ADDRESS[1]: "192.0.2.1"}));
         assert!(!is_movable(&update(&old, json!({ADDRESS[0]: "192.0.2.1"}))));
+
         let changed = update(&old, json!({ADDRESS[1]: "192.0.2.2"}));
         assert!(is_movable(&changed) && is_movable(&update(&changed, json!({ADDRESS[1]: "192.0.2.2"}))));
         assert!(!is_movable(&update(&changed, json!({}))));

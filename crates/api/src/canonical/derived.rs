@@ -50,6 +50,7 @@ pub fn fill(type_name: &str, map: &mut Fields) {
             if let (Some(metadata), Some(labels)) = (ensure_map(map, "metadata"), labels) {
                 or(metadata, "labels", labels);
             }
+
             for spec in ensure_map(map, "spec") {
                 or(spec, "manualSelector", false);
             }
@@ -83,6 +84,7 @@ fn service(spec: &mut Fields) {
     if spec.get("type").is_some_and(|kind| kind == "LoadBalancer") {
         or(spec, "allocateLoadBalancerNodePorts", true);
     }
+
     if spec.get("sessionAffinity").is_none_or(|affinity| affinity == "None") {
         spec.remove("sessionAffinityConfig");
     } else if let Some(client) =
@@ -99,6 +101,7 @@ fn behavior(map: &mut Fields) {
         or(up, "selectPolicy", "Max");
         or(up, "policies", [policy("Pods", 4), policy("Percent", 100)]);
     }
+
     if let Some(down) = ensure_map(map, "scaleDown") {
         or(down, "selectPolicy", "Max");
         or(down, "policies", [policy("Percent", 100)]);

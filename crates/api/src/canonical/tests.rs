@@ -21,6 +21,7 @@ fn manifests() -> Vec<(&'static Kind, Value)> {
     let mut job = set.clone();
     stateful["volumeClaimTemplates"] = json!([{"metadata": {"name": "d"}, "spec": claim}]);
     job["template"]["spec"]["restartPolicy"] = json!("Never");
+
     let specs = [
         ("Pod", pod_spec()),
         ("Deployment", set),
@@ -28,6 +29,7 @@ fn manifests() -> Vec<(&'static Kind, Value)> {
         ("Job", job),
         ("PersistentVolumeClaim", claim),
     ];
+
     specs
         .map(|(kind, spec)| (Kind::by_name(kind).unwrap(), json!({"metadata": {"name": "a"}, "spec": spec})))
         .into()
@@ -46,6 +48,7 @@ fn an_unchanged_manifest_leaves_an_object_of_an_earlier_release_as_it_is() {
         let mut canonical = manifest.clone();
         apply(kind.type_name, &mut canonical);
         assert_ne!(canonical, stored, "{}", kind.kind);
+
         for mut sent in [manifest, stored.clone(), canonical] {
             apply_to_update(kind.type_name, &stored, &mut sent);
             assert_eq!(sent, stored, "{}", kind.kind);
@@ -58,6 +61,7 @@ fn a_change_beside_old_spellings_is_the_only_change() {
     let (kind, mut manifest) = manifests().remove(0);
     let stored = stored_earlier(kind, &manifest);
     manifest["spec"]["containers"][0]["image"] = json!("a:2");
+
     let expected = stored_earlier(kind, &manifest);
     apply_to_update(kind.type_name, &stored, &mut manifest);
     assert_eq!(manifest, expected);
@@ -91,5 +95,6 @@ fn quantities_take_the_largest_unit_of_their_notation() {
     ] {
         assert_eq!(Quantity::canonical(text).as_deref(), Some(expected), "{text}");
     }
+
     assert_eq!((Quantity::canonical("1e2m"), Quantity::canonical("x")), (None, None));
 }

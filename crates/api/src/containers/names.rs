@@ -13,15 +13,18 @@ pub fn of_object(name: &str) -> Result<String, String> {
     if problem(NameForm::Subdomain, name).is_none() {
         return Ok(name.into());
     }
+
     let is_plain = |c: char| c.is_ascii_alphanumeric();
     if !name.starts_with(is_plain) || !name.chars().all(|c| is_plain(c) || "_.-".contains(c)) {
         return Err(format!(
             "invalid name {name:?}: it must start with a letter or digit, and contain only letters, digits, '_', '.' and '-'"
         ));
     }
+
     // FNV-1a
     let hash =
         name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+
     Ok(format!("{:.54}-{hash:08x}", name.to_lowercase().replace(['_', '.'], "-")))
 }
 

@@ -111,12 +111,14 @@ impl Process {
             if !ULIMITS.contains(&name.as_str()) {
                 return Err(format!("invalid --ulimit {name:?}: use one of {}", ULIMITS.join(", ")));
             }
+
             if *soft < -1 || *hard < -1 || soft.cast_unsigned() > hard.cast_unsigned() {
                 return Err(format!(
                     "invalid --ulimit {name}={soft}:{hard}: the soft limit must be from 0 to the hard limit, or -1 for none"
                 ));
             }
         }
+
         let is_access =
             |text: &str| (1..=3).contains(&text.len()) && text.chars().all(|letter| "rwm".contains(letter));
         if let Some(device) = self.devices.iter().find(|device| !is_access(&device.permissions)) {
@@ -125,11 +127,13 @@ impl Process {
                 device.permissions
             ));
         }
+
         if let Some(signal) = self.stop_signal.as_deref().filter(|signal| signal_number(signal).is_none()) {
             return Err(format!(
                 "invalid --stop-signal {signal:?}: use a name such as SIGQUIT, or a number from 1 to 64"
             ));
         }
+
         let is_range = |range: &str| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             matches!((first.parse::<u16>(), last.parse::<u16>()), (Ok(first), Ok(last)) if first <= last)
@@ -140,6 +144,7 @@ impl Process {
         if self.oom_score_adj.is_some_and(|score| !(-1000..=1000).contains(&score)) {
             return Err("--oom-score-adj must be from -1000 to 1000".into());
         }
+
         if self.log_size == Some(0)
             || self.log_files.is_some_and(|count| !(1..=MAX_LOG_FILES).contains(&count))
         {
@@ -147,6 +152,7 @@ impl Process {
                 "invalid --log-opt: max-size must be above 0, and max-file from 1 to {MAX_LOG_FILES}"
             ));
         }
+
         Ok(())
     }
 

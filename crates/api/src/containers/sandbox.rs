@@ -91,6 +91,7 @@ impl Sandbox {
                 pod.set_annotation(ALIASES, &first.aliases.join(","));
             }
         }
+
         let is_plain = |all: &[Endpoint]| matches!(all, [Endpoint { address: None, mac: None, .. }]);
         self.networks = endpoints.filter(|all| !is_plain(all));
         self.store(pod);
@@ -107,15 +108,18 @@ impl Sandbox {
         if self.network_of.is_some() && !all.is_empty() {
             return Err("a container that shares another's network cannot have networks of its own".into());
         }
+
         for (index, endpoint) in all.iter().enumerate() {
             if all.iter().take(index).any(|other| other.network == endpoint.network) {
                 return Err(format!("network {} is given twice", endpoint.network));
             }
             endpoint.mac_bytes()?;
         }
+
         let of_endpoints = all.iter().flat_map(|endpoint| endpoint.aliases.iter().chain([&endpoint.network]));
         let mut names =
             of_endpoints.chain(&self.gateway_names).chain(self.links.iter().map(|link| &link.alias));
+
         names
             .find(|name| !network::is_name(name))
             .map_or(Ok(()), |name| Err(format!("the name {name:?} {}", network::NAME)))
@@ -126,6 +130,7 @@ impl Sandbox {
         if Pod::of(pod).spec().host_network() || self.network_of.is_some() {
             return Vec::new();
         }
+
         self.networks.clone().unwrap_or_else(|| {
             let network = network::named_by(pod).unwrap_or(usual);
             vec![Endpoint {
@@ -160,6 +165,7 @@ impl Endpoint {
         let unicast = bytes.filter(|bytes: &[u8; 6]| bytes[0].is_multiple_of(2) && *bytes != [0; 6]);
         let why =
             || format!("invalid --mac-address {text:?}: use a unicast address such as 02:42:ac:11:00:02");
+
         unicast.map(Some).ok_or_else(why)
     }
 }
@@ -191,11 +197,14 @@ impl Report {
             let [network, address, "via", gateway] = text.split(' ').collect::<Vec<_>>()[..] else {
                 return None;
             };
+
             let (address, length) = address.split_once('/')?;
             let address = address.parse().ok()?;
             let gateway = gateway.parse().ok()?;
+
             Some(Interface { network: network.into(), address, prefix_length: length.parse().ok()?, gateway })
         });
+
         Some(Report { interfaces: interfaces.collect(), failure })
     }
 
@@ -231,12 +240,14 @@ pub fn attached(pod: &Object) -> Vec<Attached> {
         Some(all) if all.is_empty() && sandbox.network_of.is_none() => Some("none"),
         _ => None,
     };
+
     if let Some(name) = special {
         return vec![Attached {
             endpoint: Endpoint { network: name.into(), ..Endpoint::default() },
             ..Attached::default()
         }];
     }
+
     let interfaces = report.map(|report| report.interfaces).unwrap_or_else(|| {
         let network = network::named_by(pod).unwrap_or(network::DEFAULT);
         // Only the node's block is known.
@@ -247,19 +258,24 @@ pub fn attached(pod: &Object) -> Vec<Attached> {
             prefix_length: 24,
             gateway: gateway(address),
         };
+
         addresses(pod).into_iter().map(one).collect()
     });
+
     let usual = interfaces.first().map_or(network::DEFAULT, |first| &first.network);
     let all = sandbox.endpoints(pod, usual).into_iter().map(|endpoint| {
         let Some(found) = interfaces.iter().find(|one| one.network == endpoint.network) else {
             return Attached { endpoint, ..Attached::default() };
         };
+
         let [a, b, c, d] = found.address.octets();
         let mac = endpoint.mac.clone().unwrap_or_else(|| format!("02:73:{a:02x}:{b:02x}:{c:02x}:{d:02x}"));
         let address = found.address.to_string();
         let gateway = found.gateway.to_string();
+
         Attached { endpoint, address, prefix_length: found.prefix_length, gateway, mac }
     });
+
     all.collect()
 }
 
@@ -281,6 +297,7 @@ mod tests {
     fn every_kind_of_pod_has_its_networks() {
         let mut pod = Object(json!({"metadata": {}, "spec": {}, "status": {"podIP": "10.42.3.2"}}));
         assert_eq!(shown(&pod), ["default 10.42.3.2"]);
+
         let address = [10, 44, 0, 2].into();
         let gateway = [10, 44, 0, 1].into();
         let interfaces = vec![Interface { network: "front".into(), address, prefix_length: 16, gateway }];
@@ -288,12 +305,16 @@ mod tests {
         pod.0["status"]["conditions"] = json!([{"type": NETWORKS_ATTACHED, "message": report.message()}]);
         assert_eq!(Report::of(&pod), Some(report));
         assert_eq!(shown(&pod), ["front 10.44.0.2"], "the namespace's network");
+
         Sandbox::default().store_with(&mut pod, Some(vec![endpoint("back"), endpoint("front")]));
         assert_eq!(shown(&pod), ["back ", "front 10.44.0.2"]);
+
         Sandbox::default().store_with(&mut pod, Some(Vec::new()));
         assert_eq!(shown(&pod), ["none "]);
+
         Sandbox { network_of: Some("u".into()), ..Sandbox::default() }.store(&mut pod);
         assert_eq!(shown(&pod), [""; 0]);
+
         pod.0["spec"]["hostNetwork"] = json!(true);
         assert_eq!(shown(&pod), ["host "]);
     }
@@ -303,6 +324,7 @@ mod tests {
         let with_mac = |mac: &str| vec![Endpoint { mac: Some(mac.into()), ..endpoint("a") }];
         let check = |all| Sandbox { networks: Some(all), ..Sandbox::default() }.check();
         assert_eq!(check(with_mac("02:42:ac:11:00:02")), Ok(()));
+
         let wrong = [
             vec![endpoint("a"), endpoint("a")],
             vec![endpoint("")],

@@ -135,9 +135,11 @@ fn check(form: Form, value: &mut Value, path: &mut String, found: &mut Decoded) 
             let form = keywords.iter().find(|(_, name, _)| name == key).map(|(.., form)| *form);
             let kept = form.filter(|form| !is_omitted(*form, value));
             found.unknown.extend(form.is_none().then(|| path.clone()));
+
             for form in kept {
                 check(form, value, path, found);
             }
+
             path.truncate(length);
             kept.is_some()
         }),
@@ -150,6 +152,7 @@ fn check(form: Form, value: &mut Value, path: &mut String, found: &mut Decoded) 
                 List(_) => "a list",
                 _ => "an object",
             };
+
             crate::decode::mistyped(found, path, expected, value);
         }
     }

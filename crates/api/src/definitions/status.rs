@@ -50,6 +50,7 @@ pub(super) fn set(
         }
         None => conditions.push(new),
     }
+
     definition.set(&["status", "conditions"], conditions.into());
 }
 
@@ -78,20 +79,26 @@ pub fn accept_names(definition: &mut Object, group: &[&Object], time: &str) {
                 .filter(|other| !is_held || order(other) < order(definition))
                 .any(|other| holds(other, is_kind, name))
         };
+
         let taken = words(&wanted[field]).find(is_taken);
         conflict = taken.map(|name| (reason, format!("\"{name}\" is already in use"))).or(conflict);
+
         let value = if taken.is_some() { before } else { &wanted[field] };
         if words(value).next().is_some() {
             accepted[field] = value.clone();
         }
     }
+
     if words(&wanted["categories"]).next().is_some() {
         accepted["categories"] = wanted["categories"].clone();
     }
+
     definition.set(&["status", "acceptedNames"], accepted);
     report_approval(definition, time);
+
     let (reason, message) = conflict.clone().unwrap_or(("NoConflicts", "no conflicts found".into()));
     set(definition, (NAMES_ACCEPTED, conflict.is_none(), reason, &message), time);
+
     if conflict.is_none() {
         set(
             definition,
@@ -106,11 +113,13 @@ pub fn accept_names(definition: &mut Object, group: &[&Object], time: &str) {
 fn report_approval(definition: &mut Object, time: &str) {
     let is_protected = is_protected(definition.text("/spec/group"));
     let Some(approval) = definition.annotation(APPROVAL).filter(|_| is_protected) else { return };
+
     let (holds, reason, message) = if approval.starts_with("unapproved") {
         (false, "UnapprovedAnnotation", format!("not approved: {approval:?}"))
     } else {
         (true, "ApprovedAnnotation", format!("approved in {approval}"))
     };
+
     set(definition, ("KubernetesAPIApprovalPolicyConformant", holds, reason, &message), time);
 }
 

@@ -50,9 +50,11 @@ fn read<T: for<'a> Deserialize<'a> + Serialize>(bytes: &[u8]) -> Option<Object> 
     let mut summary = Object(serde_json::to_value(serde_json::from_slice::<T>(bytes).ok()?).ok()?);
     let metadata = summary.metadata_mut();
     metadata.remove("managedFields");
+
     if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
         annotations.retain(|key, _| key == APPROVAL);
     }
+
     Some(summary)
 }
 
@@ -79,8 +81,10 @@ pub fn complete(summary: &Object, stored: &[u8]) -> Option<Object> {
             None => whole.metadata_mut().remove(field),
         };
     }
+
     if let Some(status) = summary.0.get("status") {
         whole.0["status"] = status.clone();
     }
+
     Some(whole)
 }

@@ -13,6 +13,7 @@ fn definition(plural: &str, kind: &str) -> Object {
             {"name": "v2", "served": false, "schema": schema},
         ]},
     }));
+
     crate::defaults::apply(CustomResourceDefinition::KIND.type_name, &mut object.0);
     object
 }
@@ -43,13 +44,16 @@ fn a_definition_is_served_once_its_names_are_free() {
 fn a_change_to_a_summary_keeps_the_rest_of_the_object() {
     let mut whole = definition("widgets", "Widget");
     status::accept_names(&mut whole, &[], "now");
+
     let stored = whole.to_vec();
     let mut light = summary::of_definition(&stored).unwrap();
     assert!(summary::is_summary(&light) && !light.0.to_string().contains("long"));
     assert_eq!(served(&light), served(&whole));
+
     mark_terminating(&mut light, "now");
     mark_terminating(&mut whole, "now");
     assert_eq!(summary::complete(&light, &stored), Some(whole));
+
     let custom = summary::of_custom(&stored).unwrap();
     assert_eq!(summary::complete(&custom, &stored).unwrap().to_vec(), stored);
 }
@@ -72,9 +76,11 @@ fn unknown_and_empty_keywords_are_removed_and_wrong_types_reported() {
     object.0["spec"]["versions"][0]["schema"]["openAPIV3Schema"] =
         json!({"required": [], "additionalProperties": inner});
     keywords::decode(&mut object, &mut found);
+
     let at = "spec.versions[0].schema.openAPIV3Schema.additionalProperties";
     assert_eq!(found.unknown, [format!("{at}.readOnly")]);
     assert_eq!(found.mistyped, [format!("{at}.maxLength: expected an integer, got the string \"3\"")]);
+
     let kept = json!({"additionalProperties": {"type": "string", "maxLength": "3"}});
     assert_eq!(object.0["spec"]["versions"][0]["schema"]["openAPIV3Schema"], kept);
 }

@@ -33,11 +33,13 @@ pub fn read(text: &str) -> Vec<Result<(usize, Document), YamlError>> {
     {
         return documents.into_iter().map(Ok).collect();
     }
+
     let options = granit_parser::options! { emit_unresolved_aliases: false };
     let parser = Parser::new_from_str_with_options(text, options);
     let mut reader =
         Reader { text, parser, anchors: HashMap::new(), path: Vec::new(), repeated: Vec::new(), copied: 0 };
     let mut found = Vec::new();
+
     while let Some(document) = reader.document().transpose() {
         let failed = document.is_err();
         found.push(document);
@@ -45,6 +47,7 @@ pub fn read(text: &str) -> Vec<Result<(usize, Document), YamlError>> {
             break;
         }
     }
+
     found
 }
 
@@ -59,6 +62,7 @@ fn json(text: &str) -> Option<Vec<(usize, Document)>> {
         let begin = text.len() - rest.trim_start().len();
         line += text.get(counted..begin)?.matches('\n').count();
         counted = begin;
+
         match documents.next() {
             Some(document) => {
                 let mut document = document.ok()?;
@@ -90,6 +94,7 @@ type Next<'a> = (Event<'a>, Span);
 impl<'a> Reader<'a> {
     fn document(&mut self) -> Result<Option<(usize, Document)>, YamlError> {
         self.anchors.clear();
+
         loop {
             match self.next()? {
                 None => return Ok(None),
@@ -101,9 +106,11 @@ impl<'a> Reader<'a> {
                 Some(next) => {
                     let line = next.1.start.line();
                     let value = self.value(next)?;
+
                     // Reading the next event detects invalid trailing content.
                     self.next()?;
                     let repeated = std::mem::take(&mut self.repeated);
+
                     return Ok(Some((line, Document { value, repeated, source: Vec::new() })));
                 }
             }
@@ -127,6 +134,7 @@ impl<'a> Reader<'a> {
         if self.path.len() > DEEPEST {
             return Err(refused(&span, "the document is nested too deeply"));
         }
+
         let (value, anchor) = match event {
             Event::Alias { anchor_id, .. } => return self.copy(anchor_id, &span),
             Event::Scalar { value, style, anchor_id, tag, .. } => {
@@ -136,9 +144,11 @@ impl<'a> Reader<'a> {
             Event::MappingStart { anchor_id, .. } => (self.mapping(&span)?, anchor_id),
             _ => return Err(refused(&span, "a value is missing here")),
         };
+
         if anchor != 0 {
             self.anchors.insert(anchor, value.clone());
         }
+
         Ok(value)
     }
 
@@ -149,9 +159,11 @@ impl<'a> Reader<'a> {
             .ok_or_else(|| refused(span, "this alias refers to a value that contains it"))?;
         let (bytes, depth) = measure(value);
         self.copied += bytes;
+
         if self.copied > COPIES || self.path.len() + depth > DEEPEST {
             return Err(refused(span, "the document contains excessive aliasing"));
         }
+
         Ok(value.clone())
     }
 
@@ -162,6 +174,7 @@ impl<'a> Reader<'a> {
             if matches!(next.0, Event::SequenceEnd { .. }) {
                 return Ok(Value::Array(items));
             }
+
             self.path.push(Step::Index(items.len()));
             items.push(self.value(next)?);
             self.path.pop();
@@ -176,6 +189,7 @@ impl<'a> Reader<'a> {
             if matches!(next.0, Event::MappingEnd { .. }) {
                 return Ok(Value::Object(map));
             }
+
             let at = next.1;
             let merges = is_merge(&next.0);
             let key = if merges {
@@ -183,6 +197,7 @@ impl<'a> Reader<'a> {
             } else {
                 key(self.value(next)?).map_err(|message| refused(&at, message))?
             };
+
             self.path.push(Step::Key(key.clone()));
             let value = self.inside(span)?;
             let value = self.value(value)?;
@@ -195,8 +210,10 @@ impl<'a> Reader<'a> {
                         self.repeated.push(path);
                     }
                 }
+
                 map.insert(key, value);
             }
+
             self.path.pop();
         }
     }
@@ -209,10 +226,12 @@ fn explained(text: &str, line: usize, message: String) -> YamlError {
         let line = at(*line);
         line[..line.len() - line.trim_start().len()].contains('\t')
     };
+
     // The parser may stop one line before or after the tab.
     if let Some(line) = [line, line + 1, line.saturating_sub(1)].into_iter().find(indented) {
         return YamlError { line, message: "this line is indented with a tab: YAML requires spaces".into() };
     }
+
     let near = format!("{}\n{}", at(line), at(line.saturating_sub(1)));
     let advice = if near.contains("{{") {
         " (this looks like a template: render it first, and apply the output)"
@@ -225,6 +244,7 @@ fn explained(text: &str, line: usize, message: String) -> YamlError {
     } else {
         ""
     };
+
     YamlError { line, message: message + advice }
 }
 
@@ -242,6 +262,7 @@ fn written_path(path: &[Step]) -> String {
             Step::Index(index) => text.push_str(&format!("[{index}]")),
         }
     }
+
     text
 }
 
@@ -265,6 +286,7 @@ fn merge(map: &mut Map<String, Value>, from: Value) -> Result<(), &'static str> 
         };
         map.extend(entries);
     }
+
     Ok(())
 }
 
@@ -293,6 +315,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, St
 /// A value's approximate size in bytes, and its nesting depth.
 fn measure(value: &Value) -> (usize, usize) {
     const NODE: usize = 100;
+
     let below = |sizes: &mut dyn Iterator<Item = (usize, usize)>| {
         sizes.fold((NODE, 0), |(bytes, depth), (more, deeper)| (bytes + more, depth.max(deeper + 1)))
     };

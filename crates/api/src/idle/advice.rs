@@ -32,6 +32,7 @@ fn repeated_variables(container: Container<'_>) -> Vec<String> {
             "env[{index}] overrides an earlier variable {name:?}, and an apply may remove both: keep only one"
         )
     };
+
     repeated.map(|(index, variable)| warning(index, variable.name())).collect()
 }
 
@@ -54,6 +55,7 @@ fn fractions_of_bytes(resources: ResourceRequirements<'_>) -> Vec<String> {
             }
         }
     }
+
     warnings
 }
 
@@ -70,11 +72,13 @@ fn unknown_resources(item: LimitRangeItem<'_>) -> Vec<String> {
             warnings.push(format!("{field}[{name}] has no effect: a {} has no such resource", item.type_()));
         }
     }
+
     warnings
 }
 
 fn sysctls_of_the_node(spec: PodSpec<'_>) -> Vec<String> {
     const OF_IPC: [&str; 4] = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
+
     let warning = |index: usize, name: String| {
         let shared = match name.starts_with("net.") {
             true => spec.host_network().then_some("hostNetwork"),
@@ -82,10 +86,12 @@ fn sysctls_of_the_node(spec: PodSpec<'_>) -> Vec<String> {
                 (spec.host_ipc() && OF_IPC.iter().any(|prefix| name.starts_with(prefix))).then_some("hostIPC")
             }
         }?;
+
         Some(format!(
             "securityContext.sysctls[{index}] would affect the whole node with {shared}, so the pod cannot start: set {name} on the node"
         ))
     };
+
     let sysctls = spec.security_context().sysctls().enumerate();
     sysctls.filter_map(|(index, sysctl)| warning(index, sysctl.name().replace('/', "."))).collect()
 }

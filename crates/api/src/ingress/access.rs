@@ -49,6 +49,7 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
     if name == "kubernetes.io/ingress.allow-http" {
         return (value == "false").then_some(Restriction::HttpsOnly);
     }
+
     let (domain, short) = name.split_once('/')?;
     let is_known =
         DOMAINS.split_whitespace().any(|known| domain == known || domain.ends_with(&format!(".{known}")));
@@ -56,6 +57,7 @@ fn restriction(name: &str, value: &str) -> Option<Restriction> {
     if !is_known || is_native || matches!(value.as_str(), "" | "false" | "off" | "none") {
         return None;
     }
+
     let mentions =
         |list| value.split(|c: char| c.is_whitespace() || ",;{}\"'".contains(c)).any(|word| has(list, word));
     match short {

@@ -54,11 +54,13 @@ impl TrustedProxies {
             use_forwarded_headers: flag(FORWARDED_HEADERS)?,
             use_proxy_protocol: flag(PROXY_PROTOCOL)?,
         };
+
         if proxies.is_enabled() && proxies.ranges.0.is_empty() {
             let why =
                 "list the addresses of your load balancers; 0.0.0.0/0 lets any client choose its address";
             return Err(Cause::required(&field(RANGES), why));
         }
+
         Ok(proxies)
     }
 
@@ -76,6 +78,7 @@ pub fn check(namespace: &Object) -> Vec<Cause> {
     if namespace.name() == SETTINGS_NAMESPACE {
         return Vec::from_iter(TrustedProxies::of(namespace).err());
     }
+
     let why = format!("applies to the whole cluster: set it on namespace {SETTINGS_NAMESPACE}");
     let misplaced = |name| Some(Cause::invalid(&field(name), &json!(namespace.annotation(name)?), &why));
     SETTINGS.into_iter().filter_map(misplaced).collect()
@@ -101,6 +104,7 @@ pub fn namespace_warnings(namespace: &Object) -> Vec<String> {
             "{RANGES} has no effect unless {FORWARDED_HEADERS} or {PROXY_PROTOCOL} is \"true\""
         ));
     }
+
     warnings
 }
 
@@ -131,6 +135,7 @@ mod tests {
         ] {
             assert!(check(&named(name, annotations))[0].message.contains(expected), "{expected}");
         }
+
         let valid = named("kube-system", json!({PROXY_PROTOCOL: "True", RANGES: "10.0.0.1, 2001:db8::/32"}));
         assert!(check(&valid).is_empty() && namespace_warnings(&valid).is_empty());
     }

@@ -31,10 +31,12 @@ pub struct Names {
 impl Names {
     pub fn intern(self) -> &'static Kind {
         static INTERNED: Mutex<BTreeMap<&'static Names, &'static Kind>> = Mutex::new(BTreeMap::new());
+
         let mut interned = INTERNED.lock();
         if let Some(kind) = interned.get(&self) {
             return kind;
         }
+
         let names: &'static Names = Box::leak(Box::new(self));
         let list = |items: &'static [String]| &*items.iter().map(String::as_str).collect::<Vec<_>>().leak();
         let kind = Box::leak(Box::new(Kind {
@@ -53,6 +55,7 @@ impl Names {
             counts_generation: true,
             ..BASE
         }));
+
         interned.insert(names, kind);
         kind
     }
@@ -78,6 +81,7 @@ mod tests {
             kind: "Service".into(),
             ..Names::default()
         };
+
         let kind = names.clone().intern();
         assert!(std::ptr::eq(kind, names.intern()));
         assert!(kind.is_custom() && kind != Service::KIND && !Service::KIND.is_custom());

@@ -24,6 +24,7 @@ impl Writer<'_> {
         if !config["metadata"]["managedFields"].is_null() {
             return Err(ApiError::BadRequest("metadata.managedFields must be nil".into()));
         }
+
         let mut entries = self.decode(live.map_or(&[], super::of));
         if let Some(live) = live.filter(|_| entries.0.is_empty()) {
             if self.scope == Scope::Status {
@@ -31,22 +32,27 @@ impl Writer<'_> {
             }
             Writer { scope: Scope::Main, ..*self }.adopt(&mut entries, &live.0);
         }
+
         let is_kubectl = self.manager == client_side::KUBECTL && self.scope == Scope::Main;
         let overrides = match live {
             _ if force => Overrides::All,
             Some(live) if is_kubectl => Overrides::Only(client_side::unchanged_fields(self.topology, live)),
             _ => Overrides::Only(FieldSet::default()),
         };
+
         let live = live.map_or(&*EMPTY, |live| &live.0);
         let mut merged = Object(self.merge(&mut entries, live, config, &overrides)?);
+
         if entries.0.values().any(|entry| entry.fields.depth() > MAX_DEPTH) {
             let why =
                 format!("server-side apply supports objects that are nested up to {MAX_DEPTH} levels deep");
             return Err(ApiError::BadRequest(why));
         }
+
         if is_kubectl {
             client_side::refresh_annotation(&mut merged, config);
         }
+
         super::replace(&mut merged.0, entries.encode());
         Ok(merged)
     }
@@ -68,33 +74,41 @@ impl Writer<'_> {
         let owner = self.owner(Operation::Apply);
         let mut repeated = Vec::new();
         let applied = self.in_scope(merge::fields_of(root, config, &mut repeated));
+
         if let Some(path) = repeated.first() {
             let why =
                 format!("the list item {path} occurs more than once; server-side apply needs unique keys");
             return Err(ApiError::BadRequest(why));
         }
+
         let mut previous = entries.0.remove(&owner).unwrap_or_default();
         if self.scope == Scope::Main {
             previous.fields.add(system::take_rollback(entries, self.manager));
         }
+
         let mut merged = live.clone();
         merge::merge(root, &mut merged, config);
+
         if !previous.fields.is_empty() {
             let mut kept = self.implicitly_kept(live, &previous.fields);
             kept.add(applied.clone());
+
             for entry in entries.0.values() {
                 kept.add(entry.fields.clone());
             }
             merge::prune(root, &mut merged, &self.in_scope(previous.fields), Some(&kept));
         }
+
         let changes = self.compare(live, &merged, Zero::Explicit);
         if let Overrides::Only(allowed) = overrides {
             let mut contested = changes.changed.clone();
             contested.subtract(allowed);
             check_conflicts(entries, &contested)?;
         }
+
         entries.release(&changes.changed);
         entries.release(&changes.removed);
+
         let time = if merged == *live { previous.time } else { Some(self.now) };
         entries.0.insert(owner, Entry { api_version: self.kind.api_version(), time, fields: applied });
         Ok(merged)
@@ -118,10 +132,12 @@ fn check_conflicts(entries: &Entries, contested: &FieldSet) -> Result<(), ApiErr
         let fields = entry.fields.intersection(contested);
         Entry { api_version, time: None, fields }.into_versioned_fields().paths()
     };
+
     let conflicts = entries.0.iter().map(|(owner, entry)| (owner, paths(entry)));
     let mut conflicts: Vec<(&Owner, Vec<String>)> =
         conflicts.filter(|(_, paths)| !paths.is_empty()).collect();
     conflicts.sort_by_key(|(owner, _)| (&owner.manager, &owner.operation, owner.subresource.is_empty()));
+
     let mut causes = Vec::new();
     for (owner, paths) in &conflicts {
         let message = format!("conflict with {owner}");
@@ -132,6 +148,7 @@ fn check_conflicts(entries: &Entries, contested: &FieldSet) -> Result<(), ApiErr
         };
         causes.extend(paths.iter().map(cause));
     }
+
     // Programs match Kubernetes' wording.
     let message = match causes.as_slice() {
         [] => return Ok(()),
@@ -144,5 +161,6 @@ fn check_conflicts(entries: &Entries, contested: &FieldSet) -> Result<(), ApiErr
             format!("Apply failed with {} conflicts: {}", all.len(), lists.join("\n"))
         }
     };
+
     Err(ApiError::FieldConflict { message, causes })
 }

@@ -23,10 +23,12 @@ pub(super) fn unchanged_fields(topology: &Topology, live: &Object) -> FieldSet {
     let Some(last) = live.annotation(LAST_APPLIED).and_then(|text| text.parse::<Value>().ok()) else {
         return FieldSet::default();
     };
+
     let mut fields = merge::fields_of(&topology.0, &last, &mut Vec::new());
     let changes = compare::compare(&topology.0, Some(&last), Some(&live.0), Zero::Explicit);
     fields.subtract(&changes.changed);
     fields.subtract(&changes.removed);
+
     fields
 }
 
@@ -36,14 +38,17 @@ pub(super) fn refresh_annotation(object: &mut Object, config: &Value) {
     if object.annotation(LAST_APPLIED).is_none_or(str::is_empty) {
         return;
     }
+
     let mut config = config.clone();
     if let Some(annotations) = config.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
         annotations.remove(LAST_APPLIED);
     }
+
     let Some(annotations) = object.metadata_mut().get_mut("annotations").and_then(Value::as_object_mut)
     else {
         return;
     };
+
     annotations.insert(LAST_APPLIED.into(), json!(format!("{config}\n")));
     let sizes = annotations.iter().map(|(key, value)| key.len() + value.as_str().map_or(0, str::len));
     if sizes.sum::<usize>() > MAX_ANNOTATION_BYTES {
@@ -56,6 +61,7 @@ pub(super) fn refresh_annotation(object: &mut Object, config: &Value) {
 pub fn migrate(kind: &Kind, object: &Object, manager: &str) -> Option<Value> {
     let mut entries = Entries::decode(super::of(object), &Topology::of(kind).0);
     let applier = Owner { manager: manager.into(), operation: Operation::Apply, subresource: String::new() };
+
     let mut inherited = FieldSet::default();
     entries.0.retain(|owner, entry| {
         let is_client_side = owner.operation != Operation::Apply && entry.fields.at(PATH).is_some();
@@ -64,15 +70,18 @@ pub fn migrate(kind: &Kind, object: &Object, manager: &str) -> Option<Value> {
         }
         !is_client_side
     });
+
     if inherited.is_empty() {
         return None;
     }
+
     let entry = || Entry { api_version: kind.api_version(), ..Entry::default() };
     if manager == KUBECTL {
         let keeper =
             entries.0.entry(Owner { manager: KEEPER.into(), ..applier.clone() }).or_insert_with(entry);
         keeper.fields.add(inherited.take(PATH).below(PATH));
     }
+
     entries.0.entry(applier).or_insert_with(entry).fields.add(inherited);
     entries.encode()
 }

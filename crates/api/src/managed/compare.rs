@@ -31,6 +31,7 @@ pub(super) fn compare(node: &Node, old: Option<&Value>, new: Option<&Value>, zer
     if old == new {
         return changes;
     }
+
     let is_container: fn(&Value) -> bool = match (node, node.fields()) {
         (Node::List(items), _) => {
             changes.of_items(items, old, new, zero);
@@ -42,6 +43,7 @@ pub(super) fn compare(node: &Node, old: Option<&Value>, new: Option<&Value>, zer
         }
         _ => |_| false,
     };
+
     match (old, new) {
         (_, None) => changes.removed.is_member = true,
         (None, _) => changes.changed.is_member = true,
@@ -54,6 +56,7 @@ pub(super) fn compare(node: &Node, old: Option<&Value>, new: Option<&Value>, zer
             };
         }
     }
+
     changes
 }
 
@@ -78,10 +81,12 @@ impl Changes {
         let keys = |map| Option::into_iter(map).flat_map(Map::keys).map(String::as_str);
         let implied = fields.declared.iter().filter(|field| field.presence == Presence::Always);
         let implied = implied.map(|field| &*field.name).filter(|name| !has(old, name) && !has(new, name));
+
         for name in keys(new).chain(keys(old).filter(|name| !has(new, name))).chain(implied) {
             if old.zip(new).is_some_and(|(old, new)| old.get(name) == new.get(name)) {
                 continue;
             }
+
             let field = fields.get(name);
             let before = old.and_then(|map| as_in_kubernetes(field, map.get(name), Zero::Unset));
             let after = new.and_then(|map| as_in_kubernetes(field, map.get(name), zero));
@@ -96,6 +101,7 @@ impl Changes {
                 by_element.entry(items.element(item)).or_default()[side].push(item);
             }
         }
+
         for (element, [old, new]) in by_element.into_iter().filter(|(_, [old, new])| old != new) {
             // Items that share a key are one atomic value.
             let [before, after] = [&old, &new].map(|all| all.first().copied().filter(|_| all.len() == 1));

@@ -63,6 +63,7 @@ impl fmt::Display for Owner {
         if !self.subresource.is_empty() {
             write!(f, " with subresource {:?}", self.subresource)?;
         }
+
         match &self.operation {
             Operation::Apply => Ok(()),
             Operation::Update { api_version } => write!(f, " using {api_version}"),
@@ -110,8 +111,10 @@ impl Entries {
         if excess == 0 {
             return;
         }
+
         let mut oldest: Vec<_> = updates().map(|(owner, entry)| (seconds(entry), owner.clone())).collect();
         oldest.sort();
+
         // Renaming the first entry of a version would not shorten the list, so it waits for a second one.
         let mut waiting: BTreeMap<Owner, Owner> = BTreeMap::new();
         for (_, owner) in oldest {
@@ -119,12 +122,14 @@ impl Entries {
             if excess == 0 || owner == ancient {
                 continue;
             }
+
             let first =
                 if self.0.contains_key(&ancient) { Some(ancient.clone()) } else { waiting.remove(&ancient) };
             let Some(first) = first.and_then(|first| self.0.remove(&first)) else {
                 waiting.insert(ancient, owner);
                 continue;
             };
+
             let mut merged = self.0.remove(&owner).unwrap_or_default();
             merged.fields.add(first.fields);
             self.0.insert(ancient, merged);
@@ -141,6 +146,7 @@ fn decode(value: &Value, root: &Node) -> Option<(Owner, Entry)> {
     let text = |name: &str| value[name].as_str().unwrap_or("");
     let manager = text("manager");
     let subresource = text("subresource");
+
     let api_version = text("apiVersion");
     let operation = match text("operation") {
         _ if api_version.is_empty() || text("fieldsType") != "FieldsV1" => return None,
@@ -149,11 +155,13 @@ fn decode(value: &Value, root: &Node) -> Option<(Owner, Entry)> {
         "Update" => Operation::Update { api_version: api_version.into() },
         _ => return None,
     };
+
     let mut fields = value.get("fieldsV1").map_or(Some(FieldSet::default()), FieldSet::decode)?;
     for [stored, own] in &renamed(api_version) {
         let moved = fields.take(own);
         fields.add(moved.below(stored));
     }
+
     fields.fit(root);
     let owner = Owner { manager: manager.into(), operation, subresource: subresource.into() };
     Some((owner, Entry { api_version: api_version.into(), time: text("time").parse().ok(), fields }))
@@ -169,9 +177,11 @@ fn encode(owner: Owner, entry: Entry) -> Value {
         ("subresource", owner.subresource),
         ("time", entry.time.map(rfc3339).unwrap_or_default()),
     ];
+
     let texts = texts.into_iter().filter(|(_, text)| !text.is_empty());
     let mut map: Map<String, Value> = texts.map(|(name, text)| (name.into(), Value::String(text))).collect();
     map.insert("fieldsV1".into(), entry.into_versioned_fields().encode());
+
     Value::Object(map)
 }
 
@@ -184,5 +194,6 @@ pub(super) fn are_equivalent(left: &[Value], right: &[Value]) -> bool {
         }
         entries
     };
+
     left.len() == right.len() && timeless(left) == timeless(right)
 }

@@ -15,14 +15,18 @@ pub(super) fn fields_of(node: &Node, value: &Value, repeated: &mut Vec<String>) 
         let known = repeated.len();
         let mut child = fields_of(node, value, repeated);
         child.is_member |= is_member;
+
         if found.child(&element).is_some() {
             repeated.push(String::new());
         }
+
         for path in repeated[known..].iter_mut() {
             path.insert_str(0, &set::display(&element));
         }
+
         found.insert(element, child);
     };
+
     match (node, node.fields(), value) {
         (Node::List(items), _, Value::Array(list)) => {
             for item in list.iter() {
@@ -38,6 +42,7 @@ pub(super) fn fields_of(node: &Node, value: &Value, repeated: &mut Vec<String>) 
         }
         _ => found.is_member = true,
     }
+
     found
 }
 
@@ -62,6 +67,7 @@ pub(super) fn merge(node: &Node, live: &mut Value, config: &Value) {
 fn merge_items(items: &Items, live: Vec<Value>, config: &[Value]) -> Vec<Value> {
     let wanted: Vec<String> = config.iter().map(|item| items.element(item)).collect();
     let is_wanted: BTreeSet<&String> = wanted.iter().collect();
+
     // The live item for each shared key, or null if there are several.
     let mut shared: BTreeMap<String, Value> = BTreeMap::new();
     let mut positions = Vec::new();
@@ -74,6 +80,7 @@ fn merge_items(items: &Items, live: Vec<Value>, config: &[Value]) -> Vec<Value> 
             positions.push((element, Some(item)));
         }
     }
+
     let anchors: Vec<&String> = wanted.iter().filter(|element| shared.contains_key(*element)).collect();
     let mut anchors = anchors.into_iter().peekable();
     let mut positions = positions.into_iter().peekable();
@@ -82,11 +89,13 @@ fn merge_items(items: &Items, live: Vec<Value>, config: &[Value]) -> Vec<Value> 
         while let Some((_, item)) = positions.next_if(|(at, _)| anchors.peek() != Some(&at)) {
             merged.extend(item);
         }
+
         anchors.next_if_eq(&element);
         let mut item = shared.remove(element).unwrap_or_default();
         merge(&items.item, &mut item, config);
         merged.push(item);
     }
+
     merged.extend(positions.filter_map(|(_, item)| item));
     merged
 }
@@ -101,8 +110,10 @@ pub(super) fn prune(node: &Node, value: &mut Value, previous: &FieldSet, kept: O
         if stays {
             prune(node, value, previous, kept);
         }
+
         stays
     };
+
     let is_emptied = match (node, node.fields(), &mut *value) {
         (Node::List(items), _, Value::Array(list)) if !list.is_empty() => {
             list.retain_mut(|item| stays(&items.element(item), &items.item, item, false));
@@ -116,6 +127,7 @@ pub(super) fn prune(node: &Node, value: &mut Value, previous: &FieldSet, kept: O
         }
         _ => false,
     };
+
     if is_emptied {
         *value = Value::Null;
     }

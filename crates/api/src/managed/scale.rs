@@ -38,6 +38,7 @@ impl Writer<'_> {
             let before = document(replicas_at(&object.0, path));
             writer.record(&mut owners, writer.compare(&before, &document(replicas), Zero::Unset));
         }
+
         scaled(object, path, replicas, all, owners)
     }
 
@@ -54,14 +55,18 @@ impl Writer<'_> {
             Writer { scope: super::Scope::Main, ..*self }.adopt(&mut all, &object.0);
             all.release(&FieldSet::LEAF.below(path));
         }
+
         let writer = Writer { topology: &Topology(Node::Untyped), ..*self };
         let live = document(replicas_at(&object.0, path));
+
         if owners.0.is_empty() {
             writer.adopt(&mut owners, &live);
         }
+
         let config = replicas.map_or_else(|| json!({}), |replicas| json!({"spec": {"replicas": replicas}}));
         let overrides = if force { Overrides::All } else { Overrides::Only(FieldSet::default()) };
         let merged = writer.merge(&mut owners, &live, &config, &overrides)?;
+
         Ok(scaled(object, path, replicas_at(&merged, REPLICAS), all, owners))
     }
 
@@ -74,6 +79,7 @@ impl Writer<'_> {
                 let fields = FieldSet::LEAF.below(REPLICAS);
                 (in_version(owner.clone(), "autoscaling/v1"), Entry { api_version, time: None, fields })
             });
+
         let owners = Entries(owners.collect());
         (all, owners)
     }
@@ -84,14 +90,17 @@ fn scaled(object: &Object, path: &[&str], replicas: i64, mut all: Entries, owner
     for entry in all.0.values_mut() {
         entry.fields.take(path);
     }
+
     for (owner, owned) in owners.0.into_iter().filter(|(_, entry)| entry.fields.at(REPLICAS).is_some()) {
         let owner = in_version(owner, &owned.api_version);
         let entry = all.0.entry(owner).or_default();
         entry.api_version = owned.api_version;
         entry.fields.add(FieldSet::LEAF.below(path));
     }
+
     let mut new = object.clone();
     new.set(path, json!(replicas));
     super::replace(&mut new.0, all.encode());
+
     new
 }

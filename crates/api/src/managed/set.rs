@@ -57,6 +57,7 @@ impl FieldSet {
         let Some((element, mut child)) = self.children.remove_entry(&field(name)) else {
             return FieldSet::default();
         };
+
         let taken = child.take(rest);
         self.insert(element, child);
         taken
@@ -74,6 +75,7 @@ impl FieldSet {
             *self = other;
             return;
         }
+
         self.is_member |= other.is_member;
         for (element, child) in other.children {
             self.children.entry(element).or_default().add(child);
@@ -97,6 +99,7 @@ impl FieldSet {
                 both.insert(element.clone(), child.intersection(other));
             }
         }
+
         both
     }
 
@@ -105,6 +108,7 @@ impl FieldSet {
         if matches!(node, Node::Atomic) && !self.is_empty() {
             *self = FieldSet::LEAF;
         }
+
         for (element, child) in self.children.iter_mut().filter(|(_, child)| !child.children.is_empty()) {
             match (node, element.strip_prefix("f:")) {
                 (Node::Map(fields), Some(name)) => child.fit(fields.node(name)),
@@ -126,6 +130,7 @@ impl FieldSet {
             let parent = display(element);
             paths.extend(child.paths().iter().map(|rest| format!("{parent}{rest}")));
         }
+
         paths
     }
 
@@ -145,10 +150,12 @@ impl FieldSet {
                 }
                 _ => return None,
             };
+
             let mut child = FieldSet::decode(value)?;
             child.is_member |= child.children.is_empty();
             set.insert(element, child);
         }
+
         Some(set)
     }
 
@@ -157,6 +164,7 @@ impl FieldSet {
         if self.is_member && !self.children.is_empty() {
             map.insert(".".into(), Value::Object(Map::new()));
         }
+
         map.extend(self.children.into_iter().map(|(element, child)| (element, child.encode())));
         Value::Object(map)
     }

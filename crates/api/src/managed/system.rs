@@ -37,24 +37,29 @@ fn record_as(manager: &str, kind: &Kind, old: &Object, new: &mut Object, now: Ti
     if stored.is_empty() {
         return super::replace(&mut new.0, None).is_some();
     }
+
     let is_status_owned = stored.iter().any(|entry| entry["fieldsV1"].get("f:status").is_some());
     if !is_status_owned && except(&old.0, &["status"]).eq(except(&new.0, &["status"])) {
         return false;
     }
+
     let writer = Writer { kind, topology: &Topology::of(kind), manager, scope: Scope::Main, now };
     let mut entries = writer.decode(stored);
     if !entries.0.is_empty() {
         writer.record(&mut entries, writer.compare(&old.0, &new.0, Zero::Unset));
     }
+
     if is_status_owned {
         let status = Writer { scope: Scope::Status, ..writer }.compare(&old.0, &new.0, Zero::Unset);
         for mut fields in [status.changed, status.removed] {
             entries.release(&fields.take(&["status"]).below(&["status"]));
         }
     }
+
     let entries = entries.encode();
     let differs = entries.as_ref() != new.0["metadata"].get("managedFields");
     super::replace(&mut new.0, entries);
+
     differs
 }
 
@@ -76,5 +81,6 @@ pub(super) fn take_rollback(entries: &mut Entries, applier: &str) -> FieldSet {
         }
         owner.manager != name
     });
+
     held
 }

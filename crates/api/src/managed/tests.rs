@@ -75,6 +75,7 @@ fn entries_are_ordered_by_operation_and_time_and_the_oldest_updates_are_merged()
     for name in "ponmlkjihgfe".chars().map(String::from) {
         map.update(&name, json!({"data": {&name: "1"}}));
     }
+
     map.apply("z", with("data", json!({"z": "1"}))).unwrap();
     assert_eq!(map.managers(), ["z", "ancient-changes", "m", "l", "k", "j", "i", "h", "g", "f", "e"]);
     assert_eq!(of(map.get())[1]["fieldsV1"], json!({"f:data": {".": {}, "f:n": {}, "f:o": {}, "f:p": {}}}));
@@ -86,13 +87,17 @@ fn an_apply_that_changes_only_its_time_is_a_no_op() {
     let config = json!({"metadata": {"name": "a", "creationTimestamp": null}, "data": {"k": "v"}});
     map.apply("a", config.clone()).unwrap();
     map.object.as_mut().unwrap().metadata_mut().remove("creationTimestamp");
+
     let old = map.get().clone();
     map.apply("a", config).unwrap();
+
     let mut new = map.get().clone();
     new.metadata_mut().remove("creationTimestamp");
+
     let mut changed = new.clone();
     changed.set(&["data", "k"], json!("w"));
     assert_ne!(new, old);
+
     discard_time_changes(&old, &mut new);
     discard_time_changes(&old, &mut changed);
     assert!(new == old && of(&changed) != of(&old));
@@ -109,6 +114,7 @@ fn a_custom_schema_decides_what_is_merged() {
         "inner": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
         "limit": {"type": "integer", "nullable": true},
     }}));
+
     let spec = json!({
         "ports": [{"port": 1}], "tags": ["a"], "selector": {"a": "b"}, "free": {"a": {"b": [1]}},
         "inner": {"metadata": {"finalizers": ["a"]}}, "limit": null,
@@ -121,6 +127,7 @@ fn a_custom_schema_decides_what_is_merged() {
     });
     assert_eq!(of(widget.get())[0]["fieldsV1"], json!({"f:spec": expected}));
     assert_eq!(widget.get().0["spec"].get("limit"), Some(&Value::Null));
+
     let error = widget.apply("b", with("spec", json!({"limit": 1, "selector": {"c": "d"}, "tags": ["b"]})));
     let message = "Apply failed with 2 conflicts: conflicts with \"a\":\n- .spec.limit\n- .spec.selector";
     assert_eq!(error.unwrap_err().to_string(), message);
@@ -133,6 +140,7 @@ fn ownership_survives_another_version_in_which_a_map_is_atomic() {
     tracked.topology = Tracked::custom(json!({"type": "object", "x-kubernetes-map-type": "atomic"})).topology;
     tracked.kind = widget("v2");
     assert!(tracked.apply("b", with("spec", json!({"b": 1}))).unwrap_err().to_string().ends_with(": .spec"));
+
     tracked.apply("a", with("spec", json!({"b": 1}))).unwrap();
     assert_eq!((tracked.managers(), &of(tracked.get())[0]["apiVersion"]), (vec!["a"], &json!("a.test/v2")));
 }
@@ -154,10 +162,13 @@ fn after_a_rollback_only_the_applier_has_no_conflict() {
     web.apply("helm", with("spec", template(json!({"name": "c", "image": "bad"})))).unwrap();
     let mut restored = web.patched(json!({"spec": template(good)}));
     assert!(system::record_rollback(web.kind, web.get(), &mut restored, Timestamp::UNIX_EPOCH));
+
     web.object = Some(restored);
     assert_eq!(web.managers(), ["helm", "skein-rollback:helm"]);
+
     let fixed = with("spec", template(json!({"name": "c", "image": "fixed"})));
     assert!(web.apply("other", fixed.clone()).unwrap_err().to_string().contains("skein-rollback:helm"));
+
     web.apply("helm", fixed.clone()).unwrap();
     assert_eq!((web.managers(), &web.get().0["spec"]), (vec!["helm"], &fixed["spec"]));
 }
@@ -170,6 +181,7 @@ fn a_status_applier_neither_removes_nor_keeps_what_an_agent_writes() {
     pod.apply("gate", with("status", json!({"message": "a", "reason": "b"}))).unwrap();
     let mut reported = pod.patched(json!({"status": {"reason": "Evicted"}}));
     assert!(system::record(pod.kind, pod.get(), &mut reported, Timestamp::UNIX_EPOCH));
+
     pod.object = Some(reported);
     pod.apply("gate", json!({"metadata": {"name": "a"}})).unwrap();
     assert_eq!(pod.get().0["status"], json!({"phase": "Running", "reason": "Evicted"}));
@@ -184,6 +196,7 @@ fn a_migration_lets_the_applier_remove_client_side_fields_and_keeps_the_annotati
     map.object.as_mut().unwrap().set_annotation(client_side::LAST_APPLIED, &last.to_string());
     let config = with("data", json!({"a": "2"}));
     assert!(map.apply("other", config.clone()).unwrap_err().to_string().contains("before-first-apply"));
+
     map.apply("kubectl", config.clone()).unwrap();
     let entries = client_side::migrate(map.kind, map.get(), "kubectl").unwrap();
     map.update("kubectl", json!({"metadata": {"managedFields": entries}}));

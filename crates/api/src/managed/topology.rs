@@ -116,10 +116,12 @@ impl Items {
         if self.keys.is_empty() {
             return format!("v:{item}");
         }
+
         let key = self.keys.iter().filter_map(|(name, default)| {
             let value = item.get(&**name).filter(|value| !value.is_null()).or(default.as_ref())?;
             Some((name.to_string(), value.clone()))
         });
+
         format!("k:{}", Value::Object(key.collect()))
     }
 }
@@ -157,12 +159,15 @@ fn built_in_struct(name: &'static str, nodes: &mut BTreeMap<&'static str, Node>)
     if let Some(node) = nodes.get(name) {
         return node.clone();
     }
+
     // A type that contains itself is atomic from there on.
     nodes.insert(name, Node::Atomic);
+
     let fields = Schema::get().lookup(name).into_iter().flat_map(|found| found.fields.values());
     let declared = fields.map(|field| built_in_field(field, nodes)).collect();
     let node = Node::Map(Arc::new(Fields { declared, others: None }));
     nodes.insert(name, node.clone());
+
     node
 }
 
@@ -176,6 +181,7 @@ fn built_in_field(field: &'static schema::Field, nodes: &mut BTreeMap<&'static s
         }
         (shape, _) => built_in_value(shape, field.is_atomic, nodes),
     };
+
     let is_pointer = field.number.is_none_or(|number| number.zero_counts);
     let presence = match (&field.shape, &node) {
         _ if is_pointer => Presence::AsWritten,
@@ -184,6 +190,7 @@ fn built_in_field(field: &'static schema::Field, nodes: &mut BTreeMap<&'static s
         _ if field.required => Presence::AsWritten,
         _ => Presence::UnlessZero,
     };
+
     Field { name: field.name.as_str().into(), node, presence }
 }
 
@@ -225,14 +232,17 @@ fn open_api_object(schema: &Value, is_resource: bool) -> Node {
         _ if properties.is_none() || schema["x-kubernetes-preserve-unknown-fields"] == true => Node::Untyped,
         _ => Node::Atomic,
     };
+
     let properties = properties.into_iter().flat_map(Map::iter);
     let mut nodes: BTreeMap<&str, Node> =
         properties.map(|(name, schema)| (name.as_str(), open_api_value(schema))).collect();
     if is_resource {
         nodes.extend(BUILT_IN.get("meta.v1.ObjectMeta").map(|node| ("metadata", node.clone())));
     }
+
     // Most fields are atomic, and need no entry if unknown fields are atomic too.
     nodes.retain(|_, node| !matches!((&*node, &others), (Node::Atomic, Node::Atomic)));
+
     let field = |(name, node): (&str, Node)| Field { name: name.into(), node, presence: Presence::AsWritten };
     match others {
         Node::Untyped if nodes.is_empty() => Node::Untyped,

@@ -28,5 +28,6 @@ fn check(bytes: &[u8]) -> Result<bool, String> {
             other => return Err(format!("{} is read as {other:?}", found.value)),
         }
     }
+
     Ok(taken)
 }

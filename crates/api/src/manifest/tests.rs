@@ -32,11 +32,13 @@ fn files_saved_by_various_editors_are_parsed() {
         MAP.replace('\n', "\r").into_bytes(),
         format!("\n# first\n--- # second\n{MAP}...\n").into_bytes(),
     ];
+
     for bytes in files {
         let found = parse(&bytes);
         assert_eq!(found.len(), 1, "{bytes:?}");
         assert_eq!(found[0].as_ref().unwrap().value["data"]["k"], "é", "{bytes:?}");
     }
+
     let latin: Vec<u8> = MAP.chars().map(|c| c as u8).collect();
     assert_eq!(names(latin), ["line 6: invalid UTF-8: save the file as UTF-8"]);
 }
@@ -49,6 +51,7 @@ fn empty_documents_are_skipped_and_files_may_be_concatenated() {
         ["ConfigMap/a", "ConfigMap/b"]
     );
     assert_eq!(names(format!("\u{feff}{MAP}---\n\u{feff}{other}")), ["ConfigMap/a", "ConfigMap/b"]);
+
     for empty in ["", "\n", "---\n", "# a\n\n# b\n", "\u{feff}", "---\n---\n"] {
         assert!(names(empty).is_empty(), "{empty:?}");
     }
@@ -60,6 +63,7 @@ fn lists_are_expanded_and_supply_the_kind_of_their_items() {
                 - {apiVersion: v1, kind: List, items: [{apiVersion: v1, kind: Pod, metadata: {name: b}}]}\n\
                 ---\napiVersion: apps/v1\nkind: DeploymentList\nitems:\n- metadata: {name: c}\n---\nkind: List\nitems: []\n";
     assert_eq!(names(text), ["Pod/a", "Pod/b", "Deployment/c"]);
+
     let found = parse(text.as_bytes()).pop().unwrap().unwrap();
     assert_eq!(found.value["apiVersion"], "apps/v1");
     assert_eq!(found.place.to_string(), "document 2, line 7, items[0]");
@@ -73,6 +77,7 @@ fn non_objects_are_reported_and_the_others_are_read() {
     assert!(found[1].starts_with("document 2, line 8: apiVersion is missing"), "{found:?}");
     assert_eq!(found[2], "ConfigMap/a");
     assert!(found[3].starts_with("document 4, line 17"), "{found:?}");
+
     for (from, to, wanted) in [
         ("name: a", "name:", "metadata.name is empty"),
         ("name: a", "name: ''", "metadata.name is empty"),

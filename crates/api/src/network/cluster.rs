@@ -71,10 +71,12 @@ impl ClusterNetwork {
     ) -> Result<ClusterNetwork, SettingError> {
         let default = ClusterNetwork::default();
         let pod_cidr = range("--pod-cidr", pod_cidr, 8, default.pod_cidr)?;
+
         let service_cidr = range("--service-cidr", service_cidr, 12, default.service_cidr)?;
         if pod_cidr.overlaps(&service_cidr) {
             return Err(SettingError::Overlap(pod_cidr, service_cidr));
         }
+
         let port = vxlan_port.unwrap_or(default.vxlan_port);
         let why = match port {
             0 => "it is not a port number",
@@ -90,6 +92,7 @@ impl ClusterNetwork {
                 });
             }
         };
+
         Err(SettingError::Port { port, why })
     }
 
@@ -179,6 +182,7 @@ fn range(
     if range.to_string() != text {
         return Err(SettingError::HostBits { flag, text: text.into(), range });
     }
+
     Ok(range)
 }
 
@@ -190,6 +194,7 @@ mod tests {
     fn a_cluster_without_stored_settings_keeps_the_addresses_of_earlier_releases() {
         let old = ClusterNetwork::from_stored(None);
         assert_eq!(old.default_network().block(253).unwrap().to_string(), "10.42.253.0/24");
+
         let [local, fallback] = old.dns_addresses();
         assert_eq!(
             [old.api_address(), local, fallback, old.ingress_address()].map(|address| address.octets()),
@@ -198,6 +203,7 @@ mod tests {
         assert_eq!(old.assignable(0).next(), Some(Ipv4Addr::new(10, 43, 1, 1)));
         assert_eq!(old.assignable(u64::MAX).count(), 255 * 254);
         assert_eq!((old.vxlan_port, old.publish_on_all_addresses), (4789, false));
+
         let new = ClusterNetwork::from_flags(None, None, None, 7443).unwrap();
         assert!(new.has_default_addressing() && new.publish_on_all_addresses);
     }

@@ -11,43 +11,51 @@ const STATUS: [&str; 2] = ["conditions", "currentMetrics"];
 pub fn renewed(mut document: Value, before: Option<&Value>) -> Value {
     document["apiVersion"] = json!("autoscaling/v2");
     let Some(spec) = document.get_mut("spec").and_then(Value::as_object_mut) else { return document };
+
     let old = before.and_then(|before| before["spec"].as_object());
     let mut metrics: Vec<Value> = old.map(|old| others(old).cloned().collect()).unwrap_or_default();
     if let Some(percent) = spec.remove(PERCENT).filter(|percent| !percent.is_null()) {
         let target = json!({"type": "Utilization", "averageUtilization": percent});
         metrics.insert(0, json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
     }
+
     if !metrics.is_empty() {
         spec.insert("metrics".into(), json!(metrics));
     }
     if let Some(behavior) = old.and_then(|old| old.get("behavior")) {
         spec.insert("behavior".into(), behavior.clone());
     }
+
     document
 }
 
 /// Converts a document from autoscaling/v2 to v1.
 pub fn aged(mut document: Value) -> Value {
     document["apiVersion"] = json!("autoscaling/v1");
+
     if let Some(spec) = document.get_mut("spec").and_then(Value::as_object_mut) {
         let percent = metrics(spec).find_map(percent);
         if let Some(percent) = percent {
             spec.insert(PERCENT.into(), percent);
         }
+
         for field in ["metrics", "behavior"].iter() {
             spec.remove(*field);
         }
     }
+
     if let Some(status) = document.get_mut("status").and_then(Value::as_object_mut) {
         let cpu = status.get("currentMetrics").and_then(Value::as_array).into_iter().flatten();
         let mut cpu = cpu.map(|metric| &metric["resource"]).filter(|resource| resource["name"] == "cpu");
         if let Some(percent) = cpu.find_map(|cpu| cpu["current"].get("averageUtilization").cloned()) {
             status.insert("currentCPUUtilizationPercentage".into(), percent);
         }
+
         for field in STATUS.iter() {
             status.remove(*field);
         }
     }
+
     document
 }
 
@@ -74,6 +82,7 @@ mod tests {
         let mut new = renewed(old.clone(), None);
         assert_eq!(new["spec"]["metrics"][0]["resource"]["target"]["averageUtilization"], 80);
         assert_eq!(aged(new.clone()), old);
+
         let memory = json!({"type": "Resource", "resource": {"name": "memory", "target": {"type": "Utilization", "averageUtilization": 50}}});
         new["spec"]["metrics"].as_array_mut().unwrap().push(memory);
         new["spec"]["behavior"] = json!({"scaleDown": {"selectPolicy": "Disabled"}});

@@ -22,14 +22,17 @@ pub const RENAMED: [(&str, &str); 7] = [
 pub fn aged(document: Value) -> Value {
     let mut document = swap_names(document);
     document["apiVersion"] = json!(API_VERSION);
+
     if let Some(fields) = document.as_object_mut() {
         // Kubernetes never omits these, and generated clients require `eventTime`.
         for time in ["eventTime", "deprecatedFirstTimestamp", "deprecatedLastTimestamp"] {
             fields.entry(time).or_insert(Value::Null);
         }
+
         fields.retain(|_, value| value != "");
         fields.entry("deprecatedSource").or_insert(json!({}));
     }
+
     document
 }
 
@@ -37,6 +40,7 @@ pub fn aged(document: Value) -> Value {
 pub fn renewed(document: Value) -> Value {
     let mut document = swap_names(document);
     document["apiVersion"] = json!("v1");
+
     if let Some(fields) = document.as_object_mut() {
         fields.entry("involvedObject").or_insert(json!({}));
     }
@@ -65,6 +69,7 @@ mod tests {
             "apiVersion": "v1", "kind": "Event", "involvedObject": {"name": "p"}, "message": "m", "count": 2, "reason": "R",
             "reportingComponent": "c", "source": {"host": "h"}, "firstTimestamp": time, "lastTimestamp": time,
         });
+
         let mut structured = aged(core.clone());
         assert_eq!(decode("events.v1.Event", &mut structured), Decoded::default());
         assert_eq!((&structured["note"], &structured["regarding"]["name"]), (&json!("m"), &json!("p")));

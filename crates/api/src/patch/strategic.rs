@@ -57,6 +57,7 @@ fn merge_value(
         *target = patch.clone();
         return Ok(());
     };
+
     match patch.get(PATCH).map(|word| word.as_str().unwrap_or("")) {
         None | Some("merge") => {}
         Some("replace") => {
@@ -69,12 +70,14 @@ fn merge_value(
         }
         Some(other) => return Err(StrategicError::Directive(other.into())),
     }
+
     if !target.is_object() {
         *target = Value::Object(Map::new());
     }
     if let Value::Object(target) = target {
         merge_map(kind, target, patch, order)?;
     }
+
     Ok(())
 }
 
@@ -91,6 +94,7 @@ fn merge_map(
     if let Some(retain) = patch.get(RETAIN_KEYS).and_then(Value::as_array) {
         target.retain(|key, _| retain.iter().any(|kept| kept == key));
     }
+
     let field = |name: &str| kind.and_then(|kind| kind.fields.get(name));
     let mut lists = Vec::new();
     for (key, value) in patch {
@@ -102,24 +106,29 @@ fn merge_map(
                 None => continue,
             },
         };
+
         // With the directive, Kubernetes ranks a new item that takes the place of a deleted one like a stored item.
         let stored = target.get(name).and_then(Value::as_array).map_or(0, Vec::len);
         let is_keyed = field(name).is_some_and(|field| field.merge_key.is_some());
+
         let deleted = patch
             .get(name)
             .and_then(Value::as_array)
             .into_iter()
             .flatten()
             .filter(|item| item[PATCH] == "delete");
+
         lists.push((
             name,
             wanted,
             if key == name && is_keyed { stored.saturating_sub(deleted.count()) } else { stored },
         ));
     }
+
     for (key, value) in patch.iter().filter(|(key, _)| !key.starts_with('$')) {
         merge_field(field(key), target, key, value, order)?;
     }
+
     for (name, wanted, stored) in lists {
         let is_replaced =
             patch.get(name).and_then(Value::as_array).is_some_and(|items| items.iter().any(replaces_list));
@@ -127,11 +136,13 @@ fn merge_map(
             set_order(items, stored, wanted, field(name).and_then(|field| field.merge_key.as_deref()));
         }
     }
+
     for (key, value) in patch {
         if let Some(field) = key.strip_prefix(DELETE_FROM) {
             delete_primitives(target, field, value)?;
         }
     }
+
     Ok(())
 }
 
@@ -150,25 +161,30 @@ fn merge_field(
         target.remove(key);
         return Ok(());
     }
+
     match (field, patch) {
         (Some(field), Value::Array(items)) if field.patch.merge => {
             let list = target.entry(key.to_string()).or_insert_with(|| Value::Array(Vec::new()));
             if !list.is_array() {
                 *list = Value::Array(Vec::new());
             }
+
             let Value::Array(list) = list else { return Ok(()) };
             merge_list(field, list, items, order)
         }
         (field, Value::Object(_)) => {
             let kind = field.and_then(|field| Schema::get().of(&field.shape));
             let entry = target.entry(key.to_string()).or_insert(Value::Null);
+
             if field.is_some_and(|field| field.patch.replace) {
                 *entry = Value::Null;
             }
+
             merge_value(kind, entry, patch, order)?;
             if entry.is_null() {
                 target.remove(key);
             }
+
             Ok(())
         }
         _ => {
@@ -192,10 +208,12 @@ fn merge_list(
         }
         return Ok(());
     };
+
     if patch.iter().any(replaces_list) {
         *target = patch.iter().filter(|item| item.get(PATCH).is_none()).cloned().collect();
         return Ok(());
     }
+
     let element = match &field.shape {
         Shape::List(item) => Schema::get().of(item),
         _ => None,
@@ -205,6 +223,7 @@ fn merge_list(
             .get(key)
             .ok_or_else(|| StrategicError::NoKey { field: field.name.clone(), key: key.clone() })?;
         let is_meant = |found: &Value| found.get(key) == Some(wanted);
+
         // If two ports have the same number, prefer the one with this protocol.
         let exact = target.iter().position(|found| is_meant(found) && found["protocol"] == item["protocol"]);
         let at = exact.or_else(|| target.iter().position(is_meant));
@@ -218,6 +237,7 @@ fn merge_list(
             }
         }
     }
+
     Ok(())
 }
 
@@ -242,6 +262,7 @@ fn set_order(items: &mut Vec<Value>, stored: usize, wanted: &[Value], merge_key:
     let ranked = items.drain(..).enumerate().map(|(index, item)| (ranks.get(&identity(&item)), index, item));
     let (mut named, others): (Vec<_>, Vec<_>) = ranked.partition(|(rank, ..)| rank.is_some());
     named.sort_by_key(|(rank, ..)| *rank);
+
     let mut others = others.into_iter().peekable();
     for (_, index, item) in named {
         while let Some((.., other)) = others.next_if(|(_, other, _)| *other < index && index < stored) {
@@ -249,6 +270,7 @@ fn set_order(items: &mut Vec<Value>, stored: usize, wanted: &[Value], merge_key:
         }
         items.push(item);
     }
+
     items.extend(others.map(|(.., item)| item));
 }
 

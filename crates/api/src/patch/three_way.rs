@@ -19,6 +19,7 @@ pub fn mended(type_name: &str, live: &Value, patch: &Value) -> Option<Value> {
     let spec = create(type_name, &last, &new).get_mut("spec").filter(|spec| replaces_list(spec))?.take();
     let mut mended = patch.clone();
     mended["spec"] = spec;
+
     Some(mended)
 }
 
@@ -41,14 +42,17 @@ fn between(kind: Option<&Type>, last: &Value, new: &Value) -> Value {
     for key in last.keys().filter(|key| !new.contains_key(*key)) {
         patch.insert(key.clone(), Value::Null);
     }
+
     for (key, value) in new {
         let field = kind.and_then(|kind| kind.fields.get(key));
         let before = last.get(key).unwrap_or(&Value::Null);
         patch.insert(key.clone(), field_patch(field, before, value));
+
         if let Some(order) = field.and_then(|field| changed_order(field, before, value)) {
             patch.insert(format!("$setElementOrder/{key}"), order);
         }
     }
+
     Value::Object(patch)
 }
 
@@ -60,6 +64,7 @@ fn changed_order(field: &Field, last: &Value, new: &Value) -> Option<Value> {
     };
     let last = keys(last)?;
     let new = keys(new)?;
+
     (last != new).then_some(new)
 }
 
@@ -90,20 +95,24 @@ fn list_patch(field: &Field, last: &[Value], new: &[Value]) -> Value {
         Shape::List(item) => Schema::get().of(item),
         _ => None,
     };
+
     // An element that has no key, or is not an object, matches nothing.
     let find = |list: &[Value], wanted: &Value| {
         let wanted = wanted.get(key)?;
         list.iter().find(|item| item.get(key) == Some(wanted)).cloned()
     };
+
     // With duplicate keys, such as one port for TCP and UDP, the server would merge the elements, so send the
     // whole list.
     let is_double = |list: &[Value]| {
         let mut keys = list.iter().enumerate().filter_map(|(at, item)| Some((at, item.get(key)?)));
         keys.any(|(at, own)| list.iter().take(at).any(|other| other.get(key) == Some(own)))
     };
+
     if is_double(last) || is_double(new) {
         return new.iter().cloned().chain([json!({"$patch": "replace"})]).collect();
     }
+
     let mut items: Vec<Value> = new
         .iter()
         .map(|item| match find(last, item) {
@@ -115,12 +124,14 @@ fn list_patch(field: &Field, last: &[Value], new: &[Value]) -> Value {
             None => item.clone(),
         })
         .collect();
+
     for gone in last.iter().filter(|item| item.get(key).is_some() && find(new, item).is_none()) {
         let mut directive = Map::new();
         directive.insert(key.clone(), gone[key.as_str()].clone());
         directive.insert("$patch".into(), json!("delete"));
         items.push(Value::Object(directive));
     }
+
     json!(items)
 }
 
@@ -140,11 +151,13 @@ mod tests {
             json!({"k": "1", "gone": "1"}),
         );
         let new = deployment(json!([{"name": "a", "image": "x:2"}]), json!({"k": "2"}));
+
         let mut live = last.clone();
         live["metadata"]["labels"]["other"] = json!("kept");
         live["spec"]["template"]["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
         strategic::merge("apps.v1.Deployment", &mut live, &create("apps.v1.Deployment", &last, &new))
             .unwrap();
+
         let containers = json!([{"name": "a", "image": "x:2", "imagePullPolicy": "Always"}]);
         assert_eq!(live, deployment(containers, json!({"k": "2", "other": "kept"})));
     }
@@ -172,10 +185,12 @@ mod tests {
     fn changing_the_strategy_removes_the_old_strategys_fields() {
         let with = |strategy: Value| json!({"spec": {"strategy": strategy}});
         let live = with(json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%"}}));
+
         let new = with(json!({"type": "Recreate"}));
         for last in [json!({"spec": {}}), with(json!({"type": "RollingUpdate"}))] {
             assert_eq!(applied("apps.v1.Deployment", &live, &last, &new), new);
         }
+
         let same = with(json!({"type": "RollingUpdate"}));
         assert_eq!(applied("apps.v1.Deployment", &live, &same, &same), live, "others may set them");
     }
@@ -187,6 +202,7 @@ mod tests {
             json!({"spec": {"ports": ports.collect::<Vec<_>>()}})
         };
         let forms = [with(&["UDP"]), with(&["UDP", "TCP"]), with(&["TCP"])];
+
         for (last, new) in [(0, 1), (1, 1), (1, 2)].map(|(last, new)| (&forms[last], &forms[new])) {
             assert_eq!(applied("core.v1.Service", last, last, new), *new);
         }
@@ -209,6 +225,7 @@ mod tests {
             manifest["metadata"]["annotations"] = json!({APPLIED: "{}"});
             manifest
         };
+
         let live = with(&["b", "a"]);
         let last = with(&["a", "b"]);
         let new = with(&["a", "c", "b"]);

@@ -47,6 +47,7 @@ pub fn run(standard: Standard, pod: PodTemplateSpec<'_>) -> Vec<Violation> {
     let subject = Subject { pod, version: standard.version };
     let baseline = |since| standard.level >= Level::Baseline && subject.is_since(since);
     let restricted = |since| standard.level == Level::Restricted && subject.is_since(since);
+
     // A restricted check replaces the baseline check of the same field.
     let checks: [(bool, Check); 23] = [
         (baseline(0), app_armor),
@@ -73,6 +74,7 @@ pub fn run(standard: Standard, pod: PodTemplateSpec<'_>) -> Vec<Violation> {
         (restricted(23), root_user),
         (restricted(19), required_seccomp),
     ];
+
     checks.into_iter().filter(|(applies, _)| *applies).filter_map(|(_, check)| check(subject)).collect()
 }
 
@@ -128,10 +130,12 @@ fn has(words: &str, value: &str) -> bool {
 /// A violation, if there are offenders. The first few are named.
 fn report(reason: &'static str, mut offenders: Vec<String>, remedy: &str) -> Option<Violation> {
     const NAMED: usize = 10;
+
     if offenders.len() > NAMED {
         let more = format!("and {} more", offenders.len() - NAMED);
         offenders.splice(NAMED.., [more]);
     }
+
     (!offenders.is_empty())
         .then(|| Violation { reason, detail: format!("{}: {remedy}", offenders.join(", ")) })
 }
@@ -145,6 +149,7 @@ fn app_armor(subject: Subject<'_>) -> Option<Violation> {
         key.starts_with("container.apparmor.security.beta.kubernetes.io/")
             && !(matches!(value, "" | "runtime/default") || value.starts_with("localhost/"))
     }));
+
     let reason = if found.len() > 1 { "forbidden AppArmor profiles" } else { "forbidden AppArmor profile" };
     report(reason, found, "use the profile RuntimeDefault or Localhost")
 }
@@ -156,6 +161,7 @@ fn added_capabilities(subject: Subject<'_>) -> Option<Violation> {
     };
     let names: BTreeSet<&str> = all_containers(subject.pod).flat_map(extra).collect();
     let remedy = format!("remove {:?} from securityContext.capabilities.add", Vec::from_iter(names));
+
     report(
         "non-default capabilities",
         subject.containers(|container| extra(container).next().is_some()),
@@ -190,6 +196,7 @@ fn probe_hosts(subject: Subject<'_>) -> Option<Violation> {
         let of_hooks = hooks.map(|hook| [hook.http_get().host(), hook.tcp_socket().host()]);
         of_probes.iter().chain(&of_hooks).flatten().any(|host| !host.is_empty())
     });
+
     report("probe or lifecycle host", found, "remove the host field of probes and hooks")
 }
 
@@ -212,6 +219,7 @@ fn se_linux(subject: Subject<'_>) -> Option<Violation> {
         field("user").or(field("role")).is_some()
             || field("type").is_some_and(|name| !subject.allows(SELINUX_TYPES, name))
     });
+
     report("seLinuxOptions", found, "set no user or role, and only a container type such as container_t")
 }
 
@@ -222,6 +230,7 @@ fn seccomp_annotations(subject: Subject<'_>) -> Option<Violation> {
             || all_containers(subject.pod).any(|one| Some(one.name()) == container);
         applies && !(matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/"))
     });
+
     report("seccompProfile", found, "use runtime/default")
 }
 
@@ -275,12 +284,14 @@ fn process_settings(subject: Subject<'_>) -> Option<Violation> {
         (limit.hard.cast_unsigned() > *most)
             .then(|| format!("--ulimit {name}={} (at most {most})", limit.hard))
     });
+
     let memory = subject
         .pod
         .spec()
         .containers()
         .next()
         .and_then(|first| first.resources().limits().quantity("memory"));
+
     let swap = process.memory_swap.filter(|total| memory.is_some_and(|memory| memory.units() != *total));
     let size = process.log_size.unwrap_or(10 << 20);
     let count = process.log_file_count().unwrap_or(5);
@@ -292,6 +303,7 @@ fn process_settings(subject: Subject<'_>) -> Option<Violation> {
             format!("--log-opt max-size={size} max-file={count} (at most 10 files of 64k or more, and 50m in total)")
         }),
     ];
+
     let found = devices.chain(ulimits).chain(others.into_iter().flatten());
     report("process settings", found.collect(), &format!("change the flags, or the annotation {PROCESS}"))
 }
@@ -321,6 +333,7 @@ fn dropped_capabilities(subject: Subject<'_>) -> Option<Violation> {
         capabilities.drop().all(|name| name != "ALL")
             || capabilities.add().any(|name| name != "NET_BIND_SERVICE")
     });
+
     let remedy = "set securityContext.capabilities.drop to [ALL], and add at most NET_BIND_SERVICE";
     report("unrestricted capabilities", found, remedy)
 }

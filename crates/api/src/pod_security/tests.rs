@@ -103,9 +103,11 @@ fn an_update_is_checked_only_if_it_changes_what_runs_or_adds_a_violation() {
         new.set_annotation(key, value);
         assert_eq!(BASELINE.applies_to_update(&old, &new), applies, "{key}={value}");
     }
+
     let mut stopped = old.clone();
     stopped.set_annotation(containers::STOPPED, "10");
     assert!(BASELINE.applies_to_update(&stopped, &old));
+
     let mut new = old.clone();
     new.set(&["spec", "ephemeralContainers"], json!([{"name": "e", "image": "a"}]));
     assert!(BASELINE.applies_to_update(&old, &new));

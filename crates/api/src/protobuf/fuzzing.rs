@@ -42,6 +42,7 @@ fn check(bytes: &[u8]) -> Result<bool, String> {
     if serde_json::from_str::<Value>(&text).ok().as_ref() != Some(&value) {
         return Err(format!("{text} decodes to a different document"));
     }
+
     let kind = Kind::of(value["apiVersion"].as_str().unwrap_or(""), value["kind"].as_str().unwrap_or(""));
     let unknown = kind.map(|kind| decode::decode(kind.type_name, &mut value.clone()).unknown);
     match unknown.filter(|fields| !fields.is_empty()) {

@@ -45,6 +45,7 @@ pub fn read(form: Form, part: Part<'_>, earlier: Option<Value>) -> Result<Value,
                 let value = read(*form, part, fields.remove(*name))?;
                 fields.extend((!is_omitted(*form, &value)).then(|| ((*name).into(), value)));
             }
+
             fields.into()
         }
     })
@@ -66,6 +67,7 @@ mod tests {
     fn wrappers_of_values_with_several_types_are_removed() {
         let text = [field(4, b""), field(5, b"string"), field(20, &field(1, b"\"a\""))].concat();
         let list = [field(5, b"array"), field(24, &field(1, &text))].concat();
+
         let minimum = [&[11 << 3 | 1][..], &2f64.to_le_bytes()].concat();
         let root =
             [field(29, &[field(1, b"a"), field(2, &list)].concat()), field(30, &[8, 1]), minimum].concat();

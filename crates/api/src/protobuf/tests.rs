@@ -42,6 +42,7 @@ fn only_explicit_zeros_are_kept() {
         },
         "status": {},
     });
+
     assert_eq!(decode(&recorded("deployment")).unwrap(), expected);
 }
 
@@ -63,6 +64,7 @@ fn a_job_created_from_a_cron_job_is_owned_by_it() {
         "uid": "7a25876c-9e2e-4da0-aeb0-4133ee85133f",
     });
     assert_eq!(job["metadata"]["ownerReferences"], json!([owner]));
+
     let pod = &job["spec"]["template"]["spec"];
     assert_eq!((&pod["terminationGracePeriodSeconds"], &pod["securityContext"]), (&json!(30), &json!({})));
 }
@@ -71,6 +73,7 @@ fn a_job_created_from_a_cron_job_is_owned_by_it() {
 fn fields_of_an_embedded_message_are_inlined() {
     // volumes (1): name (1), volumeSource (2) with emptyDir (2).
     let volume = [field(1, b"v"), field(2, &field(2, &field(1, b"Memory")))].concat();
+
     // securityContext (14): supplementalGroups (4), one alone and two packed.
     let groups = [vec![4 << 3, 7], field(4, &[8, 0x81, 0x01])].concat();
     let spec = [field(1, &volume), field(14, &groups)].concat();
@@ -113,17 +116,22 @@ fn unknown_fields_are_skipped() {
 fn malformed_input_is_reported_with_its_location() {
     let problem = |bytes: &[u8]| decode(bytes).unwrap_err().to_string();
     assert_eq!(problem(b"{}"), "at byte 0: the body does not start with \"k8s\" and a zero byte");
+
     let whole = recorded("configmap");
     assert_eq!(problem(&whole[..40]), "at byte 23: expected 59 more bytes, found 17");
+
     let image = problem(&body("skein.dev/v1", "Image", b""));
     assert!(
         image.ends_with("\"Image\" of version \"skein.dev/v1\" is not supported in protobuf: send JSON"),
         "{image}"
     );
+
     let group = problem(&body("v1", "ConfigMap", &[1 << 3 | 3]));
     assert!(group.ends_with("invalid wire type 3"), "{group}");
+
     let endless = problem(&body("v1", "ConfigMap", &[0xff; 20]));
     assert!(endless.ends_with("unterminated varint"), "{endless}");
+
     let mistaken = problem(&body("v1", "ConfigMap", &[2 << 3, 5]));
     assert!(mistaken.ends_with("expected bytes, found a number"), "{mistaken}");
 }

@@ -59,6 +59,7 @@ impl<'a> Part<'a> {
                 found = part;
             }
         }
+
         Ok(found)
     }
 
@@ -72,6 +73,7 @@ impl<'a> Part<'a> {
         if self.bytes()?.is_empty() {
             return Ok(None);
         }
+
         let at = self.at;
         Ok(Some(Part { held: Held::Number(self.varint()?), at, ..*self }))
     }
@@ -84,8 +86,10 @@ impl<'a> Part<'a> {
         if self.depth == DEPTH {
             return Err(self.error("messages are nested too deeply".into()));
         }
+
         let begin = self.at;
         let tag = self.varint()?;
+
         let mut at = self.at;
         let held = match tag & 7 {
             0 => Held::Number(self.varint()?),
@@ -101,6 +105,7 @@ impl<'a> Part<'a> {
                 return Err(ProtobufError { at: begin, problem });
             }
         };
+
         match u32::try_from(tag >> 3) {
             Ok(number) if number > 0 => Ok(Some((number, Part { held, at, depth: self.depth + 1 }))),
             _ => Err(ProtobufError { at: begin, problem: format!("invalid field number {}", tag >> 3) }),
@@ -113,6 +118,7 @@ impl<'a> Part<'a> {
         let Some((taken, rest)) = split else {
             return Err(self.error(format!("expected {length} more bytes, found {}", bytes.len())));
         };
+
         self.held = Held::Bytes(rest);
         self.at = self.at + taken.len();
         Ok(taken)
@@ -129,6 +135,7 @@ impl<'a> Part<'a> {
                 return Ok(number);
             }
         }
+
         Err(begin.error("unterminated varint".into()))
     }
 }

@@ -139,6 +139,7 @@ impl BackupContents {
             };
             Some(format!("volume {}: {}; {instead}", volume.claim, volume.problem.as_ref()?))
         });
+
         let images = self.missing_images.iter().map(|name| format!("image {name}: no node could back it up"));
         volumes.chain(images).collect()
     }

@@ -102,6 +102,7 @@ impl AccessStatus {
             (format!("these LimitRanges {when}"), &self.limit_ranges),
             ("these cluster roles replace default roles until you delete them".into(), &self.kept_roles),
         ];
+
         let notes = notes.into_iter().filter(|(_, names)| !names.is_empty());
         let escaped = |names: &[String]| names.join(", ").escape_debug().to_string();
         notes.map(|(what, names)| format!("{what}: {}", escaped(names))).collect()

@@ -18,6 +18,7 @@ fn a_status_of_cluster_version_3_is_read_and_keeps_its_fields() {
         "keyring": {"holders": ["a"], "generation": 1, "recoveryKey": true, "note": null},
         "brake": true, "epoch": 1, "recoveries": [{"from": "a", "lastTerm": 2}],
     });
+
     let read: ClusterStatus<Value> = from_value(status.clone()).unwrap();
     status["images"] = Value::Null;
     status["timeoutFactor"] = json!(0);
@@ -31,8 +32,10 @@ fn a_status_of_cluster_version_3_is_read_and_keeps_its_fields() {
 fn fields_that_another_release_lacks_or_adds_are_tolerated() {
     let removed: RemovedImage = from_value(json!({"removed": "a", "future": 1})).unwrap();
     assert_eq!(json!(removed), json!({"removed": "a", "untagged": [], "deleted": null}));
+
     let layer: LayerProgress = from_value(json!({"stage": "future", "from": null})).unwrap();
     assert!(matches!(layer.stage, LayerStage::Waiting));
+
     let request: RecoverRequest = from_value(json!({"lost": null, "really": true})).unwrap();
     assert_eq!(json!(request), json!({"lost": [], "really": true}));
 }
@@ -59,6 +62,7 @@ fn a_setup_response_has_only_the_fields_of_its_route() {
         "cluster": "c", "name": "a", "address": "10.0.0.1:7443", "token": "t", "recoveryKey": "k",
         "from": "b", "objects": 0, "images": {}, "secretsKept": false,
     });
+
     for response in [join, restore] {
         assert_eq!(json!(from_value::<SetupResponse<Value>>(response.clone()).unwrap()), response);
     }
@@ -72,6 +76,7 @@ fn a_build_request_keeps_its_field_names() {
     });
     let mut request = json!({"wish": options, "tags": ["b"], "network": "n"});
     let parsed = json!(from_value::<BuildRequest>(request.clone()).unwrap());
+
     // Earlier clients omit these.
     request["hosts"] = json!([]);
     request["wish"]["contexts"] = json!({});

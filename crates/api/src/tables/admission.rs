@@ -21,8 +21,10 @@ pub fn resource_quota(object: &Object, now: Timestamp) -> Vec<Value> {
         let hard = status.hard().iter().filter(|(name, _)| name.starts_with("limits.") == is_limit);
         let cells = hard
             .map(|(name, most)| format!("{name}: {}/{}", text(status.used().get(name)), text(Some(most))));
+
         json!(cells.collect::<Vec<_>>().join(", "))
     };
+
     vec![json!(object.name()), shown(false), shown(true), created(object, now)]
 }
 
@@ -41,5 +43,6 @@ pub fn api_service(object: &Object, now: Timestamp) -> Vec<Value> {
         Some(condition) if condition.status() == "True" => "True".into(),
         Some(condition) => format!("{} ({})", condition.status(), condition.reason()),
     };
+
     vec![json!(object.name()), json!(place), json!(available), created(object, now)]
 }

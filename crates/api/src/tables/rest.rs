@@ -18,12 +18,15 @@ pub fn endpoints(object: &Object, now: Timestamp) -> Vec<Value> {
             }
         }
     }
+
     let more = all.len().saturating_sub(3);
     all.truncate(3);
+
     let mut text = all.join(",");
     if more > 0 {
         text.push_str(&format!(" + {more} more..."));
     }
+
     vec![json!(object.name()), or_none(text), created(object, now)]
 }
 
@@ -53,11 +56,13 @@ pub fn autoscaler(object: &Object, now: Timestamp) -> Vec<Value> {
         (Some(percent), _) => format!("{percent}%"),
         (None, value) => value.unwrap_or("<unknown>").into(),
     };
+
     let targets = object.list("/spec/metrics").iter().enumerate().map(|(index, metric)| {
         let source = if metric["type"] == "ContainerResource" { "containerResource" } else { "resource" };
         let current = amount(&object.0["status"]["currentMetrics"][index][source]["current"]);
         format!("{}: {current}/{}", text(&metric[source]["name"]), amount(&metric[source]["target"]))
     });
+
     vec![
         json!(object.name()),
         json!(format!("{}/{}", text(&reference["kind"]), text(&reference["name"]))),
@@ -119,6 +124,7 @@ pub fn role_binding(object: &Object, now: Timestamp) -> Vec<Value> {
         });
         json!(join(names))
     };
+
     vec![
         json!(object.name()),
         json!(format!("{}/{}", object.text("/roleRef/kind"), object.text("/roleRef/name"))),

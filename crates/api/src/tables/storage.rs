@@ -22,6 +22,7 @@ fn access_modes(modes: &[Value]) -> Value {
         "ReadWriteOncePod" => "RWOP",
         other => other,
     });
+
     json!(join(short.map(String::from)))
 }
 
@@ -118,6 +119,7 @@ mod tests {
         );
         let cells = |object: &Object| claim(object, Timestamp::UNIX_EPOCH)[1..6].to_vec();
         assert_eq!(cells(&object), ["Pending", "", "", "", "local-path"]);
+
         object.set(&["spec", "volumeName"], json!("pvc-1"));
         object.0["status"] = json!({"phase": "Bound", "accessModes": ["ReadWriteOnce", "ReadOnlyMany"], "capacity": {"storage": "1Gi"}});
         assert_eq!(cells(&object), ["Bound", "pvc-1", "1Gi", "RWO,ROX", "local-path"]);

@@ -16,11 +16,13 @@ pub fn pod(object: &Object, now: Timestamp) -> Vec<Value> {
     let is_beside = |status: &&Value| is_sidecar(object, status);
     let beside: Vec<&Value> = own.chain(init.clone().filter(is_beside)).collect();
     let ready = beside.iter().filter(|status| status["ready"] == true).count();
+
     let sidecars =
         object.list("/spec/initContainers").iter().filter(|spec| spec["restartPolicy"] == "Always");
     let total = object.list("/spec/containers").len() + sidecars.count();
     let begins = init.len() > 0 && !is_initialized(object);
     let counted = if begins { init.collect() } else { beside };
+
     vec![
         json!(object.name()),
         json!(format!("{ready}/{total}")),
@@ -64,6 +66,7 @@ fn restarts(statuses: &[&Value], now: Timestamp) -> String {
         .iter()
         .filter_map(|status| status.pointer("/lastState/terminated/finishedAt")?.as_str())
         .max();
+
     match last {
         Some(time) if count > 0 => format!("{count} ({} ago)", age(Some(time), now)),
         _ => count.to_string(),
@@ -82,6 +85,7 @@ pub fn pod_status(object: &Object) -> String {
     if object.list("/status/conditions").iter().any(|condition| condition["reason"] == "SchedulingGated") {
         status = "SchedulingGated".into();
     }
+
     if let Some(init) = init_status(object) {
         status = init;
     } else {
@@ -91,10 +95,12 @@ pub fn pod_status(object: &Object) -> String {
             }
         }
     }
+
     let running = object.list("/status/containerStatuses").iter().any(|c| c["ready"] == true);
     if status == "Completed" && running {
         status = "Running".into();
     }
+
     match status.as_str() {
         "ContainerCreating" if lifecycle::is_unstarted(object) && lifecycle::is_prepared(object) => {
             status = "Created".into()
@@ -102,10 +108,12 @@ pub fn pod_status(object: &Object) -> String {
         "Running" if lifecycle::is_paused(object) => status = "Paused".into(),
         _ => {}
     }
+
     if object.is_deleting() {
         status =
             if object.text("/status/reason") == "NodeLost" { "Unknown".into() } else { "Terminating".into() };
     }
+
     status
 }
 
@@ -116,6 +124,7 @@ fn container_word(container: &Value) -> Option<String> {
         // The container went down with its node or its shim.
         return Some(if reason == "ShimLost" { "Interrupted" } else { reason }.to_string());
     }
+
     let ended = state.get("terminated")?;
     match ended["signal"].as_i64() {
         Some(signal) if signal != 0 => Some(format!("Signal:{signal}")),
@@ -126,20 +135,24 @@ fn container_word(container: &Value) -> Option<String> {
 fn init_status(object: &Object) -> Option<String> {
     let statuses = object.list("/status/initContainerStatuses");
     let total = object.list("/spec/initContainers").len();
+
     if is_initialized(object) {
         return None;
     }
+
     for (index, status) in statuses.iter().enumerate() {
         let ended = status.pointer("/state/terminated");
         let runs_beside = status["started"] == true && is_sidecar(object, status);
         if ended.is_some_and(|ended| ended["exitCode"] == 0) || runs_beside {
             continue;
         }
+
         return Some(match container_word(status) {
             Some(word) if word != "PodInitializing" => format!("Init:{word}"),
             _ => format!("Init:{index}/{total}"),
         });
     }
+
     None
 }
 
@@ -223,6 +236,7 @@ pub fn controller_revision(object: &Object, now: Timestamp) -> Vec<Value> {
         let group = text("apiVersion").split_once('/').map(|(group, _)| format!(".{group}"));
         format!("{}{}/{}", text("kind").to_lowercase(), group.unwrap_or_default(), text("name"))
     });
+
     vec![
         json!(object.name()),
         or_none(controller.unwrap_or_default()),
@@ -237,6 +251,7 @@ pub fn cron_job(object: &Object, now: Timestamp) -> Vec<Value> {
         "" => "<none>".to_string(),
         time => age(Some(time), now),
     };
+
     vec![
         json!(object.name()),
         json!(object.text("/spec/schedule")),
@@ -271,11 +286,13 @@ pub fn job(object: &Object, now: Timestamp) -> Vec<Value> {
     } else {
         "Running"
     };
+
     let wanted = match (&object.0["spec"]["completions"], object.int("/spec/parallelism")) {
         (Value::Null, parallel @ 2..) => format!("1 of {parallel}"),
         (Value::Null, _) => "1".into(),
         (completions, _) => completions.to_string(),
     };
+
     vec![
         json!(object.name()),
         json!(status),
@@ -300,11 +317,14 @@ mod tests {
     fn pod_words_are_derived() {
         let waiting = json!({"phase": "Pending", "containerStatuses": [{"state": {"waiting": {"reason": "CrashLoopBackOff"}}}]});
         assert_eq!(pod_status(&pod_with(waiting)), "CrashLoopBackOff");
+
         let done = json!({"phase": "Succeeded", "containerStatuses": [{"state": {"terminated": {"reason": "Completed", "exitCode": 0}}}]});
         assert_eq!(pod_status(&pod_with(done)), "Completed");
+
         let mut deleted = pod_with(json!({"phase": "Running"}));
         deleted.set(&["metadata", "deletionTimestamp"], json!("2026-01-01T00:00:00Z"));
         assert_eq!(pod_status(&deleted), "Terminating");
+
         let init = json!({"phase": "Pending", "initContainerStatuses": [{"state": {"running": {}}}]});
         assert_eq!(pod_status(&pod_with(init)), "Init:0/0");
     }
@@ -313,11 +333,13 @@ mod tests {
     fn sidecars_count_as_containers_and_other_init_containers_until_they_are_done() {
         let mut pod = pod_with(json!({}));
         pod.0["spec"]["initContainers"] = json!([{"name": "s", "restartPolicy": "Always"}, {"name": "i"}]);
+
         let up = |name: &str| json!({"name": name, "ready": true, "started": true, "restartCount": 1, "state": {"running": {}}});
         let initialized = |status: &str| json!([{"type": "Initialized", "status": status}]);
         let cells = |pod: &Object| super::pod(pod, Timestamp::UNIX_EPOCH)[1..4].to_vec();
         pod.0["status"] = json!({"phase": "Pending", "conditions": initialized("False"), "initContainerStatuses": [up("s"), {"name": "i", "state": {"running": {}}}]});
         assert_eq!(cells(&pod), [json!("1/3"), json!("Init:1/2"), json!("1")]);
+
         pod.0["status"] = json!({"phase": "Running", "conditions": initialized("True"), "initContainerStatuses": [up("s"), {"name": "i", "restartCount": 5}], "containerStatuses": [up("a"), up("b")]});
         assert_eq!(cells(&pod), [json!("3/3"), json!("Running"), json!("3")]);
     }

@@ -35,6 +35,7 @@ fn an_enum_keeps_a_value_that_it_does_not_know() {
         Pod::edit(&mut copy).status().phase().set(phase);
         assert_eq!(copy, pod);
     }
+
     assert_eq!(Pod::of(&Object::default()).status().phase(), PodPhase::Unset);
 }
 
@@ -45,6 +46,7 @@ fn an_edit_changes_only_its_field() {
     for mut container in edit.spec().containers().items() {
         container.image().set("i");
     }
+
     edit.metadata().labels().key("a/b").set("c");
     let spec = json!({"new": [], "containers": [{"name": "a", "image": "i", "new": null}]});
     assert_eq!(pod.0, json!({"new": 1, "metadata": {"labels": {"a/b": "c"}}, "spec": spec}));
@@ -54,6 +56,7 @@ fn an_edit_changes_only_its_field() {
 fn removing_an_absent_field_creates_nothing() {
     let mut job = Object(json!({}));
     assert!(!job.edit_meta().annotations().key("a").remove());
+
     job.edit_meta().finalizers().retain(|_| false).omit_if_empty();
     job.edit_meta().labels().set_if_present(Object::default().meta().labels());
     Job::edit(&mut job).status().active().set_or_omit(0);

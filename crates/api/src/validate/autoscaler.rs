@@ -25,6 +25,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
     within("spec", spec, "minReplicas", POSITIVE, &mut causes);
     within("spec", spec, "maxReplicas", object.int("/spec/minReplicas").max(1)..=i64::MAX, &mut causes);
+
     for (at, metric) in items("spec", spec, "metrics") {
         one_of(
             &at,
@@ -33,28 +34,33 @@ pub fn check(object: &Object) -> Vec<Cause> {
             &["ContainerResource", "External", "Object", "Pods", "Resource"],
             &mut causes,
         );
+
         for source in
             ["resource", "containerResource"].into_iter().filter(|source| metric[*source].is_object())
         {
             let at = format!("{at}.{source}.target");
             let target = &metric[source]["target"];
             within(&at, target, "averageUtilization", POSITIVE, &mut causes);
+
             if target["averageUtilization"].is_null() && target["averageValue"].is_null() {
                 causes.push(Cause::required(&format!("{at}.averageUtilization"), "set it, or averageValue"));
             }
         }
     }
+
     for direction in ["scaleUp", "scaleDown"] {
         let at = format!("spec.behavior.{direction}");
         let rules = &spec["behavior"][direction];
         within(&at, rules, "stabilizationWindowSeconds", 0..=3600, &mut causes);
         one_of(&at, rules, "selectPolicy", &["Disabled", "Max", "Min"], &mut causes);
+
         for (at, policy) in items(&at, rules, "policies") {
             one_of(&at, policy, "type", &["Percent", "Pods"], &mut causes);
             within(&at, policy, "value", POSITIVE, &mut causes);
             within(&at, policy, "periodSeconds", 1..=1800, &mut causes);
         }
     }
+
     causes
 }
 
@@ -71,6 +77,7 @@ mod tests {
         let spec = json!({"minReplicas": 3, "maxReplicas": 2, "metrics": metrics, "behavior": behavior});
         let fields: Vec<String> =
             check(&Object(json!({"spec": spec}))).into_iter().map(|cause| cause.field).collect();
+
         let expected = [
             "spec.maxReplicas",
             "spec.metrics[0].resource.target.averageUtilization",

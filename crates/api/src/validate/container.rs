@@ -33,16 +33,19 @@ pub fn probes_and_hooks(at: &str, container: &Value, causes: &mut Vec<Cause>) {
         if probe.is_null() {
             continue;
         }
+
         handler(&at, probe, causes);
         let counts = ["initialDelaySeconds", "timeoutSeconds", "periodSeconds"];
         for field in counts.iter().chain(&["successThreshold", "failureThreshold"]) {
             not_negative(&format!("{at}.{field}"), &probe[*field], causes);
         }
+
         if name != "readinessProbe" && probe["successThreshold"].as_i64().is_some_and(|count| count > 1) {
             let field = format!("{at}.successThreshold");
             causes.push(Cause::invalid(&field, &probe["successThreshold"], "must be 1"));
         }
     }
+
     for name in ["postStart", "preStop"] {
         let hook = &container["lifecycle"][name];
         if !hook.is_null() {
@@ -67,18 +70,22 @@ fn handler(at: &str, owner: &Value, causes: &mut Vec<Cause>) {
     let Some(name) = there.next() else {
         return causes.push(Cause::required(at, "must specify a handler type"));
     };
+
     for more in there {
         causes.push(Cause::forbidden(&format!("{at}.{more}"), "may not specify more than 1 handler type"));
     }
+
     let at = format!("{at}.{name}");
     let action = &owner[*name];
     if *name == "exec" && action["command"].as_array().is_none_or(Vec::is_empty) {
         causes.push(Cause::required(&format!("{at}.command"), ""));
     }
+
     if action["port"].as_i64().is_some_and(|port| !(1..=65_535).contains(&port)) {
         let why = "must be between 1 and 65535, inclusive";
         causes.push(Cause::invalid(&format!("{at}.port"), &action["port"], why));
     }
+
     one_of(&at, action, "scheme", &["HTTP", "HTTPS"], causes);
 }
 
@@ -90,6 +97,7 @@ pub fn variables(at: &str, container: &Value, causes: &mut Vec<Cause>) {
             let why = "an environment variable name must not be empty or contain '='";
             causes.push(Cause::invalid(&format!("{at}.name"), &json!(name), why));
         }
+
         let Some(source) = variable.get("valueFrom").and_then(Value::as_object) else { continue };
         let has_value = variable["value"].as_str().is_some_and(|value| !value.is_empty());
         let why = match (source.len(), has_value) {
@@ -100,9 +108,11 @@ pub fn variables(at: &str, container: &Value, causes: &mut Vec<Cause>) {
             (2.., _) => "may not have more than one field specified at a time",
             _ => "",
         };
+
         if !why.is_empty() {
             causes.push(Cause::invalid(&format!("{at}.valueFrom"), &variable["valueFrom"], why));
         }
+
         pod_field(&format!("{at}.valueFrom"), &variable["valueFrom"], OF_VARIABLES, causes);
     }
 }
@@ -115,6 +125,7 @@ pub fn files(at: &str, volume: &Value, causes: &mut Vec<Cause>) {
         for (index, file) in source["downwardAPI"]["items"].as_array().into_iter().flatten().enumerate() {
             pod_field(&format!("{at}.{path}downwardAPI.items[{index}]"), file, OF_FILES, causes);
         }
+
         let lifetime = VolumeProjection::new(source).service_account_token().expiration_seconds();
         if let Some(seconds) = lifetime.filter(|seconds| !LIFETIMES_S.contains(seconds)) {
             let field = format!("{at}.{path}serviceAccountToken.expirationSeconds");
@@ -145,20 +156,25 @@ pub fn mounts(at: &str, container: &Value, volumes: &[String], causes: &mut Vec<
         let at = format!("{at}.volumeMounts[{index}]");
         let volume = mount["name"].as_str().unwrap_or("");
         let path = mount["mountPath"].as_str().unwrap_or("");
+
         if !volumes.iter().any(|known| known == volume) {
             let message = format!("Not found: \"{volume}\"");
             causes.push(Cause { reason: "FieldValueNotFound", message, field: format!("{at}.name") });
         }
+
         if paths.contains(&path) {
             causes.push(Cause::invalid(&format!("{at}.mountPath"), &mount["mountPath"], "must be unique"));
         }
+
         paths.push(path);
         one_of(&at, mount, "mountPropagation", &["None", "HostToContainer", "Bidirectional"], causes);
+
         if mount["mountPropagation"] == "Bidirectional" && container["securityContext"]["privileged"] != true
         {
             let why = "Bidirectional needs a privileged container: set securityContext.privileged, or use HostToContainer";
             causes.push(Cause::forbidden(&format!("{at}.mountPropagation"), why));
         }
+
         for field in ["subPath", "subPathExpr"] {
             let within = mount[field].as_str().unwrap_or("");
             let why = match within {
@@ -203,6 +219,7 @@ mod tests {
         ] {
             assert_eq!(wrong(fields.clone()), expected, "{fields}");
         }
+
         let init = |policy: Value| {
             let probed =
                 json!({"name": "i", "image": "x", "restartPolicy": policy, "startupProbe": {"exec": run}});
@@ -217,6 +234,7 @@ mod tests {
         let from = |path: &str| json!({"name": "A", "valueFrom": {"fieldRef": {"fieldPath": path}}});
         let mut both = from("metadata.name");
         both["value"] = json!("x");
+
         for (variable, expected) in [
             (from("status.podIP"), ""),
             (from("metadata.labels['app.kubernetes.io/name']"), ""),
@@ -253,6 +271,7 @@ mod tests {
         };
         assert_eq!((with("x/..y"), with("")), (String::new(), String::new()));
         assert_eq!([with("../x"), with("/x")], ["volumeMounts[0].subPath", "volumeMounts[0].subPath"]);
+
         let same = json!([{"name": "a", "mountPath": "/a"}, {"name": "b", "mountPath": "/a"}]);
         assert_eq!(wrong(json!({"volumeMounts": same})), "volumeMounts[1].mountPath");
     }

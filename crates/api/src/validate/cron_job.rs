@@ -16,25 +16,31 @@ const COUNTS: [&str; 3] = ["startingDeadlineSeconds", "successfulJobsHistoryLimi
 pub fn check(object: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
     let spec = &object.0["spec"];
+
     if object.name().len() > NAME {
         let why = format!("must be no more than {NAME} characters");
         causes.push(Cause::invalid("metadata.name", &json!(object.name()), &why));
     }
+
     schedule(spec, &mut causes);
     one_of("spec", spec, "concurrencyPolicy", &["Allow", "Forbid", "Replace"], &mut causes);
+
     for field in COUNTS.iter() {
         not_negative(&format!("spec.{field}"), &spec[*field], &mut causes);
     }
+
     if spec["jobTemplate"]["spec"]["manualSelector"] == true {
         let why = "the selector is generated for each Job";
         causes.push(Cause::forbidden("spec.jobTemplate.spec.manualSelector", why));
     }
+
     if !spec["jobTemplate"]["spec"]["selector"].is_null() {
         causes.push(Cause::forbidden(
             "spec.jobTemplate.spec.selector",
             "the selector is generated for each Job",
         ));
     }
+
     causes.extend(super::labels("spec.jobTemplate.labels", spec.pointer("/jobTemplate/metadata/labels")));
     causes.extend(template(object));
     causes
@@ -48,6 +54,7 @@ fn schedule(spec: &Value, causes: &mut Vec<Cause>) {
     } else if let Err(why) = Schedule::parse(text) {
         causes.push(Cause::invalid("spec.schedule", &spec["schedule"], &why.to_string()));
     }
+
     if spec["timeZone"].as_str().is_some_and(|name| cron::zone(name).is_none()) {
         let why = "unknown time zone: use an IANA time zone name, such as Europe/Berlin or Etc/UTC";
         causes.push(Cause::invalid("spec.timeZone", &spec["timeZone"], why));
@@ -60,12 +67,14 @@ fn template(object: &Object) -> Vec<Cause> {
     let mut run =
         Object(json!({"metadata": {"name": name}, "spec": object.0["spec"]["jobTemplate"]["spec"]}));
     crate::defaults::apply("batch.v1.Job", &mut run.0);
+
     let mut causes = job::check(&run);
     for cause in &mut causes {
         if let Some(field) = cause.field.strip_prefix("spec.") {
             cause.field = format!("spec.jobTemplate.spec.{field}");
         }
     }
+
     causes
 }
 
@@ -94,6 +103,7 @@ mod tests {
             let template = json!({"spec": {"template": {"spec": pod}}});
             let mut whole = json!({"schedule": "@hourly", "jobTemplate": template});
             whole.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+
             let mut object = json!({"metadata": {"name": name}, "spec": whole});
             crate::defaults::apply("batch.v1.CronJob", &mut object);
             let fields: Vec<String> = check(&Object(object)).into_iter().map(|cause| cause.field).collect();

@@ -26,6 +26,7 @@ fn entries(object: &Object, fields: &[&str]) -> Vec<Cause> {
             }
         }
     }
+
     causes
 }
 
@@ -40,9 +41,11 @@ pub fn config_map(object: &Object) -> Vec<Cause> {
         let values = object.0[field].as_object().into_iter().flatten();
         values.filter_map(|(_, value)| value.as_str()).map(str::len).sum::<usize>()
     };
+
     if length("data") + length("binaryData") / 4 * 3 > MOST {
         causes.push(too_long(""));
     }
+
     causes
 }
 
@@ -70,10 +73,12 @@ pub fn secret(object: &Object) -> Vec<Cause> {
     let mut causes = entries(object, &["data"]);
     let kind = object.text("/type");
     let data = &object.0["data"];
+
     let needed = NEEDED.iter().find(|(name, _)| *name == kind).map_or(&[][..], |(_, groups)| groups);
     for group in needed.iter().filter(|group| group.iter().all(|key| data[*key].is_null())) {
         causes.push(Cause::required(&format!("data[{}]", group[0]), ""));
     }
+
     for (key, is_json) in
         [(".dockerconfigjson", kind.ends_with("json")), (".dockercfg", kind.ends_with("cfg"))]
     {
@@ -81,6 +86,7 @@ pub fn secret(object: &Object) -> Vec<Cause> {
         else {
             continue;
         };
+
         if serde_json::from_slice::<Value>(&bytes).is_err() {
             causes.push(Cause::invalid(
                 &format!("data[{key}]"),
@@ -89,14 +95,17 @@ pub fn secret(object: &Object) -> Vec<Cause> {
             ));
         }
     }
+
     let account = object.annotation("kubernetes.io/service-account.name");
     if kind == "kubernetes.io/service-account-token" && account.is_none_or(str::is_empty) {
         causes.push(Cause::required("metadata.annotations[kubernetes.io/service-account.name]", ""));
     }
+
     let lengths = data.as_object().into_iter().flatten().filter_map(|(_, value)| value.as_str());
     if lengths.map(|text| text.len() / 4 * 3).sum::<usize>() > MOST {
         causes.push(too_long("data"));
     }
+
     causes
 }
 
@@ -122,8 +131,10 @@ mod tests {
         assert_eq!(fields("kubernetes.io/tls", json!({"tls.crt": ""})), ["data[tls.key]"]);
         assert_eq!(fields("kubernetes.io/basic-auth", json!({"password": "YQ=="})), Vec::<String>::new());
         assert_eq!(fields("kubernetes.io/basic-auth", json!({})), ["data[username]"]);
+
         let broken = json!({".dockerconfigjson": "e30", "a/b": ""});
         assert_eq!(fields("kubernetes.io/dockerconfigjson", broken), ["data[a/b]"]);
+
         let broken = json!({".dockerconfigjson": "YQ=="});
         assert_eq!(fields("kubernetes.io/dockerconfigjson", broken), ["data[.dockerconfigjson]"]);
     }

@@ -15,6 +15,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
         let why = "minAvailable and maxUnavailable cannot be both set";
         causes.push(Cause::invalid("spec", spec, why));
     }
+
     for field in ["minAvailable", "maxUnavailable"] {
         let is_share = |value: &Value| {
             let part = share(value, 100, true);
@@ -25,9 +26,11 @@ pub fn check(object: &Object) -> Vec<Cause> {
             causes.push(Cause::invalid(&format!("spec.{field}"), &spec[field], why));
         }
     }
+
     if let Err(error) = LabelSelector::from_object(&spec["selector"]) {
         causes.push(Cause::invalid("spec.selector", &spec["selector"], &error.to_string()));
     }
+
     let policies = ["IfHealthyBudget", "AlwaysAllow"];
     one_of("spec", spec, "unhealthyPodEvictionPolicy", &policies, &mut causes);
     causes

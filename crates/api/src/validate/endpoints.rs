@@ -14,6 +14,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
         let at = format!("subsets[{index}]");
         let items =
             |field: &str| subset[field].as_array().cloned().unwrap_or_default().into_iter().enumerate();
+
         for field in ["addresses", "notReadyAddresses"] {
             for (place, address) in items(field) {
                 if let Some(why) = problem(&address["ip"]) {
@@ -21,6 +22,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
                 }
             }
         }
+
         let is_alone = items("ports").len() < 2;
         for (place, port) in items("ports") {
             let at = format!("{at}.ports[{place}]");
@@ -28,12 +30,15 @@ pub fn check(object: &Object) -> Vec<Cause> {
                 let why = "must be between 1 and 65535, inclusive";
                 causes.push(Cause::invalid(&format!("{at}.port"), &port["port"], why));
             }
+
             if !is_alone && port["name"].as_str().unwrap_or("").is_empty() {
                 causes.push(Cause::required(&format!("{at}.name"), ""));
             }
+
             one_of(&at, &port, "protocol", &["SCTP", "TCP", "UDP"], &mut causes);
         }
     }
+
     causes
 }
 

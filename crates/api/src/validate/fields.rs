@@ -46,12 +46,14 @@ fn check_type(type_name: &str, value: &Value, path: &str, found: &mut Found) {
     let (Some(kind), Some(map)) = (Schema::get().lookup(type_name), value.as_object()) else { return };
     // Controllers write the status incrementally.
     let is_status = path.starts_with("status");
+
     for field in kind.fields.values() {
         let at = || if path.is_empty() { field.name.clone() } else { format!("{path}.{}", field.name) };
         let item = map.get(&field.name);
         let is_empty = |item: &Value| {
             field.number.is_some() && (*item == "" || item.as_array().is_some_and(Vec::is_empty))
         };
+
         if field.required && !is_status && item.is_none_or(is_empty) {
             found.basic.push(Cause::required(&at(), ""));
         } else if let Some(item) = item.filter(|item| !is_omitted(field, item)) {
@@ -59,6 +61,7 @@ fn check_type(type_name: &str, value: &Value, path: &str, found: &mut Found) {
             check_value(&field.shape, rule, item, &at(), found);
         }
     }
+
     if !is_status {
         let problem = combinations::of_type(type_name, value);
         found.invalid.extend(problem.map(|(field, why)| {
@@ -125,6 +128,7 @@ impl Rule {
             }
             _ => return Vec::new(),
         };
+
         vec![Cause::invalid(at, value, &why)]
     }
 }

@@ -19,8 +19,10 @@ pub fn check(ingress: &Object) -> Vec<Cause> {
         )),
         None => {}
     }
+
     for (at, rule) in super::items("spec", &ingress.0["spec"], "rules") {
         causes.extend(host(&format!("{at}.host"), &rule["host"]));
+
         for (at, path) in super::items(&format!("{at}.http"), &rule["http"], "paths") {
             let [text, kind] = ["path", "pathType"].map(|field| path[field].as_str().unwrap_or(""));
             if !PATH_TYPES.contains(&kind) {
@@ -29,12 +31,15 @@ pub fn check(ingress: &Object) -> Vec<Cause> {
             if !text.starts_with('/') && (text, kind) != ("", "ImplementationSpecific") {
                 causes.push(Cause::invalid(&format!("{at}.path"), &json!(text), "must begin with /"));
             }
+
             causes.extend(backend(&format!("{at}.backend"), &path["backend"]));
         }
     }
+
     for (at, tls) in super::items("spec", &ingress.0["spec"], "tls") {
         causes.extend(super::items(&at, tls, "hosts").filter_map(|(at, name)| host(&at, name)));
     }
+
     causes
 }
 
@@ -45,6 +50,7 @@ fn host(at: &str, said: &Value) -> Option<Cause> {
         .ok()
         .map(|_| "must be a DNS name: omit the host to match all addresses");
     let why = address.or(names::problem(NameForm::Subdomain, name.strip_prefix("*.").unwrap_or(name)))?;
+
     Some(Cause::invalid(at, said, why))
 }
 
@@ -52,10 +58,12 @@ fn backend(at: &str, said: &Value) -> Option<Cause> {
     if said["service"].is_null() == said["resource"].is_null() {
         return Some(Cause::required(at, "must specify either a service or a resource"));
     }
+
     let port = &said.get("service")?["port"];
     let name = port["name"].as_str().unwrap_or("");
     let number = port["number"].as_i64().unwrap_or(0);
     let is_right = if name.is_empty() { (1..=65535).contains(&number) } else { number == 0 };
+
     (!is_right).then(|| {
         Cause::invalid(&format!("{at}.service.port"), port, "must have a name, or a number from 1 to 65535")
     })
@@ -69,6 +77,7 @@ pub fn check_issuer(issuer: &Object) -> Vec<Cause> {
         (!server.starts_with("https://")).then(|| Cause::invalid("spec.acme.server", &json!(server), why));
     let others = super::items("spec.acme", &issuer.0["spec"]["acme"], "solvers")
         .filter(|(_, solver)| solver["http01"].is_null());
+
     others
         .map(|(at, _)| {
             Cause::required(&format!("{at}.http01"), "HTTP-01 is the only supported challenge type")

@@ -24,20 +24,25 @@ const PARALLEL: i64 = 100_000;
 pub fn check(object: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
     let spec = &object.0["spec"];
+
     for field in COUNTS.iter() {
         not_negative(&format!("spec.{field}"), &spec[*field], &mut causes);
     }
+
     one_of("spec", spec, "completionMode", &["NonIndexed", "Indexed"], &mut causes);
     one_of("spec", spec, "podReplacementPolicy", &["TerminatingOrFailed", "Failed"], &mut causes);
     causes.extend(template(spec));
+
     if spec["manualSelector"] == true {
         selects_template(spec, &mut causes);
     }
+
     let restarts = match (spec["podFailurePolicy"].is_null(), spec["backoffLimitPerIndex"].is_null()) {
         (true, true) => ["OnFailure", "Never"].as_slice(),
         _ => &["Never"],
     };
     let policy = spec["template"]["spec"]["restartPolicy"].as_str().unwrap_or("");
+
     if policy == "Always" {
         // This is the default, so the field was probably omitted.
         let why = format!("set it to {}", restarts.join(" or "));
@@ -45,6 +50,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
     } else if !restarts.contains(&policy) {
         causes.push(Cause::not_supported("spec.template.spec.restartPolicy", policy, restarts));
     }
+
     if spec["completionMode"] == "Indexed" {
         indexed(object, spec, &mut causes);
     } else {
@@ -58,6 +64,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
             }
         }
     }
+
     failure_policy(spec, &mut causes);
     causes
 }
@@ -66,6 +73,7 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     let fixed = ["completionMode", "selector", "backoffLimitPerIndex", "podFailurePolicy", "successPolicy"];
     let mut causes = immutable(old, new, &fixed);
     let spec = &new.0["spec"];
+
     // A suspended Job that has not started has no pods yet, so its scheduling constraints may change.
     let waits = old.0["spec"]["suspend"] == true && old.text("/status/startTime").is_empty();
     let [before, after] = [old, new].map(|job| &job.0["spec"]["template"]);
@@ -74,10 +82,12 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     } else {
         causes.extend(immutable(old, new, &["template"]));
     }
+
     let is_elastic = spec["completionMode"] == "Indexed" && spec["completions"] == spec["parallelism"];
     if !is_elastic {
         causes.extend(immutable(old, new, &["completions"]));
     }
+
     causes
 }
 
@@ -93,6 +103,7 @@ fn placeless(template: &Value) -> Value {
     ] {
         rest[part][field] = Value::Null;
     }
+
     rest["spec"]["affinity"]["nodeAffinity"] = Value::Null;
     rest
 }
@@ -101,10 +112,12 @@ fn indexed(object: &Object, spec: &Value, causes: &mut Vec<Cause>) {
     let Some(completions) = spec["completions"].as_i64() else {
         return causes.push(Cause::required("spec.completions", "when completion mode is Indexed"));
     };
+
     if spec["parallelism"].as_i64().is_some_and(|parallelism| parallelism > PARALLEL) {
         let why = format!("must be less than or equal to {PARALLEL} when completion mode is Indexed");
         causes.push(Cause::invalid("spec.parallelism", &spec["parallelism"], &why));
     }
+
     let hostname = format!("{}-{}", object.name(), completions.max(1) - 1);
     if !object.name().is_empty() && !names::is_label(&hostname) {
         let why = format!(
@@ -112,12 +125,15 @@ fn indexed(object: &Object, spec: &Value, causes: &mut Vec<Cause>) {
         );
         causes.push(Cause::invalid("metadata.name", &json!(object.name()), &why));
     }
+
     if !spec["maxFailedIndexes"].is_null() && spec["backoffLimitPerIndex"].is_null() {
         causes.push(Cause::required("spec.backoffLimitPerIndex", "when maxFailedIndexes is specified"));
     }
+
     for (place, rule) in spec["successPolicy"]["rules"].as_array().into_iter().flatten().enumerate() {
         let at = format!("spec.successPolicy.rules[{place}]");
         let indexes = &rule["succeededIndexes"];
+
         let count = &rule["succeededCount"];
         if indexes.is_null() && count.is_null() {
             causes.push(Cause::required(
@@ -125,12 +141,14 @@ fn indexed(object: &Object, spec: &Value, causes: &mut Vec<Cause>) {
                 "at least one of succeededCount or succeededIndexes must be specified",
             ));
         }
+
         let named = indexes.as_str().map(|text| Indexes::parse(text, completions));
         if named == Some(None) {
             let why =
                 "must be indexes and ranges in increasing order, such as 0,2-4, less than `completions`";
             causes.push(Cause::invalid(&format!("{at}.succeededIndexes"), indexes, why));
         }
+
         let most = named.flatten().map_or(completions, |named| named.count());
         if count.as_i64().is_some_and(|count| count < 1 || count > most) {
             let why = format!("must be between 1 and {most}");
@@ -143,14 +161,17 @@ fn failure_policy(spec: &Value, causes: &mut Vec<Cause>) {
     if !spec["podFailurePolicy"].is_null() && spec["podReplacementPolicy"] == "TerminatingOrFailed" {
         causes.push(Cause::not_supported("spec.podReplacementPolicy", "TerminatingOrFailed", &["Failed"]));
     }
+
     let actions: &[&str] = if spec["backoffLimitPerIndex"].is_null() {
         &["Count", "FailJob", "Ignore"]
     } else {
         &["Count", "FailIndex", "FailJob", "Ignore"]
     };
+
     for (place, rule) in spec["podFailurePolicy"]["rules"].as_array().into_iter().flatten().enumerate() {
         let at = format!("spec.podFailurePolicy.rules[{place}]");
         one_of(&at, rule, "action", actions, causes);
+
         let codes = &rule["onExitCodes"];
         let has_conditions = rule["onPodConditions"].as_array().is_some_and(|list| !list.is_empty());
         if codes.is_null() != has_conditions {
@@ -160,9 +181,11 @@ fn failure_policy(spec: &Value, causes: &mut Vec<Cause>) {
                 "specifying one of OnExitCodes and OnPodConditions is required",
             ));
         }
+
         if codes.is_null() {
             continue;
         }
+
         one_of(&format!("{at}.onExitCodes"), codes, "operator", &["In", "NotIn"], causes);
         let values = codes["values"].as_array().map(Vec::as_slice).unwrap_or_default();
         if values.is_empty() || (codes["operator"] == "In" && values.contains(&json!(0))) {
@@ -193,6 +216,7 @@ mod tests {
             spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             spec
         };
+
         for (spec, expected) in [
             (indexed(json!({"backoffLimitPerIndex": 1, "maxFailedIndexes": 2})), ""),
             (
@@ -234,12 +258,14 @@ mod tests {
                 json!({"spec": {"suspend": suspend, "selector": {"matchLabels": labels}, "template": template}}),
             )
         };
+
         let chosen = json!({"nodeSelector": {"a": "b"}, "schedulingGates": [{"name": "g"}], "affinity": {"nodeAffinity": {}}});
         let may = |suspend: bool, spec: &Value| {
             check_update(&job(suspend, json!({})), &job(false, spec.clone())).is_empty()
         };
         assert!(may(true, &chosen) && !may(false, &chosen));
         assert!(!may(true, &json!({"restartPolicy": "Never"})));
+
         let mut lost = job(true, chosen);
         lost.set(&["spec", "template", "metadata", "labels"], json!({}));
         assert_eq!(check_update(&job(true, json!({})), &lost).len(), 1, "it would not find its pods");

@@ -16,17 +16,20 @@ const TAKEN: [&str; 3] = ["host", "none", "bridge"];
 pub fn check(network: &Object) -> Vec<Cause> {
     let invalid =
         |field: &str, why: &str| Cause::invalid(&format!("spec.{field}"), &network.0["spec"][field], why);
+
     let mut causes = Vec::new();
     if TAKEN.contains(&network.name()) {
         let why = "is a reserved value of --network: choose another name";
         causes.push(Cause::invalid("metadata.name", &json!(network.name()), why));
     }
+
     if !is_name(network.name()) {
         causes.push(Cause::invalid("metadata.name", &json!(network.name()), NAME));
     }
     if !(1..1 << 24).contains(&network.int("/spec/vni")) {
         causes.push(invalid("vni", "a VXLAN ID must be between 1 and 16777215"));
     }
+
     let text = network.text("/spec/cidr");
     match text.parse::<Ipv4Net>() {
         Err(_) => causes.push(invalid("cidr", "must be an IPv4 CIDR range such as 10.50.0.0/16")),
@@ -43,12 +46,14 @@ pub fn check(network: &Object) -> Vec<Cause> {
             if !gateway.is_empty() && !gateway.parse().is_ok_and(is_inside) {
                 causes.push(invalid("gateway", &format!("must be a host address in the subnet {cidr}")));
             }
+
             let largest = cidr.length().max(16);
             if !(largest.into()..=SMALLEST_BLOCK.into()).contains(&network.int("/spec/blockSize")) {
                 causes.push(invalid("blockSize", &format!("must be between {largest} and {SMALLEST_BLOCK}")));
             }
         }
     }
+
     causes
 }
 
@@ -57,6 +62,7 @@ pub fn check_allowed_sources(namespace: &Object) -> Vec<Cause> {
     let invalid = |value, why: &str| {
         Cause::invalid(&format!("metadata.annotations[{ALLOWED_SOURCES}]"), &json!(value), why)
     };
+
     if let Some(value) = namespace.annotation(ALLOWED_SOURCES)
         && namespace.name() != SETTINGS_NAMESPACE
     {
@@ -65,6 +71,7 @@ pub fn check_allowed_sources(namespace: &Object) -> Vec<Cause> {
             &format!("applies to the whole cluster: set it on namespace {SETTINGS_NAMESPACE}"),
         )];
     }
+
     let why = "must be an IPv4 address or a CIDR range without host bits, such as 192.0.2.0/24";
     allowed_sources(namespace).filter_map(Result::err).map(|entry| invalid(entry, why)).collect()
 }
@@ -83,8 +90,10 @@ pub fn check_pool(pool: &Object) -> Vec<Cause> {
                 "must be an IPv4 address, a range such as 192.0.2.100-192.0.2.120, or a CIDR such as 192.0.2.96/28".into()
             }
         };
+
         Some(Cause::invalid(&format!("spec.addresses[{index}]"), text, &why))
     });
+
     wrong.chain(all.is_empty().then(|| Cause::required("spec.addresses", ""))).collect()
 }
 

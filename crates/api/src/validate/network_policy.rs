@@ -14,12 +14,14 @@ pub fn check(policy: &Object) -> Vec<Cause> {
     causes.extend(
         items("spec", spec, "policyTypes").filter_map(|(at, said)| one_of(&at, said, &["Ingress", "Egress"])),
     );
+
     for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
         for (at, rule) in items("spec", spec, direction) {
             causes.extend(items(&at, rule, "ports").filter_map(|(at, said)| port(&at, said)));
             causes.extend(items(&at, rule, peers).filter_map(|(at, said)| peer(&at, said)));
         }
     }
+
     causes
 }
 
@@ -51,9 +53,11 @@ fn peer(at: &str, said: &Value) -> Option<Cause> {
     if said["ipBlock"].is_null() == selectors.iter().all(|field| said[field].is_null()) {
         return Some(Cause::required(at, "must specify either an ipBlock or selectors"));
     }
+
     let Some(block) = said.get("ipBlock") else {
         return selectors.iter().find_map(|field| selector(at, said, field));
     };
+
     // Pods have no IPv6, so such a block matches nothing.
     let Ok(cidr) = block["cidr"].as_str().filter(|cidr| !cidr.contains(':'))?.parse::<Ipv4Net>() else {
         return Some(Cause::invalid(
@@ -62,11 +66,13 @@ fn peer(at: &str, said: &Value) -> Option<Cause> {
             "must be a CIDR range such as 192.0.2.0/24",
         ));
     };
+
     let is_within = |said: &Value| {
         said.as_str()
             .and_then(|text| text.parse::<Ipv4Net>().ok())
             .is_some_and(|part| part.length() > cidr.length() && cidr.overlaps(&part))
     };
+
     let (at, wrong) = items(&format!("{at}.ipBlock"), block, "except").find(|(_, part)| !is_within(part))?;
     Some(Cause::invalid(&at, wrong, &format!("must be a range within {cidr}")))
 }

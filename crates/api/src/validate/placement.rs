@@ -17,28 +17,34 @@ pub fn check(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     let at = format!("{path}.affinity.nodeAffinity");
     let required = &affinity["nodeAffinity"][REQUIRED];
     let terms = format!("{at}.{REQUIRED}.nodeSelectorTerms");
+
     if !required.is_null() && items(&required["nodeSelectorTerms"]).is_empty() {
         causes.push(Cause::required(&terms, "must have at least one node selector term"));
     }
+
     for (place, term) in items(&required["nodeSelectorTerms"]).iter().enumerate() {
         node_term(&format!("{terms}[{place}]"), term, causes);
     }
+
     for (place, wish) in items(&affinity["nodeAffinity"][PREFERRED]).iter().enumerate() {
         let at = format!("{at}.{PREFERRED}[{place}]");
         weight(&at, wish, causes);
         node_term(&format!("{at}.preference"), &wish["preference"], causes);
     }
+
     for field in ["podAffinity", "podAntiAffinity"] {
         let at = format!("{path}.affinity.{field}");
         for (place, term) in items(&affinity[field][REQUIRED]).iter().enumerate() {
             pod_term(&format!("{at}.{REQUIRED}[{place}]"), term, causes);
         }
+
         for (place, wish) in items(&affinity[field][PREFERRED]).iter().enumerate() {
             let at = format!("{at}.{PREFERRED}[{place}]");
             weight(&at, wish, causes);
             pod_term(&format!("{at}.podAffinityTerm"), &wish["podAffinityTerm"], causes);
         }
     }
+
     for (place, constraint) in items(&spec["topologySpreadConstraints"]).iter().enumerate() {
         spread(&format!("{path}.topologySpreadConstraints[{place}]"), constraint, causes);
     }
@@ -62,6 +68,7 @@ fn node_term(at: &str, term: &Value, causes: &mut Vec<Cause>) {
 
 fn pod_term(at: &str, term: &Value, causes: &mut Vec<Cause>) {
     domain(at, term, causes);
+
     for field in ["labelSelector", "namespaceSelector"] {
         expressions(
             &format!("{at}.{field}.matchExpressions"),
@@ -82,6 +89,7 @@ fn expressions(at: &str, list: &Value, operators: &[&str], causes: &mut Vec<Caus
     for (place, rule) in items(list).iter().enumerate() {
         let at = format!("{at}[{place}]");
         one_of(&at, rule, "operator", operators, causes);
+
         let operator = rule["operator"].as_str().unwrap_or("");
         let values = items(&rule["values"]).len();
         let why = match (operator, values) {
@@ -92,6 +100,7 @@ fn expressions(at: &str, list: &Value, operators: &[&str], causes: &mut Vec<Caus
             ("Gt" | "Lt", 0 | 2..) => "must be specified single value when `operator` is 'Lt' or 'Gt'",
             _ => continue,
         };
+
         causes.push(Cause::invalid(&format!("{at}.values"), &rule["values"], why));
     }
 }
@@ -99,9 +108,11 @@ fn expressions(at: &str, list: &Value, operators: &[&str], causes: &mut Vec<Caus
 fn spread(at: &str, constraint: &Value, causes: &mut Vec<Cause>) {
     domain(at, constraint, causes);
     one_of(at, constraint, "whenUnsatisfiable", &["DoNotSchedule", "ScheduleAnyway"], causes);
+
     for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
         one_of(at, constraint, field, &["Honor", "Ignore"], causes);
     }
+
     for field in ["maxSkew", "minDomains"] {
         if constraint[field].as_i64().is_some_and(|number| number < 1) {
             causes.push(Cause::invalid(
@@ -111,10 +122,12 @@ fn spread(at: &str, constraint: &Value, causes: &mut Vec<Cause>) {
             ));
         }
     }
+
     if !constraint["minDomains"].is_null() && constraint["whenUnsatisfiable"] == "ScheduleAnyway" {
         let why = "can only use minDomains if whenUnsatisfiable=DoNotSchedule, not ScheduleAnyway";
         causes.push(Cause::invalid(&format!("{at}.minDomains"), &constraint["minDomains"], why));
     }
+
     let selector = &constraint["labelSelector"]["matchExpressions"];
     expressions(&format!("{at}.labelSelector.matchExpressions"), selector, OF_LABELS, causes);
 }

@@ -23,10 +23,12 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
         let why = format!("only deletion is allowed, but found new scheduling gate {}", added["name"]);
         return vec![Cause::forbidden("spec.schedulingGates", &why)];
     }
+
     if crate::network::named_by(old) != crate::network::named_by(new) {
         let why = "a pod's network is immutable: recreate the pod in the other network";
         return vec![Cause::forbidden(&format!("metadata.annotations[{}]", crate::network::NETWORK), why)];
     }
+
     let kept = new.list("/spec/tolerations");
     let is_kept = |old: &Value| {
         let parts = |toleration: &Value| {
@@ -35,22 +37,27 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
         };
         kept.iter().any(|new| parts(new) == parts(old))
     };
+
     if !old.list("/spec/tolerations").iter().all(is_kept) {
         return vec![Cause::forbidden(
             "spec.tolerations",
             "an existing toleration may change only in its tolerationSeconds",
         )];
     }
+
     let placed = old.text("/spec/nodeName");
     let stays = placed.is_empty() || placed == new.text("/spec/nodeName");
+
     let before = old.list("/spec/ephemeralContainers");
     if !new.list("/spec/ephemeralContainers").starts_with(before) {
         let why = "existing ephemeral containers may not be removed or changed";
         return vec![Cause::forbidden("spec.ephemeralContainers", why)];
     }
+
     if stays && frozen_part(scheduling::narrowed(old, new).as_ref().unwrap_or(old)) == frozen_part(new) {
         return Vec::new();
     }
+
     vec![Cause::forbidden(
         "spec",
         "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)",
@@ -60,6 +67,7 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
 fn frozen_part(object: &Object) -> Value {
     let mut spec = object.0["spec"].clone();
     let Value::Object(map) = &mut spec else { return spec };
+
     let free = [
         "activeDeadlineSeconds",
         "tolerations",
@@ -68,14 +76,17 @@ fn frozen_part(object: &Object) -> Value {
         "schedulingGates",
         "ephemeralContainers",
     ];
+
     for field in free {
         map.remove(field);
     }
+
     for list in ["containers", "initContainers"] {
         for container in map.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             container["image"] = Value::Null;
         }
     }
+
     spec
 }
 
@@ -86,6 +97,7 @@ pub fn check_spec(path: &str, spec: &Value) -> Vec<Cause> {
     if containers.is_empty() {
         causes.push(Cause::required(&format!("{path}.containers"), ""));
     }
+
     let volumes = volumes(path, spec, &mut causes);
     let mut seen: Vec<&str> = Vec::new();
     for list in ["containers", "initContainers", "ephemeralContainers"] {
@@ -95,16 +107,20 @@ pub fn check_spec(path: &str, spec: &Value) -> Vec<Cause> {
             if seen.contains(&name) {
                 causes.push(Cause::duplicate(&format!("{at}.name"), name));
             }
+
             seen.push(name);
             check_container(&at, container, &volumes, &mut causes);
+
             if list == "containers" || container["restartPolicy"] == "Always" {
                 container::probes_and_hooks(&at, container, &mut causes);
             } else {
                 container::no_probes_and_hooks(&at, container, &mut causes);
             }
+
             identities(&at, container, &mut causes);
         }
     }
+
     identities(path, spec, &mut causes);
     for field in ["hostname", "subdomain"] {
         let name = spec[field].as_str().filter(|name| !name.is_empty());
@@ -112,22 +128,27 @@ pub fn check_spec(path: &str, spec: &Value) -> Vec<Cause> {
             causes.push(Cause::invalid(&format!("{path}.{field}"), &spec[field], why));
         }
     }
+
     one_of(path, spec, "restartPolicy", &["Always", "OnFailure", "Never"], &mut causes);
+
     // A pod that requests a sandboxed runtime must not run without one.
     if spec["runtimeClassName"].as_str().is_some_and(|name| !name.is_empty()) {
         let why = "this release runs all containers with its built-in runtime and has no RuntimeClasses";
         causes.push(Cause::forbidden(&format!("{path}.runtimeClassName"), why));
     }
+
     if spec["hostUsers"] == false {
         let why =
             "user namespaces are not supported: omit this field, and set runAsUser to run as a non-root user";
         causes.push(Cause::forbidden(&format!("{path}.hostUsers"), why));
     }
+
     if spec["hostPID"] == true && spec["shareProcessNamespace"] == true {
         let why = "a pod with hostPID cannot also have its own shared process namespace";
         let field = format!("{path}.shareProcessNamespace");
         causes.push(Cause::invalid(&field, &spec["shareProcessNamespace"], why));
     }
+
     one_of(
         path,
         spec,
@@ -135,11 +156,13 @@ pub fn check_spec(path: &str, spec: &Value) -> Vec<Cause> {
         &["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"],
         &mut causes,
     );
+
     let has_servers = spec["dnsConfig"]["nameservers"].as_array().is_some_and(|servers| !servers.is_empty());
     if spec["dnsPolicy"] == "None" && !has_servers {
         let why = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         causes.push(Cause::required(&format!("{path}.dnsConfig.nameservers"), why));
     }
+
     if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
         causes.push(Cause::invalid(
             &format!("{path}.terminationGracePeriodSeconds"),
@@ -147,9 +170,11 @@ pub fn check_spec(path: &str, spec: &Value) -> Vec<Cause> {
             "must be greater than or equal to 0",
         ));
     }
+
     causes.extend(super::labels(&format!("{path}.nodeSelector"), spec.get("nodeSelector")));
     placement::check(path, spec, &mut causes);
     scheduling::check_spec(path, PodSpec::new(spec), &mut causes);
+
     causes
 }
 
@@ -187,21 +212,27 @@ fn volumes(path: &str, spec: &Value, causes: &mut Vec<Cause>) -> Vec<String> {
         if names.contains(&name) {
             causes.push(Cause::duplicate(&format!("{at}.name"), &name));
         }
+
         let mut sources =
             volume.as_object().into_iter().flat_map(|map| map.keys()).filter(|key| *key != "name");
         let why = "must specify exactly one volume type";
+
         if sources.next().is_none() {
             causes.push(Cause::required(&at, why));
         }
+
         causes.extend(sources.map(|source| Cause::forbidden(&format!("{at}.{source}"), why)));
         container::files(&at, volume, causes);
         volume::check_nfs(&at, &volume["nfs"], causes);
+
         if volume["ephemeral"].is_object() {
             let at = format!("{at}.ephemeral.volumeClaimTemplate.spec");
             causes.extend(volume::check_claim_spec(&at, &volume["ephemeral"]["volumeClaimTemplate"]["spec"]));
         }
+
         names.push(name);
     }
+
     names
 }
 
@@ -213,6 +244,7 @@ fn check_container(at: &str, container: &Value, volumes: &[String], causes: &mut
     if container["image"].as_str().unwrap_or("").trim().is_empty() {
         causes.push(Cause::required(&format!("{at}.image"), ""));
     }
+
     one_of(at, container, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], causes);
     one_of(at, container, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], causes);
     ports(at, container, causes);
@@ -232,6 +264,7 @@ fn ports(at: &str, container: &Value, causes: &mut Vec<Cause>) {
                 "must be between 1 and 65535, inclusive",
             ));
         }
+
         // Clients send zero for an unset port.
         let host_port = &port["hostPort"];
         if !host_port.is_null() && !host_port.as_i64().is_some_and(|number| (0..=65_535).contains(&number)) {
@@ -241,6 +274,7 @@ fn ports(at: &str, container: &Value, causes: &mut Vec<Cause>) {
                 "must be between 1 and 65535, inclusive",
             ));
         }
+
         one_of(&at, port, "protocol", &["TCP", "UDP", "SCTP"], causes);
     }
 }
@@ -249,6 +283,7 @@ fn resources(at: &str, resources: &Value, causes: &mut Vec<Cause>) {
     let amount = |section: &str, name: &str| {
         resources[section][name].as_str().and_then(|text| Quantity::parse(text).ok())
     };
+
     for section in ["limits", "requests"] {
         for (name, value) in resources[section].as_object().into_iter().flatten() {
             if amount(section, name).is_some_and(|amount| amount.0 < 0) {
@@ -260,6 +295,7 @@ fn resources(at: &str, resources: &Value, causes: &mut Vec<Cause>) {
             }
         }
     }
+
     let written = |amount: &Value| amount.as_str().map_or(amount.to_string(), String::from);
     for (name, value) in resources["requests"].as_object().into_iter().flatten() {
         if let (Some(request), Some(limit)) = (amount("requests", name), amount("limits", name))
@@ -309,9 +345,11 @@ mod tests {
             let container = |name: &str| json!({"name": name, "image": "x", "ports": ports});
             json!({"containers": [container("a")], "initContainers": [container("b")]})
         };
+
         for fine in [json!(0), json!(1), json!(65_535), Value::Null] {
             assert_eq!(fields(spec(fine.clone())), [""; 0], "{fine}");
         }
+
         for wrong in [json!(65_536), json!(70_000), json!(-1), json!(1.5), json!("80")] {
             let both = ["spec.containers[0].ports[1].hostPort", "spec.initContainers[0].ports[1].hostPort"];
             assert_eq!(fields(spec(wrong.clone())), both, "{wrong}");
@@ -325,9 +363,11 @@ mod tests {
             spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             fields(spec)
         };
+
         let shared = json!({"hostPID": true, "shareProcessNamespace": true});
         assert_eq!(spec(shared), ["spec.shareProcessNamespace"]);
         assert_eq!(spec(json!({"dnsPolicy": "None"})), ["spec.dnsConfig.nameservers"]);
+
         let own = json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.1.1.1"]}});
         assert_eq!(spec(own), [""; 0]);
         assert_eq!(spec(json!({"hostname": "Bad_Host", "subdomain": "a"})), ["spec.hostname"]);
@@ -345,6 +385,7 @@ mod tests {
         let with =
             |security| json!({"containers": [{"name": "a", "image": "x", "securityContext": security}]});
         assert_eq!(fields(with(json!({"runAsUser": 2147483647}))), [""; 0]);
+
         for id in [-5i64, 1 << 31, 4294967295] {
             let found = fields(with(json!({"runAsUser": id})));
             assert_eq!(found, ["spec.containers[0].securityContext.runAsUser"], "{id}");
@@ -358,6 +399,7 @@ mod tests {
         };
         assert!(check_update(&pod("x:1", "Always"), &pod("x:2", "Always")).is_empty());
         assert_eq!(check_update(&pod("x:1", "Always"), &pod("x:1", "Never")).len(), 1);
+
         let on = |node: Option<&str>| Object(json!({"spec": {"nodeName": node}}));
         assert!(check_update(&on(None), &on(Some("a"))).is_empty());
         assert_eq!(check_update(&on(Some("a")), &on(None)).len(), 1, "it stays where it is");

@@ -16,22 +16,27 @@ pub fn check(object: &Object) -> Vec<Cause> {
     for (name, amount) in spec.hard().iter() {
         let field = format!("spec.hard[{name}]");
         let quantity = amount.quantity().unwrap_or_default();
+
         if !names::is_label_key(name) || !(name.contains('/') || quota::resource_of(name).is_some()) {
             let why = "must be a resource such as pods, requests.cpu or count/jobs.batch";
             causes.push(Cause::invalid(&field, &json!(name), why));
         }
+
         if quantity.0 < 0 {
             causes.push(Cause::invalid(&field, amount.json(), "must not be negative"));
         } else if quota::is_count(name) && quantity.0 % 1000 != 0 {
             causes.push(Cause::invalid(&field, amount.json(), "must be an integer"));
         }
     }
+
     let listed: Vec<&str> = spec.scopes().collect();
     check_scopes("spec.scopes", &listed, spec.hard(), &mut causes);
+
     let at = "spec.scopeSelector.matchExpressions";
     let expressions = spec.scope_selector().match_expressions();
     let selected: Vec<&str> = expressions.clone().map(|expression| expression.scope_name()).collect();
     check_scopes(at, &selected, spec.hard(), &mut causes);
+
     for expression in expressions {
         causes.extend(check_operator(at, expression.operator(), expression.values()));
         if !expression.scope_name().ends_with("Class") && expression.operator() != "Exists" {
@@ -39,6 +44,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
             causes.push(Cause::invalid(&format!("{at}.operator"), &json!(expression.operator()), why));
         }
     }
+
     causes
 }
 
@@ -51,12 +57,14 @@ fn check_scopes(at: &str, scopes: &[&str], hard: Map<'_, Amount<'_>>, causes: &m
             "BestEffort" => name == "pods",
             _ => quota::resource_of(name) == Some(("", "pods")),
         };
+
         if !SCOPES.contains(scope) {
             reject(&format!("supported scopes: {}", SCOPES.join(", ")));
         } else if let Some((name, _)) = hard.iter().find(|(name, _)| !applies(name)) {
             reject(&format!("the scope {scope} does not apply to {name}"));
         }
     }
+
     for pair in [["BestEffort", "NotBestEffort"], ["Terminating", "NotTerminating"]] {
         if pair.iter().all(|scope| scopes.contains(scope)) {
             reject(&format!("{} exclude each other", pair.join(" and ")));
@@ -82,21 +90,26 @@ pub fn check_limit_range(object: &Object) -> Vec<Cause> {
             let why = "must be Container, Pod or PersistentVolumeClaim";
             causes.push(Cause::invalid(&format!("{at}.type"), &json!(type_), why));
         }
+
         if items.clone().take(index).any(|other| other.type_() == type_) {
             causes.push(Cause::duplicate(&format!("{at}.type"), type_));
         }
+
         for (field, amounts) in [("default", item.default()), ("defaultRequest", item.default_request())] {
             if type_ == "Pod" && !amounts.is_empty() {
                 causes.push(Cause::forbidden(&format!("{at}.{field}"), "only containers have defaults"));
             }
         }
+
         if type_ == "PersistentVolumeClaim"
             && item.min().get("storage").or(item.max().get("storage")).is_none()
         {
             causes.push(Cause::required(&format!("{at}.limits"), "set min.storage or max.storage"));
         }
+
         check_order(&at, item, &mut causes);
     }
+
     causes
 }
 
@@ -120,6 +133,7 @@ fn check_order(at: &str, item: LimitRangeItem<'_>, causes: &mut Vec<Cause>) {
             }
         }
     }
+
     for (name, ratio) in item.max_limit_request_ratio().iter() {
         if ratio.quantity().is_some_and(|ratio| ratio < Quantity(1000)) {
             let field = format!("{at}.maxLimitRequestRatio[{name}]");

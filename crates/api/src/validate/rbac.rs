@@ -17,16 +17,19 @@ pub fn check_role(object: &Object) -> Vec<Cause> {
     for (index, rule) in role.rules().enumerate() {
         check_rule(&format!("rules[{index}]"), rule, !object.namespace().is_empty(), &mut causes);
     }
+
     let at = "aggregationRule.clusterRoleSelectors";
     let selectors = role.aggregation_rule().cluster_role_selectors();
     if role.aggregation_rule().exists() && selectors.is_empty() {
         causes.push(Cause::required(at, "an aggregation rule needs at least one selector"));
     }
+
     for (index, selector) in selectors.enumerate() {
         if let Err(error) = LabelSelector::from_object(selector.json()) {
             causes.push(Cause::invalid(&format!("{at}[{index}]"), selector.json(), &error.to_string()));
         }
     }
+
     causes
 }
 
@@ -36,6 +39,7 @@ fn check_rule(at: &str, rule: PolicyRule<'_>, is_namespaced: bool, causes: &mut 
     if urls[0].is_null() {
         return;
     }
+
     let field = format!("{at}.nonResourceURLs");
     if is_namespaced {
         causes.push(Cause::invalid(&field, urls, "a Role cannot grant URLs: use a ClusterRole"));
@@ -51,21 +55,26 @@ pub fn check_binding(object: &Object) -> Vec<Cause> {
     let mut causes = Vec::new();
     let role = binding.role_ref();
     let is_namespaced = !object.namespace().is_empty();
+
     if role.api_group() != GROUP {
         causes.push(Cause::not_supported("roleRef.apiGroup", role.api_group(), &[GROUP]));
     }
+
     let kinds: &[&str] = if is_namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
     if !kinds.contains(&role.kind()) {
         causes.push(Cause::not_supported("roleRef.kind", role.kind(), kinds));
     }
+
     if role.name().is_empty() {
         causes.push(Cause::required("roleRef.name", ""));
     } else if let Some(why) = names::problem(NameForm::PathSegment, role.name()) {
         causes.push(Cause::invalid("roleRef.name", &json!(role.name()), why));
     }
+
     for (index, subject) in binding.subjects().enumerate() {
         check_subject(&format!("subjects[{index}]"), subject, is_namespaced, &mut causes);
     }
+
     causes
 }
 
@@ -73,6 +82,7 @@ fn check_subject(at: &str, subject: Subject<'_>, is_namespaced: bool, causes: &m
     if subject.name().is_empty() {
         causes.push(Cause::required(&format!("{at}.name"), ""));
     }
+
     let group = match subject.kind() {
         "ServiceAccount" => "",
         "User" | "Group" => GROUP,
@@ -81,6 +91,7 @@ fn check_subject(at: &str, subject: Subject<'_>, is_namespaced: bool, causes: &m
             return causes.push(Cause::not_supported(&format!("{at}.kind"), other, &kinds));
         }
     };
+
     if subject.api_group() != group {
         causes.push(Cause::not_supported(&format!("{at}.apiGroup"), subject.api_group(), &[group]));
     }
@@ -115,6 +126,7 @@ mod tests {
             fields(check_binding(&binding)),
             ["roleRef.kind", "subjects[0].namespace", "subjects[1].kind"]
         );
+
         binding.set(&["metadata", "namespace"], json!("n"));
         assert_eq!(fields(check_binding(&binding)), ["subjects[1].kind"]);
     }

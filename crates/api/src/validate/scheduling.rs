@@ -25,9 +25,11 @@ pub fn check_class(object: &Object) -> Vec<Cause> {
             "names that start with 'system-' are reserved for the built-in classes, which cannot be changed";
         causes.push(Cause::forbidden("metadata.name", why));
     }
+
     if let Some(policy) = Some(class.preemption_policy().as_str()).filter(|name| !POLICIES.contains(name)) {
         causes.push(Cause::not_supported("preemptionPolicy", policy, POLICIES));
     }
+
     causes
 }
 
@@ -39,6 +41,7 @@ pub fn check_class_update(old: &Object, new: &Object) -> Vec<Cause> {
     let value = (old.value() != new.value()).then(|| Cause::forbidden("value", why));
     let policy = (old.preemption_policy() != new.preemption_policy())
         .then(|| Cause::invalid("preemptionPolicy", &new.preemption_policy().into(), why));
+
     value.into_iter().chain(policy).collect()
 }
 
@@ -48,6 +51,7 @@ pub(super) fn check_spec(path: &str, spec: PodSpec<'_>, causes: &mut Vec<Cause>)
     if let Some(why) = names::problem(names::NameForm::Subdomain, class).filter(|_| !class.is_empty()) {
         causes.push(Cause::invalid(&format!("{path}.priorityClassName"), &json!(class), why));
     }
+
     one_of(path, spec.json(), "preemptionPolicy", POLICIES, causes);
     for (index, name) in spec.readiness_gates().map(|gate| gate.condition_type()).enumerate() {
         if !names::is_label_key(name) {
@@ -55,6 +59,7 @@ pub(super) fn check_spec(path: &str, spec: PodSpec<'_>, causes: &mut Vec<Cause>)
             causes.push(Cause::invalid(&field, &json!(name), QUALIFIED_NAME));
         }
     }
+
     let mut seen = std::collections::BTreeSet::new();
     for (index, name) in spec.scheduling_gates().map(|gate| gate.name()).enumerate() {
         let field = format!("{path}.schedulingGates[{index}]");
@@ -80,22 +85,27 @@ pub(super) fn check_gated_pod(pod: &Object) -> Option<Cause> {
 pub(super) fn narrowed(old: &Object, new: &Object) -> Option<Object> {
     let before = Pod::of(old).spec();
     let after = Pod::of(new).spec();
+
     if before.scheduling_gates().is_empty() {
         return None;
     }
+
     let keeps_labels =
         before.node_selector().iter().all(|(key, value)| after.node_selector().get(key) == Some(value));
+
     let extends = |old: &Value, new: &Value| {
         old.as_array().is_none_or(|old| new.as_array().map_or(old.is_empty(), |new| new.starts_with(old)))
     };
     let old_terms = required_terms(before);
     let new_terms = required_terms(after);
+
     let keeps_terms = old_terms.is_empty()
         || old_terms.len() == new_terms.len()
             && old_terms.zip(new_terms).all(|(old, new)| {
                 extends(old.match_expressions().json(), new.match_expressions().json())
                     && extends(old.match_fields().json(), new.match_fields().json())
             });
+
     let keeps_pod_rules = before.affinity().pod_affinity().json() == after.affinity().pod_affinity().json()
         && before.affinity().pod_anti_affinity().json() == after.affinity().pod_anti_affinity().json();
     (keeps_labels && keeps_terms && keeps_pod_rules).then(|| {
@@ -127,6 +137,7 @@ pub(super) fn check_resources(at: &str, resources: ResourceRequirements<'_>, cau
             causes.extend(fraction(name, amount).map(|why| Cause::invalid(&field(), amount.json(), why)));
         }
     }
+
     for (name, request) in resources.requests().iter().filter(|(name, _)| is_extended(name)) {
         match resources.limits().quantity(name) {
             None => {
@@ -155,6 +166,7 @@ pub fn check_node(node: &Object) -> Vec<Cause> {
             );
         }
     }
+
     causes
 }
 

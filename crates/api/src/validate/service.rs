@@ -18,6 +18,7 @@ pub fn check(object: &Object) -> Vec<Cause> {
     let spec = &object.0["spec"];
     one_of("spec", spec, "type", &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"], &mut causes);
     one_of("spec", spec, "sessionAffinity", &["ClientIP", "None"], &mut causes);
+
     let ports = spec["ports"].as_array().map(Vec::as_slice).unwrap_or(&[]);
     let headless = spec["clusterIP"] == "None";
     if spec["type"] == "ExternalName" {
@@ -28,13 +29,16 @@ pub fn check(object: &Object) -> Vec<Cause> {
     } else if ports.is_empty() && !headless {
         causes.push(Cause::required("spec.ports", ""));
     }
+
     families(spec, &mut causes);
     traffic(object, &mut causes);
+
     let is_any_allowed = object.annotation(ANY_NODE_PORT) == Some("true");
     let node_ports = if is_any_allowed { 1..=65_535 } else { NODE_PORTS };
     for (index, port) in ports.iter().enumerate() {
         check_port(index, port, ports, &node_ports, &mut causes);
     }
+
     causes.extend(super::labels("spec.selector", spec.get("selector")));
     causes
 }
@@ -45,16 +49,19 @@ fn traffic(service: &Object, causes: &mut Vec<Cause>) {
     for policy in ["externalTrafficPolicy", "internalTrafficPolicy"] {
         one_of("spec", spec, policy, &["Cluster", "Local"], causes);
     }
+
     let seconds = &spec["sessionAffinityConfig"]["clientIP"]["timeoutSeconds"];
     if seconds.as_i64().is_some_and(|seconds| !(1..=86_400).contains(&seconds)) {
         let field = "spec.sessionAffinityConfig.clientIP.timeoutSeconds";
         causes.push(Cause::invalid(field, seconds, "must be between 1 and 86400"));
     }
+
     if !service.list("/spec/externalIPs").is_empty() {
         let why = "this field would let any Service intercept traffic to any address (CVE-2020-8554). Use type LoadBalancer with \
             loadBalancerIP, after 'skein address-pool add ADDRESS'";
         causes.push(Cause::forbidden("spec.externalIPs", why));
     }
+
     if spec["loadBalancerIP"]
         .as_str()
         .is_some_and(|text| !text.is_empty() && text.parse::<std::net::IpAddr>().is_err())
@@ -65,6 +72,7 @@ fn traffic(service: &Object, causes: &mut Vec<Cause>) {
             "must be an address such as 192.0.2.100",
         ));
     }
+
     for (index, range) in service.list("/spec/loadBalancerSourceRanges").iter().enumerate() {
         let text = range.as_str().unwrap_or("").trim();
         // An IPv6 range matches no client here.
@@ -73,6 +81,7 @@ fn traffic(service: &Object, causes: &mut Vec<Cause>) {
             causes.push(Cause::invalid(&field, range, "must be a CIDR range such as 192.0.2.0/24"));
         }
     }
+
     if spec["type"] == "LoadBalancer" && spec["clusterIP"] == "None" {
         causes.push(Cause::invalid(
             "spec.clusterIP",
@@ -88,12 +97,14 @@ fn families(spec: &Value, causes: &mut Vec<Cause>) {
     if spec["type"] == "ExternalName" || (spec["clusterIP"] == "None" && !is_selecting) {
         return;
     }
+
     for (index, family) in spec["ipFamilies"].as_array().into_iter().flatten().enumerate() {
         if family != "IPv4" {
             let why = "not configured on this cluster";
             causes.push(Cause::invalid(&format!("spec.ipFamilies[{index}]"), family, why));
         }
     }
+
     if spec["ipFamilyPolicy"] == "RequireDualStack" {
         let why = "this cluster is not configured for dual-stack services";
         causes.push(Cause::invalid("spec.ipFamilyPolicy", &spec["ipFamilyPolicy"], why));
@@ -115,6 +126,7 @@ fn check_port(
             "must be between 1 and 65535, inclusive",
         ));
     }
+
     let target = &port["targetPort"];
     let target_fits = target.is_string()
         || target.is_null()
@@ -126,6 +138,7 @@ fn check_port(
             "must be between 1 and 65535, inclusive",
         ));
     }
+
     one_of(&at, port, "protocol", &["SCTP", "TCP", "UDP"], causes);
     if all.len() > 1 && port["name"].as_str().unwrap_or("").is_empty() {
         causes.push(Cause::required(
@@ -133,6 +146,7 @@ fn check_port(
             "a service with several ports needs a name for each",
         ));
     }
+
     let same = |other: &Value| other["port"] == port["port"] && other["protocol"] == port["protocol"];
     if all.iter().take(index).any(same) {
         causes.push(Cause::duplicate(
@@ -140,6 +154,7 @@ fn check_port(
             &format!("{}/{}", port["port"], port["protocol"].as_str().unwrap_or("")),
         ));
     }
+
     if let Some(node_port) = port["nodePort"].as_i64().filter(|number| *number != 0)
         && !node_ports.contains(&node_port)
     {
@@ -158,10 +173,12 @@ pub fn check_update(old: &Object, new: &Object) -> Vec<Cause> {
     if !before.is_empty() && before != after && new.text("/spec/type") != "ExternalName" {
         return vec![Cause::invalid("spec.clusterIP", &json!(after), "field is immutable")];
     }
+
     let is_balancer = [old, new].iter().all(|service| service.text("/spec/type") == "LoadBalancer");
     if is_balancer && !old.text("/spec/loadBalancerClass").is_empty() {
         return super::workload::immutable(old, new, &["loadBalancerClass"]);
     }
+
     Vec::new()
 }
 
@@ -188,6 +205,7 @@ mod tests {
             0
         );
         assert_eq!(fields(json!({"ports": ports, "ipFamilies": ["IPv6"]})), 1);
+
         assert_eq!(fields(json!({"ports": ports, "ipFamilyPolicy": "RequireDualStack"})), 1);
         assert_eq!(fields(json!({"clusterIP": "None", "ipFamilies": ["IPv6"]})), 0);
     }

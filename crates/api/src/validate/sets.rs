@@ -15,30 +15,37 @@ const STRATEGIES: &[&str] = &["RollingUpdate", "OnDelete"];
 pub fn stateful_set(object: &Object) -> Vec<Cause> {
     let spec = &object.0["spec"];
     let mut causes = check_replicas(&with_claims(spec));
+
     // A negative limit keeps all revisions.
     causes.retain(|cause| cause.field != "spec.revisionHistoryLimit");
     not_negative("spec.ordinals.start", &spec["ordinals"]["start"], &mut causes);
     one_of("spec", spec, "podManagementPolicy", &["OrderedReady", "Parallel"], &mut causes);
+
     let policy = &spec["persistentVolumeClaimRetentionPolicy"];
     for field in ["whenDeleted", "whenScaled"] {
         let at = "spec.persistentVolumeClaimRetentionPolicy";
         one_of(at, policy, field, &["Retain", "Delete"], &mut causes);
     }
+
     strategy(spec, &["maxUnavailable"], &mut causes);
     let rolling = &spec["updateStrategy"]["rollingUpdate"];
     not_negative("spec.updateStrategy.rollingUpdate.partition", &rolling["partition"], &mut causes);
+
     if share(&rolling["maxUnavailable"], 100, true) == Some(0) {
         let at = "spec.updateStrategy.rollingUpdate.maxUnavailable";
         causes.push(Cause::invalid(at, &rolling["maxUnavailable"], "cannot be 0"));
     }
+
     let service = spec["serviceName"].as_str().filter(|name| !name.is_empty());
     if let Some(why) = service.and_then(|name| names::problem(names::NameForm::Label, name)) {
         causes.push(Cause::invalid("spec.serviceName", &spec["serviceName"], why));
     }
+
     for (index, claim) in spec["volumeClaimTemplates"].as_array().into_iter().flatten().enumerate() {
         let at = format!("spec.volumeClaimTemplates[{index}].spec");
         causes.extend(check_claim_spec(&at, &claim["spec"]));
     }
+
     named_pods(object, &mut causes);
     causes
 }
@@ -59,6 +66,7 @@ fn with_claims(spec: &Value) -> Value {
     let mut whole = spec.clone();
     let claims = spec["volumeClaimTemplates"].as_array().into_iter().flatten();
     let claims = claims.map(|claim| json!({"name": claim["metadata"]["name"], "persistentVolumeClaim": {}}));
+
     let claims: Vec<Value> = claims.collect();
     let own = spec["template"]["spec"]["volumes"].as_array().into_iter().flatten();
     let own = own.filter(|volume| !claims.iter().any(|claim| claim["name"] == volume["name"]));
@@ -66,6 +74,7 @@ fn with_claims(spec: &Value) -> Value {
     if !claims.is_empty() {
         whole["template"]["spec"]["volumes"] = json!(volumes);
     }
+
     whole
 }
 
@@ -76,10 +85,12 @@ pub fn stateful_set_update(old: &Object, new: &Object) -> Vec<Cause> {
 pub fn daemon_set(object: &Object) -> Vec<Cause> {
     let spec = &object.0["spec"];
     let mut causes = check_replicas(spec);
+
     // Unlike a StatefulSet, it may keep the settings of rolling updates, which are then ignored.
     if spec["updateStrategy"]["type"] == "OnDelete" {
         return causes;
     }
+
     strategy(spec, &["maxSurge", "maxUnavailable"], &mut causes);
     let rolling = &spec["updateStrategy"]["rollingUpdate"];
     let is_set = |field: &str| share(&rolling[field], 100, true).is_some_and(|share| share > 0);
@@ -94,6 +105,7 @@ pub fn daemon_set(object: &Object) -> Vec<Cause> {
         }
         _ => {}
     }
+
     causes
 }
 
@@ -101,11 +113,13 @@ pub fn daemon_set(object: &Object) -> Vec<Cause> {
 fn strategy(spec: &Value, shares: &[&str], causes: &mut Vec<Cause>) {
     let strategy = &spec["updateStrategy"];
     one_of("spec.updateStrategy", strategy, "type", STRATEGIES, causes);
+
     let rolling = &strategy["rollingUpdate"];
     if strategy["type"] == "OnDelete" && !rolling.is_null() {
         let why = "only allowed for updateStrategy 'RollingUpdate'";
         causes.push(Cause::invalid("spec.updateStrategy.rollingUpdate", rolling, why));
     }
+
     for field in shares.iter().filter(|field| !rolling[**field].is_null()) {
         let is_percentage = rolling[*field].is_string();
         if share(&rolling[*field], 100, true).is_none_or(|share| is_percentage && share > 100) {
@@ -121,6 +135,7 @@ pub fn controller_revision(object: &Object) -> Vec<Cause> {
     if object.0["data"].is_null() {
         causes.push(Cause::required("data", "data is mandatory"));
     }
+
     not_negative("revision", &object.0["revision"], &mut causes);
     causes
 }
@@ -144,6 +159,7 @@ mod tests {
         });
         object["spec"].as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         crate::defaults::apply(Kind::by_name(kind).unwrap().type_name, &mut object);
+
         Object(object)
     }
 
@@ -174,6 +190,7 @@ mod tests {
         ] {
             assert_eq!(fields("StatefulSet", "web", extra.clone()), expected, "{extra}");
         }
+
         assert_eq!(fields("StatefulSet", &"x".repeat(62), json!({})), "metadata.name");
         assert_eq!(fields("StatefulSet", "a.b", json!({})), "metadata.name");
     }
@@ -185,10 +202,12 @@ mod tests {
                 json!({"name": "c", "image": "x:1", "volumeMounts": [{"name": name, "mountPath": "/d"}]});
             json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [container]}})
         };
+
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
         let claims = json!([{"metadata": {"name": "data"}, "spec": spec}]);
         let extra = |name: &str| json!({"template": template(name), "volumeClaimTemplates": claims});
         assert_eq!(fields("StatefulSet", "web", extra("data")), "");
+
         let lost = "spec.template.spec.containers[0].volumeMounts[0].name";
         assert_eq!(fields("StatefulSet", "web", extra("other")), lost);
     }
@@ -210,6 +229,7 @@ mod tests {
         let old = made("StatefulSet", "web", &json!({}));
         let changes = |extra: Value| validate::update(kind, &old, &made("StatefulSet", "web", &extra));
         assert_eq!(changes(json!({"replicas": 5, "minReadySeconds": 3, "ordinals": {"start": 1}})), Ok(()));
+
         let refused = changes(json!({"serviceName": "other"})).unwrap_err().to_string();
         assert!(refused.contains("spec.serviceName") && refused.contains("field is immutable"), "{refused}");
         assert!(changes(json!({"volumeClaimTemplates": [{"metadata": {"name": "x"}}]})).is_err());

@@ -22,6 +22,7 @@ pub fn check_claim(object: &Object) -> Vec<Cause> {
             &why,
         ));
     }
+
     causes
 }
 
@@ -35,6 +36,7 @@ pub fn check_nfs(path: &str, source: &Value, causes: &mut Vec<Cause>) {
         if text(field).is_empty() {
             causes.push(Cause::required(&at, ""));
         }
+
         let why = why.filter(|_| field == "path" || !text(field).is_empty());
         causes.extend(why.map(|why| Cause::invalid(&at, &json!(text(field)), why)));
     }
@@ -53,22 +55,27 @@ pub fn check_claim_update(old: &Object, new: &Object) -> Vec<Cause> {
     let frozen = |object: &Object| {
         let mut spec = object.0["spec"].clone();
         spec["resources"]["requests"] = Value::Null;
+
         if old.0["spec"]["storageClassName"].is_null() {
             spec["storageClassName"] = Value::Null;
         }
         if old.text("/spec/volumeName").is_empty() {
             spec["volumeName"] = Value::Null;
         }
+
         spec
     };
+
     if frozen(old) != frozen(new) {
         let why = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
         return vec![Cause::forbidden("spec", why)];
     }
+
     if old.annotation(nfs::ANNOTATION) != new.annotation(nfs::ANNOTATION) {
         let why = "a volume's options are immutable: remove the volume and create it again";
         return vec![Cause::forbidden(&format!("metadata.annotations[{}]", nfs::ANNOTATION), why)];
     }
+
     let asked = |object: &Object| amount(&object.0["spec"]["resources"]["requests"]);
     let field = "spec.resources.requests.storage";
     if asked(new) < asked(old) {
@@ -84,6 +91,7 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
     modes("spec", spec, &mut causes);
     size("spec", "capacity", &spec["capacity"], &mut causes);
     one_of("spec", spec, "persistentVolumeReclaimPolicy", &["Delete", "Retain"], &mut causes);
+
     let places = ["hostPath", "local", "nfs", "csi"].map(|kind| (kind, &spec[kind]));
     let mut places = places.into_iter().filter(|(_, place)| !place.is_null());
     match (places.next(), places.next()) {
@@ -111,9 +119,11 @@ pub fn check_volume(object: &Object) -> Vec<Cause> {
             causes.push(Cause::forbidden(&format!("spec.{kind}"), "may not specify more than 1 volume type"))
         }
     }
+
     if !spec["local"].is_null() && spec["nodeAffinity"]["required"].is_null() {
         causes.push(Cause::required("spec.nodeAffinity", "Local volume requires node affinity"));
     }
+
     causes
 }
 
@@ -125,6 +135,7 @@ pub fn check_volume_update(old: &Object, new: &Object) -> Vec<Cause> {
         let why = "spec.persistentvolumesource is immutable after creation";
         causes.push(Cause::forbidden("spec.persistentvolumesource", why));
     }
+
     for (field, may_come) in [("nodeAffinity", true), ("volumeMode", false)] {
         if changed(&[field]) && !(may_come && old.0["spec"][field].is_null()) {
             causes.push(Cause::invalid(
@@ -134,6 +145,7 @@ pub fn check_volume_update(old: &Object, new: &Object) -> Vec<Cause> {
             ));
         }
     }
+
     causes
 }
 
@@ -142,6 +154,7 @@ pub fn check_class(object: &Object) -> Vec<Cause> {
     if object.text("/provisioner").is_empty() {
         causes.push(Cause::required("provisioner", ""));
     }
+
     for (field, allowed) in [
         ("reclaimPolicy", ["Delete", "Retain"]),
         ("volumeBindingMode", ["Immediate", "WaitForFirstConsumer"]),
@@ -150,10 +163,12 @@ pub fn check_class(object: &Object) -> Vec<Cause> {
             causes.push(Cause::not_supported(field, object.text(&format!("/{field}")), &allowed));
         }
     }
+
     let path = &object.0["parameters"]["path"];
     if path.as_str().is_some_and(|path| !path.starts_with('/') || path.split('/').any(|part| part == "..")) {
         causes.push(Cause::invalid("parameters.path", path, "must be an absolute path without '..'"));
     }
+
     causes
 }
 
@@ -178,12 +193,15 @@ fn modes(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
     if modes.is_empty() {
         causes.push(Cause::required(&field, "at least 1 access mode is required"));
     }
+
     for mode in modes.iter().filter_map(Value::as_str).filter(|mode| !MODES.contains(mode)) {
         causes.push(Cause::not_supported(&field, mode, &MODES));
     }
+
     if modes.len() > 1 && modes.contains(&json!("ReadWriteOncePod")) {
         causes.push(Cause::forbidden(&field, "may not use ReadWriteOncePod with other access modes"));
     }
+
     if !matches!(spec["volumeMode"].as_str(), None | Some("Filesystem")) {
         let why = "raw block volumes are not supported: omit this field";
         causes.push(Cause::invalid(&format!("{path}.volumeMode"), &spec["volumeMode"], why));
@@ -231,6 +249,7 @@ mod tests {
         ] {
             assert_eq!(fields(check_claim(&claim(spec.clone()))), wrong, "{spec}");
         }
+
         let own =
             json!({"name": "v", "ephemeral": {"volumeClaimTemplate": claim(json!({"accessModes": []})).0}});
         let pod = json!({"containers": [{"name": "c", "image": "x"}], "volumes": [own]});
@@ -253,6 +272,7 @@ mod tests {
         ] {
             assert_eq!(fields(check_claim_update(&old, &claim(spec.clone()))), wrong, "{spec}");
         }
+
         assert!(check_claim_update(&claim(json!({})), &old).is_empty(), "it gets them once");
     }
 
@@ -263,8 +283,10 @@ mod tests {
             spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             Object(json!({"spec": spec}))
         };
+
         let good = volume(json!({"hostPath": {"path": "/srv"}}));
         assert!(check_volume(&good).is_empty());
+
         for (spec, wrong) in [
             (json!({}), "spec"),
             (json!({"hostPath": {"path": "srv"}}), "spec.hostPath.path"),
@@ -277,6 +299,7 @@ mod tests {
         ] {
             assert_eq!(fields(check_volume(&volume(spec.clone()))), [wrong], "{spec}");
         }
+
         let moved = check_volume_update(&good, &volume(json!({"hostPath": {"path": "/mnt"}})));
         assert_eq!(fields(moved), ["spec.persistentvolumesource"]);
     }

@@ -11,11 +11,13 @@ pub fn check_deployment(object: &Object) -> Vec<Cause> {
     let mut causes = check_replica_set(object);
     let spec = &object.0["spec"];
     pod::one_of("spec.strategy", &spec["strategy"], "type", &["Recreate", "RollingUpdate"], &mut causes);
+
     let rolling = &spec["strategy"]["rollingUpdate"];
     if spec["strategy"]["type"] == "Recreate" && !rolling.is_null() {
         let why = "may not be specified when strategy `type` is 'Recreate'";
         causes.push(Cause::forbidden("spec.strategy.rollingUpdate", why));
     }
+
     for field in ["maxSurge", "maxUnavailable"] {
         if !rolling[field].is_null() && share(&rolling[field], 100, true).is_none() {
             causes.push(Cause::invalid(
@@ -25,6 +27,7 @@ pub fn check_deployment(object: &Object) -> Vec<Cause> {
             ));
         }
     }
+
     if share(&rolling["maxSurge"], 100, true) == Some(0)
         && share(&rolling["maxUnavailable"], 100, false) == Some(0)
     {
@@ -34,6 +37,7 @@ pub fn check_deployment(object: &Object) -> Vec<Cause> {
             "may not be 0 when `maxSurge` is 0",
         ));
     }
+
     causes
 }
 
@@ -47,6 +51,7 @@ pub fn check_replication_controller(object: &Object) -> Vec<Cause> {
     if spec["template"].is_null() {
         return vec![Cause::required("spec.template", "")];
     }
+
     spec["selector"] = json!({"matchLabels": spec["selector"].take()});
     check_replicas(&spec)
 }
@@ -61,16 +66,20 @@ pub(super) fn check_replicas(spec: &Value) -> Vec<Cause> {
     for field in ["replicas", "minReadySeconds", "revisionHistoryLimit"] {
         not_negative(&format!("spec.{field}"), &spec[field], &mut causes);
     }
+
     selects_template(spec, &mut causes);
     causes.extend(template(spec));
+
     if spec["template"]["spec"]["restartPolicy"] != "Always" {
         let value = spec["template"]["spec"]["restartPolicy"].as_str().unwrap_or("");
         causes.push(Cause::not_supported("spec.template.spec.restartPolicy", value, &["Always"]));
     }
+
     if !spec["template"]["spec"]["activeDeadlineSeconds"].is_null() {
         let why = "pods that are replaced when they end cannot have a deadline: use a Job";
         causes.push(Cause::forbidden("spec.template.spec.activeDeadlineSeconds", why));
     }
+
     causes
 }
 
@@ -131,6 +140,7 @@ pub fn share(value: &Value, total: i64, up: bool) -> Option<i64> {
     if let Some(number) = value.as_i64() {
         return (number >= 0).then_some(number);
     }
+
     let percent: i64 = value.as_str()?.strip_suffix('%')?.parse().ok()?;
     let product = percent.checked_mul(total).filter(|product| *product >= 0)?;
     Some(if up { (product + 99) / 100 } else { product / 100 })

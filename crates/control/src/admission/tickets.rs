@@ -42,12 +42,14 @@ impl Tickets {
         let unmatched = || self.by_id.iter().filter(|(id, _)| !notes.matched.contains(id));
         let own = || unmatched().filter(|(_, ticket)| ticket.fingerprint == fingerprint);
         let mut admitted = own().filter_map(|(id, ticket)| Some((*id, &ticket.admitted.as_ref()?.0)));
+
         // A StatefulSet's replacement is admitted while the old pod still has its name.
         let is_usable = |object: &Object| key(object) == new.key || cx.cached(&key(object)).is_none();
         if let Some((id, object)) = admitted.find(|(_, object)| is_usable(object)) {
             notes.matched.push(id);
             return Some((id, NewObject { key: key(object), kind: new.kind, object: object.clone() }));
         }
+
         let pending = own().find(|(_, ticket)| ticket.admitted.is_none()).map(|(id, _)| *id);
         let has_admitted = unmatched().any(|(_, ticket)| ticket.admitted.is_some());
         let refusal = self.refusals.get(&version);
@@ -56,6 +58,7 @@ impl Tickets {
         let wait_ms = refusal.map_or(0, |refusal| refusal.retry_at.saturating_sub(cx.now.millis));
         notes.is_waiting |= wait_ms == 0;
         notes.refusal = notes.refusal.take().or(refusal.map(|refusal| refusal.message.clone()));
+
         match pending {
             Some(id) => notes.matched.push(id),
             None if wait_ms == 0 && in_flight < refusal.map_or(MAX_IN_FLIGHT, |_| 1) => {
@@ -65,11 +68,13 @@ impl Tickets {
             }
             None => notes.is_stalled = !has_admitted || notes.matched.len() >= self.by_id.len(),
         }
+
         if let Ok(at) = cx.now.wall.checked_add(SignedDuration::from_millis(wait_ms.cast_signed()))
             && wait_ms > 0
         {
             step.wake_at(at);
         }
+
         None
     }
 }
@@ -82,14 +87,17 @@ fn fingerprint(new: &NewObject) -> Fingerprint {
     object.edit_meta().uid().remove();
     object.edit_meta().creation_timestamp().remove();
     Pod::edit(&mut object).status().remove();
+
     if has_generated_name {
         object.edit_meta().name().remove();
     }
+
     // A Job's labels contain its UID, and a pod's token volume has a random name.
     let mut text = object.0.to_string().replace(new.object.uid(), "");
     if let Some(volume) = volume {
         text = text.replace(&volume, "");
     }
+
     Sha256::digest(text).into()
 }
 
@@ -117,18 +125,21 @@ impl Admissions {
             }
             return;
         }
+
         let tickets = self.by_work.entry(work.clone()).or_default();
         for (ticket, request) in notes.requests.drain(..) {
             self.last_id += 1;
             tickets.by_id.insert(self.last_id, ticket);
             self.requests.push(Request { id: self.last_id, ..request });
         }
+
         if let Some(event) =
             notes.event.take().filter(|event| tickets.reported.as_ref() != Some(&event.message))
         {
             tickets.reported = Some(event.message.clone());
             self.events.push(event);
         }
+
         if let Some(namespace) = notes.limited_by.take() {
             self.limited.entry(namespace).or_default().insert(work.clone());
         }
@@ -161,6 +172,7 @@ impl Admissions {
                 }
             },
         }
+
         Some(work.clone())
     }
 
@@ -191,6 +203,7 @@ impl Admissions {
             }
             _ => return,
         };
+
         queue.extend(self.limited.remove(namespace).unwrap_or_default());
     }
 }

@@ -40,6 +40,7 @@ pub fn of_all(
 ) -> (Vec<Value>, Result<(i64, String), String>) {
     // Autoscalers from earlier releases were stored without the default.
     let default = api::defaults::autoscaler_metric();
+
     let metrics = spec.metrics().chain(spec.metrics().is_empty().then(|| MetricSpec::new(&default)));
     let mut statuses = Vec::new();
     let mut largest = None;
@@ -54,8 +55,10 @@ pub fn of_all(
                     json!({"type": "ContainerResource", "containerResource": status})
                 }
             });
+
             Ok((replicas, format!("{} usage", metric.resource)))
         });
+
         match proposed {
             Ok(proposal) => largest = largest.max(Some(proposal)),
             Err(why) => {
@@ -65,6 +68,7 @@ pub fn of_all(
             }
         }
     }
+
     // A metric that failed might have asked for more.
     let usable = largest.filter(|(replicas, _)| failure.is_none() || *replicas >= current);
     (statuses, usable.ok_or_else(|| failure.unwrap_or_default()))
@@ -81,6 +85,7 @@ impl<'a> Metric<'a> {
             }
             other => return Err(format!("metrics of type {other} are not supported: use cpu or memory")),
         };
+
         match metric.resource {
             "cpu" | "memory" => Ok(metric),
             other => Err(format!("the resource {other} is not measured: use cpu or memory")),
@@ -106,6 +111,7 @@ impl<'a> Metric<'a> {
             let value = self.target.average_value().quantity().map(|value| self.amount(value));
             return value.ok_or_else(|| "the target needs averageUtilization or averageValue".into());
         }
+
         let spec = Pod::of(pod).spec();
         let sidecars =
             spec.init_containers().filter(|container| container.restart_policy() == RestartPolicy::Always);
@@ -113,6 +119,7 @@ impl<'a> Metric<'a> {
             .containers()
             .chain(sidecars)
             .filter(|one| self.container.is_none_or(|name| name == one.name()));
+
         let request = |container: api::typed::Container<'_>| {
             let resources = container.resources();
             let amount = resources
@@ -121,8 +128,10 @@ impl<'a> Metric<'a> {
                 .or_else(|| resources.limits().quantity(self.resource));
             let missing =
                 || format!("container {} has no {} request: add one", container.name(), self.resource);
+
             amount.map(|amount| self.amount(amount)).ok_or_else(missing)
         };
+
         containers.map(request).sum()
     }
 
@@ -136,6 +145,7 @@ impl<'a> Metric<'a> {
         let was_ready = ready
             .and_then(|ready| ready.last_transition_time().timestamp())
             .is_some_and(|at| at <= measured.since);
+
         status.phase() == PodPhase::Pending
             || (self.is_cpu() && is_young && !was_ready && !measured.usage.is_empty())
     }
@@ -152,11 +162,13 @@ impl<'a> Metric<'a> {
             !one.pod.is_deleting()
                 && !matches!(Pod::of(one.pod).status().phase(), PodPhase::Failed | PodPhase::Succeeded)
         };
+
         // The number of pods and the sum of their bases, for each group.
         let mut known = (0.0, 0.0);
         let mut missing = (0.0, 0.0);
         let mut starting = (0.0, 0.0);
         let mut used = 0.0;
+
         for one in pods.iter().filter(is_active) {
             let group = match self.usage(one) {
                 _ if self.is_starting(one, now) => &mut starting,
@@ -166,14 +178,17 @@ impl<'a> Metric<'a> {
                     &mut known
                 }
             };
+
             *group = (group.0 + 1.0, group.1 + self.base(one.pod)?);
         }
+
         let target = self.target.average_utilization().map_or(1.0, |percent| percent as f64 / 100.0);
         if known.0 == 0.0 {
             return Err("no ready pod has reported its usage yet".into());
         } else if known.1 * target <= 0.0 {
             return Err(format!("the {} request and the target must be above zero", self.resource));
         }
+
         let mut value = Value::Null;
         let mut edit = MetricValueStatus::edit_json(&mut value);
         edit.average_value().set_json(format!(
@@ -181,8 +196,10 @@ impl<'a> Metric<'a> {
             (used / known.0) as i64,
             if self.is_cpu() { "m" } else { "" }
         ));
+
         edit.average_utilization()
             .set_if_present(self.target.average_utilization().map(|_| (100.0 * used / known.1) as i64));
+
         let is_up = used > known.1 * target;
         // Unknown pods count as idle when scaling up, and as fully used when scaling down.
         let (count, ratio) = if is_up {
@@ -190,9 +207,11 @@ impl<'a> Metric<'a> {
         } else {
             (known.0 + missing.0, (used + missing.1 * target.max(1.0)) / ((known.1 + missing.1) * target))
         };
+
         // Without the subtraction, a rounding error could add a replica.
         let replicas = (ratio * count - 1e-9).ceil() as i64;
         let is_clear = !tolerated.contains(&ratio) && (ratio > 1.0) == is_up && (replicas > current) == is_up;
+
         Ok((if is_clear { replicas } else { current }, value))
     }
 }

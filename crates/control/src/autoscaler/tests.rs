@@ -22,6 +22,7 @@ fn step(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i
         let status = json!({"phase": if *usage == -2 { "Pending" } else { "Running" }, "startTime": "2020-01-01T00:00:00Z"});
         Object(json!({"spec": {"containers": [container]}, "status": status}))
     };
+
     let pods: Vec<Object> = usage.iter().map(pod).collect();
     let now = Now { millis: second as u64 * 1000, wall: Timestamp::from_second(START + second).unwrap() };
     let measure = |(pod, usage): (_, &i64)| {
@@ -29,13 +30,16 @@ fn step(state: &mut Autoscaler, autoscaler: &mut Object, second: i64, usage: &[i
         Measured { pod, usage: usage.into_iter().collect(), since: now.wall }
     };
     let measured: Vec<_> = pods.iter().zip(usage).map(measure).collect();
+
     let current = usage.len() as i64;
     let decision =
         state.decide(autoscaler, Some(&Object(json!({"spec": {"replicas": current}}))), &measured, now);
     *autoscaler = decision.updated;
+
     for (replicas, _) in decision.scale.iter() {
         state.record_scaling(replicas - current, now);
     }
+
     decision.scale.map_or(current, |(replicas, _)| replicas)
 }
 
@@ -76,11 +80,13 @@ fn policies_limit_the_change_in_each_period() {
         let rules = json!({"policies": policies, "selectPolicy": select, "stabilizationWindowSeconds": 0});
         autoscaler(json!({"scaleUp": rules, "scaleDown": rules}))
     };
+
     for (select, up, down) in [("Max", 13, 7), ("Min", 11, 9), ("Disabled", 10, 10)] {
         let sizes =
             [500, 0].map(|usage| step(&mut Autoscaler::default(), &mut with(select), 0, &[usage; 10]));
         assert_eq!(sizes, [up, down], "{select}");
     }
+
     let mut state = Autoscaler::default();
     let mut object = with("Min");
     assert_eq!(step(&mut state, &mut object, 0, &[500; 10]), 11);

@@ -39,17 +39,20 @@ impl<'a> Addresses<'a> {
             api: api_service::setting(cx.view).address,
             reads_annotations: cx.version >= features::SHARED_ADDRESSES,
         };
+
         for node in cx.cache.of_kind(Node::KIND).map(|(_, node)| &node.object) {
             let addresses = Node::of(node).status().addresses();
             all.owners
                 .extend(addresses.filter_map(|entry| Some((entry.address().parse().ok()?, vec![node]))));
         }
+
         for service in services {
             let current = balancer::given(service).map(|(address, _)| address);
             if let Some(address) = current.filter(|address| all.conflict(service, *address).is_none()) {
                 all.owners.entry(address).or_default().push(service);
             }
         }
+
         all
     }
 
@@ -66,11 +69,13 @@ impl<'a> Addresses<'a> {
                 && !request::is_movable(service)
                 && self.choose(service, Request::of_spec(service), Some(*current)) == Ok(*current)
         });
+
         let address = kept.map_or(wanted, Ok)?;
         let owners = self.owners.entry(address).or_default();
         if owners.iter().all(|owner| owner.uid() != service.uid()) {
             owners.push(service);
         }
+
         Ok(Allocation { address, is_kept: kept.is_some() })
     }
 
@@ -87,6 +92,7 @@ impl<'a> Addresses<'a> {
                 "The address pool {name:?} does not exist: add it with 'skein address-pool add FIRST-LAST --name NAME'"
             ));
         }
+
         let is_pooled = |address: &Ipv4Addr| ranges.iter().any(|range| range.contains(address));
         if let Some((source, text)) = request.address {
             let address = text.parse().map_err(|_| format!("{source} {text:?} is not an IPv4 address"))?;
@@ -98,11 +104,13 @@ impl<'a> Addresses<'a> {
                 )),
             };
         }
+
         let shared = request.sharing_key.into_iter().flat_map(|_| self.owners.keys().copied());
         // These are usually a subnet's network and broadcast addresses.
         let pooled = ranges.iter().flat_map(|range| (*range).clone());
         let pooled = pooled.filter(|address| !matches!(address.octets()[3], 0 | 255));
         let mut candidates = current.into_iter().chain(shared).filter(is_pooled).chain(pooled);
+
         let is_free = |address: &Ipv4Addr| {
             let is_others = |owners: &Vec<&Object>| owners.iter().any(|owner| owner.uid() != service.uid());
             (request.sharing_key.is_some()
@@ -110,12 +118,14 @@ impl<'a> Addresses<'a> {
                 || !self.owners.get(address).is_some_and(is_others))
                 && self.conflict(service, *address).is_none()
         };
+
         candidates.find(is_free).ok_or_else(|| {
             let problem = match request.pool {
                 _ if ranges.is_empty() => "No address pool exists".into(),
                 Some(name) => format!("All addresses in the address pool {name} are in use"),
                 None => "All addresses in the address pools are in use".into(),
             };
+
             format!(
                 "{problem}: add unused addresses from the nodes' subnet with 'skein address-pool add FIRST-LAST'"
             )
@@ -131,6 +141,7 @@ impl<'a> Addresses<'a> {
         if Some(address) == self.api && !api_address::is_service(service) {
             return Some(format!("{address} is the cluster's API address: choose another address"));
         }
+
         let mut others = self.owners.get(&address)?.iter().filter(|owner| owner.uid() != service.uid());
         others.find_map(|owner| {
             let why = if self.reads_annotations && owner.kind() != Node::KIND.kind {

@@ -26,6 +26,7 @@ pub enum Action {
 pub fn next(states: &[NodeState], bounds: Bounds) -> Vec<(usize, Action)> {
     let surges = bounds.surge > 0;
     let action = if surges { Action::CreateNew } else { Action::DeleteOld };
+
     let is_in_progress = |state: &&NodeState| match state.new {
         Some(is_available) => !is_available && (state.old.is_some() || !surges),
         None => state.old.is_none() && !surges,
@@ -33,6 +34,7 @@ pub fn next(states: &[NodeState], bounds: Bounds) -> Vec<(usize, Action)> {
     let in_progress = states.iter().filter(is_in_progress).count();
     let mut allowance = if surges { bounds.surge } else { bounds.unavailable }.saturating_sub(in_progress);
     let mut actions = Vec::new();
+
     for (index, state) in states.iter().enumerate() {
         match (state.new, state.old) {
             (None, Some(false)) => actions.push((index, action)),
@@ -46,6 +48,7 @@ pub fn next(states: &[NodeState], bounds: Bounds) -> Vec<(usize, Action)> {
             _ => {}
         }
     }
+
     actions
 }
 
@@ -65,6 +68,7 @@ mod tests {
                 None
             }
         };
+
         let states: Vec<NodeState> =
             nodes.split(' ').map(|word| NodeState { new: has(word, 'n'), old: has(word, 'o') }).collect();
         let actions = next(&states, Bounds { surge, unavailable });
@@ -73,6 +77,7 @@ mod tests {
             Some((_, Action::DeleteOld)) => "x",
             None => ".",
         };
+
         (0..states.len()).map(word).collect()
     }
 

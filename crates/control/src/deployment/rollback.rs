@@ -36,6 +36,7 @@ pub fn track(rollout: &mut Rollout<'_>) {
     let stored = &rollout.cached.object;
     let is_enabled = stored.annotation(ROLLBACK) == Some("true") && rollout.cx.version >= features::HEALING;
     let has_switched = stored.annotation(REVISION) != rollout.object.annotation(REVISION);
+
     let marked = rollout.sets.iter().position(is_target);
     let old = || (0..rollout.sets.len()).filter(|index| Some(*index) != rollout.current);
     let target = if !is_enabled {
@@ -47,11 +48,13 @@ pub fn track(rollout: &mut Rollout<'_>) {
     } else {
         marked.filter(|_| observed_until(rollout).is_none_or(|until| rollout.cx.now.wall < until))
     };
+
     // The Deployment may have opted in during a rollout.
     let available =
         |index: &usize| rollout.sets[*index].pod_counts.available.min(rollout.sets[*index].replicas());
     let serving = || old().filter(|index| is_enabled && available(index) > 0).max_by_key(available);
     let target = target.or_else(|| rollout.current.and_then(|_| serving()));
+
     for (index, set) in rollout.sets.iter_mut().enumerate() {
         match (Some(index) == target, is_target(set)) {
             (true, false) => set.object.set_annotation(TARGET, "true"),
@@ -59,6 +62,7 @@ pub fn track(rollout: &mut Rollout<'_>) {
             _ => {}
         }
     }
+
     // A rollback is reported until the next rollout. A pending one is decided again after any change.
     let is_outdated = match state(rollout) {
         Some(Unknown) => {
@@ -66,6 +70,7 @@ pub fn track(rollout: &mut Rollout<'_>) {
         }
         _ => has_switched && target != rollout.current,
     };
+
     if is_outdated {
         conditions::remove(&mut rollout.object, ROLLED_BACK);
     }
@@ -81,6 +86,7 @@ fn was_good(rollout: &Rollout<'_>, previous: &Set, is_observed: bool) -> bool {
         info.is_active()
             && (!info.is_ready() || container_statuses(&pod.object).any(|status| status.restart_count() > 0))
     };
+
     is_complete && !(is_observed && rollout.cx.cache.pods_of(previous.object.uid()).any(is_shaky))
 }
 
@@ -111,6 +117,7 @@ pub fn act(rollout: &mut Rollout<'_>, step: &mut Step) {
     let (Some(target), Some(current)) = (rollout.sets.iter().position(is_target), rollout.current) else {
         return;
     };
+
     if let Some(until) = observed_until(rollout) {
         step.wake_at(until);
     }
@@ -120,10 +127,12 @@ pub fn act(rollout: &mut Rollout<'_>, step: &mut Step) {
     if !is_pending(rollout) {
         report_failure(rollout, current, target);
     }
+
     let Some(pending) = conditions::get(&rollout.object, ROLLED_BACK).filter(|one| one.status() == Unknown)
     else {
         return;
     };
+
     let reason = pending.reason().to_string();
     let message = pending.message().to_string();
     let since = pending.last_transition_time().timestamp().unwrap_or_default();
@@ -151,8 +160,10 @@ fn report_failure(rollout: &mut Rollout<'_>, current: usize, target: usize) {
         }
         None => return,
     };
+
     let [failed, good] = [current, target].map(|index| rollout.sets[index].revision());
     let message = &format!("Rolling back to revision {good}, because revision {failed} failed: {why}");
+
     // Clients recognize a failed rollout only by this reason.
     status::set(
         rollout,
@@ -172,6 +183,7 @@ fn crash_loop(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
         })?;
         let name = crashed.name();
         let code = crashed.last_state().terminated().exit_code();
+
         Some(format!("container {name} of pod {} keeps crashing (exit code {code})", pod.object.name()))
     })
 }
@@ -186,6 +198,7 @@ fn obstacle(rollout: &Rollout<'_>, set: &Set) -> Option<String> {
         None if info.node.is_empty() => "not scheduled",
         None => "not ready",
     };
+
     Some(format!(" (pod {}: {state})", pod.object.name()))
 }
 
@@ -193,8 +206,10 @@ fn restore(rollout: &mut Rollout<'_>, target: usize) {
     let good = &rollout.sets[target].object;
     let generation = rollout.object.generation();
     Deployment::edit(&mut rollout.object).spec().template().set_json(template_without_hash(good));
+
     let mut metadata = rollout.object.edit_meta();
     metadata.generation().set(generation + 1);
+
     match good.annotation(CHANGE_CAUSE) {
         Some(cause) => metadata.annotations().key(CHANGE_CAUSE).set(cause),
         None => drop(metadata.annotations().key(CHANGE_CAUSE).remove()),

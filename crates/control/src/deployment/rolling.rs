@@ -23,10 +23,12 @@ impl Bounds {
         if spec.strategy().type_() == StrategyType::Recreate {
             return Bounds { surge: 0, unavailable: 0 };
         }
+
         let replicas = spec.replicas().unwrap_or(0);
         let rolling = spec.strategy().rolling_update();
         let surge = share(rolling.max_surge().json(), replicas, true).unwrap_or(1);
         let unavailable = share(rolling.max_unavailable().json(), replicas, false).unwrap_or(0).min(replicas);
+
         // If both round to zero, the update could never progress.
         Bounds { surge, unavailable: if surge == 0 { unavailable.max(1) } else { unavailable } }
     }
@@ -47,10 +49,12 @@ pub fn scale(rollout: &mut Rollout<'_>) {
             if active.len() > 1 && active.iter().any(is_scaled) {
                 scale_proportionally(rollout, active);
             }
+
             scale_up(rollout, current);
             scale_down(rollout, current);
         }
     }
+
     for index in active_sets(rollout) {
         rollout.sets[index].object.set_annotation(DESIRED, &desired);
     }
@@ -71,6 +75,7 @@ fn scale_paused(rollout: &mut Rollout<'_>) {
     if active.is_empty() {
         active.extend(rollout.current.or(rollout.sets.len().checked_sub(1)));
     }
+
     let replicas = rollout.replicas();
     match active[..] {
         [only] => rollout.sets[only].scale(replicas),
@@ -85,6 +90,7 @@ fn scale_proportionally(rollout: &mut Rollout<'_>, mut active: Vec<usize>) {
     let replicas = rollout.replicas();
     let allowed = if replicas > 0 { replicas + Bounds::of(rollout.spec()).surge } else { 0 };
     let total: i64 = active.iter().map(|index| rollout.sets[*index].replicas()).sum();
+
     let mut remainder = allowed - total;
     if remainder == 0 || total == 0 {
         return;
@@ -92,6 +98,7 @@ fn scale_proportionally(rollout: &mut Rollout<'_>, mut active: Vec<usize>) {
     if remainder > 0 {
         active.reverse();
     }
+
     active.sort_by_key(|index| std::cmp::Reverse(rollout.sets[*index].replicas()));
     for index in &active {
         let size = rollout.sets[*index].replicas();
@@ -100,10 +107,12 @@ fn scale_proportionally(rollout: &mut Rollout<'_>, mut active: Vec<usize>) {
         rollout.sets[*index].scale(size + change);
         remainder -= change;
     }
+
     if let Some(largest) = active.first() {
         let size = rollout.sets[*largest].replicas();
         rollout.sets[*largest].scale((size + remainder).max(0));
     }
+
     preserve_working_pods(rollout, &active, |set| set.pod_counts.available);
     preserve_working_pods(rollout, &active, |set| set.pod_counts.ready);
 }
@@ -119,6 +128,7 @@ fn preserve_working_pods(rollout: &mut Rollout<'_>, active: &[usize], working: f
             let set = &mut rollout.sets[index];
             set.scale(set.replicas() + change);
         }
+
         shortfall -= moved;
     }
 }
@@ -132,6 +142,7 @@ fn recreate(rollout: &mut Rollout<'_>, current: usize) {
             old_pods_deleted &= set.pod_counts.active + set.pod_counts.terminating == 0;
         }
     }
+
     if old_pods_deleted || rollout.sets[current].replicas() > replicas {
         rollout.sets[current].scale(replicas);
     }
@@ -166,6 +177,7 @@ fn available(set: &Set) -> i64 {
 fn scale_down(rollout: &mut Rollout<'_>, current: usize) {
     let required = min_available(rollout);
     let sets = &mut rollout.sets;
+
     let new_available = available(&sets[current]);
     let mut old: Vec<usize> = (0..sets.len()).filter(|index| *index != current).collect();
     let mut removable =
@@ -176,8 +188,10 @@ fn scale_down(rollout: &mut Rollout<'_>, current: usize) {
         set.scale(set.replicas() - unready);
         removable -= unready;
     }
+
     // `removable` is now the number of ready pods above the minimum. Sets without available pods are scaled down first.
     old.sort_by_key(|index| available(&sets[*index]) > 0);
+
     let mut spare = (sets.iter().map(available).sum::<i64>() - required).max(0);
     for index in old {
         let set = &mut sets[index];

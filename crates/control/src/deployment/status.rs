@@ -28,15 +28,18 @@ struct Counts {
 pub fn write(rollout: &mut Rollout<'_>, step: &mut Step) {
     let counts = count(rollout, step);
     set_available(rollout, &counts);
+
     if !rollback::is_pending(rollout) {
         set_progressing(rollout, &counts, step);
     }
+
     copy_replica_failure(rollout);
     let mut edit = Deployment::edit(&mut rollout.object);
     let mut status = edit.status();
     status.observed_generation().set(rollout.cached.object.generation());
     status.replicas().set_or_omit(counts.total);
     status.updated_replicas().set_or_omit(counts.updated);
+
     status.ready_replicas().set_or_omit(counts.ready);
     status.available_replicas().set_or_omit(counts.available);
     status.unavailable_replicas().set_or_omit(counts.unavailable);
@@ -48,6 +51,7 @@ fn count(rollout: &Rollout<'_>, step: &mut Step) -> Counts {
     if let Some(at) = next {
         step.wake_at(at);
     }
+
     let available = sum(|set| set.pod_counts.available);
     Counts {
         total: sum(|set| set.pod_counts.active),
@@ -74,6 +78,7 @@ fn copy_replica_failure(rollout: &mut Rollout<'_>) {
     let Some(failure) = sets.find_map(|set| conditions::get(&set.object, REPLICA_FAILURE)) else {
         return conditions::remove(&mut rollout.object, REPLICA_FAILURE);
     };
+
     let reason = failure.reason().to_string();
     let message = failure.message().to_string();
     set(rollout, &Condition { name: REPLICA_FAILURE, status: True, reason: &reason, message: &message });
@@ -88,6 +93,7 @@ pub fn set(rollout: &mut Rollout<'_>, condition: &Condition<'_>) {
 fn set_progressing(rollout: &mut Rollout<'_>, counts: &Counts, step: &mut Step) {
     let Some(deadline) = rollout.spec().progress_deadline_seconds() else { return };
     let Some(current) = rollout.current else { return };
+
     let name = rollout.sets[current].object.name().to_string();
     let condition = |status: ConditionStatus<'static>, reason: &'static str, verb: &str| {
         (status, reason, format!("ReplicaSet \"{name}\" {verb}."))
@@ -108,6 +114,7 @@ fn set_progressing(rollout: &mut Rollout<'_>, counts: &Counts, step: &mut Step) 
             _ => condition(False, TIMED_OUT, "has timed out progressing"),
         }
     };
+
     set(rollout, &Condition { name: "Progressing", status, reason, message: &message });
     if let Some(at) = after_update(rollout, deadline).filter(|_| reason == "ReplicaSetUpdated") {
         step.wake_at(at);

@@ -36,12 +36,15 @@ const MIN_UPDATE_INTERVAL: SignedDuration = SignedDuration::from_secs(1);
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(service) = cx.cached(key).filter(|service| !service.object.is_deleting()) else { return step };
+
     let name = service.object.name();
     let namespace = service.object.namespace();
+
     let spec = Service::of(&service.object).spec();
     if spec.type_() == ServiceType::ExternalName || !cx.is_namespace_active(namespace) {
         return step;
     }
+
     let endpoints = cx.cached(&ObjectKey::new(Endpoints::KIND, namespace, name));
     let mirrored = endpoints.map(|endpoints| slices_of(cx, endpoints)).unwrap_or_default();
     let managed = if *key == api_service::key() {
@@ -52,6 +55,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
         mirror(cx, service, endpoints, mirrored, &mut step);
         return step;
     };
+
     publish(cx, service, endpoints, &managed, &mut step);
     mirror(cx, service, None, mirrored, &mut step);
     step
@@ -66,11 +70,13 @@ fn publish(cx: &Context<'_>, service: &Cached, old: Option<&Cached>, slices: &[S
     let (subsets, is_truncated) = subsets(slices);
     let mut labels = service.object.labels().cloned().unwrap_or_default();
     labels.insert(MANAGED_LABEL.0.into(), json!(MANAGED_LABEL.1));
+
     if old.is_some_and(|old| {
         *Endpoints::of(&old.object).subsets().json() == subsets && old.object.labels() == Some(&labels)
     }) {
         return;
     }
+
     let last = old.and_then(|old| old.object.annotation(LAST_CHANGE)?.parse::<Timestamp>().ok());
     // A time in the future comes from a wrong clock, and must not delay the update until then.
     let last = last.filter(|last| *last <= cx.now.wall);
@@ -79,10 +85,12 @@ fn publish(cx: &Context<'_>, service: &Cached, old: Option<&Cached>, slices: &[S
     if let Some(due) = due {
         return step.wake_at(due);
     }
+
     let mut annotations = json!({LAST_CHANGE: cx.time()});
     if is_truncated {
         annotations[OVER_CAPACITY] = json!("truncated");
     }
+
     let metadata = json!({
         "name": service.object.name(), "labels": labels, "annotations": annotations,
         "ownerReferences": [template::controller_reference(service)],
@@ -90,6 +98,7 @@ fn publish(cx: &Context<'_>, service: &Cached, old: Option<&Cached>, slices: &[S
     let Some(old) = old else {
         return create(cx, service, Endpoints::KIND, json!({"metadata": metadata, "subsets": subsets}), step);
     };
+
     let mut object = old.object.clone();
     object.metadata_mut().extend(metadata.as_object().cloned().unwrap_or_default());
     Endpoints::edit(&mut object).subsets().set_json(subsets);
@@ -112,23 +121,28 @@ fn subsets(slices: &[Slice<'_>]) -> (Value, bool) {
             if conditions.terminating() == Some(true) && conditions.ready() != Some(true) {
                 continue;
             }
+
             count += 1;
             if count <= MAX_ADDRESSES {
                 addresses[usize::from(conditions.ready() == Some(false))].push(address(endpoint));
             }
         }
     }
+
     let filled = by_ports.into_iter().filter(|(_, lists)| lists.iter().any(|list| !list.is_empty()));
     let subsets = filled.map(|(ports, [ready, not_ready])| {
         let mut ports: Vec<Value> = serde_json::from_str(&ports).unwrap_or_default();
         for port in ports.iter_mut().filter_map(Value::as_object_mut) {
             port.retain(|_, value| *value != "");
         }
+
         let mut subset = json!({"ports": ports, "addresses": ready, "notReadyAddresses": not_ready});
         EndpointSubset::edit_json(&mut subset).addresses().omit_if_empty();
         EndpointSubset::edit_json(&mut subset).not_ready_addresses().omit_if_empty();
+
         subset
     });
+
     (subsets.collect(), count > MAX_ADDRESSES)
 }
 
@@ -154,6 +168,7 @@ fn mirror(
         !is_managed && !source.object.is_deleting() && source.object.label(SKIP_MIRROR) != Some("true")
     };
     let mut slices = slices.into_iter();
+
     for subset in
         source.filter(is_mirrored).into_iter().flat_map(|source| Endpoints::of(&source.object).subsets())
     {
@@ -172,6 +187,7 @@ fn mirror(
             }
         }
     }
+
     for (key, slice) in slices {
         removal::remove(cx, key, slice, step);
     }
@@ -184,6 +200,7 @@ fn slice_fields(subset: EndpointSubset<'_>) -> (Vec<Value>, Vec<Value>) {
         DiscoveryEndpointPort::edit_json(&mut named).name().set(port.name());
         named
     });
+
     let endpoint = |address: EndpointAddress<'_>, ready: bool| {
         let mut endpoint = json!({"addresses": [address.ip()], "conditions": {"ready": ready}});
         let mut edit = Endpoint::edit_json(&mut endpoint);
@@ -192,6 +209,7 @@ fn slice_fields(subset: EndpointSubset<'_>) -> (Vec<Value>, Vec<Value>) {
         edit.hostname().set_if_present(address.hostname());
         endpoint
     };
+
     let ready = subset.addresses().map(|address| endpoint(address, true));
     let unready = subset.not_ready_addresses().map(|address| endpoint(address, false));
     (ports.collect(), ready.chain(unready).collect())

@@ -18,17 +18,20 @@ const OTHER_NETWORK: &str = "PodsInOtherNetwork";
 pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     let mut step = Step::default();
     let Some(cached) = cx.cached(key) else { return step };
+
     let networks: Vec<Network> = cx
         .cache
         .of_kind(typed::Network::KIND)
         .filter_map(|(_, network)| Network::of(&network.object))
         .collect();
+
     let slices = cx.cache.controlled(cached.object.uid(), EndpointSlice::KIND);
     let pod_networks =
         slices.flat_map(|(_, slice)| EndpointSlice::of(&slice.object).endpoints()).filter_map(|endpoint| {
             let address = endpoint.addresses().next()?.parse().ok()?;
             Some(networks.iter().find(|network| network.cidr.contains(address))?.name.as_str())
         });
+
     let pod_networks: BTreeSet<&str> = pod_networks.collect();
     let mut service = cached.object.clone();
     let previous = cached.object.annotation(FOUND_IN).unwrap_or(DEFAULT);
@@ -36,6 +39,7 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
     if current != previous {
         service.set_annotation(FOUND_IN, current);
     }
+
     let service_network = network::named_by(&cached.object).unwrap_or(current);
     match pod_networks.iter().find(|name| **name != service_network) {
         Some(other) => {
@@ -47,10 +51,12 @@ pub fn reconcile(cx: &Context<'_>, key: &ObjectKey) -> Step {
                 &Condition { name: OTHER_NETWORK, status: True, reason: OTHER_NETWORK, message: &message },
                 &cx.time(),
             );
+
             step.warn((cached.kind, &cached.object), OTHER_NETWORK, message);
         }
         None => conditions::remove(&mut service, OTHER_NETWORK),
     }
+
     step.put_changed(key, cached, service);
     step
 }

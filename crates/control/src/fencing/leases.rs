@@ -117,20 +117,25 @@ impl Leases {
         let revision = entry.mod_revision();
         let desired = self.desired.0.clone();
         let published = if view.version() < features::FENCING { desired.clone() } else { Record::of(&node) };
+
         if self.proposed.0 != revision {
             self.proposed = (revision, Vec::new());
         }
+
         let local: Vec<String> = self.pods.values().map(|pod| pod.uid.clone()).collect();
         self.extend(started_at, local, &published);
         self.admitted = published.by_uid().map(|(uid, _)| uid.to_string()).collect();
+
         // Even an unchanged record is written after a proposal with an unknown outcome: the new revision rules that proposal out.
         if published == desired && self.proposed.1.is_empty() {
             return None;
         }
+
         desired.write_to(&mut node);
         if !self.proposed.1.contains(&desired) {
             self.proposed.1.push(desired);
         }
+
         Some(RecordUpdate { key, revision, node })
     }
 
@@ -160,6 +165,7 @@ impl Leases {
         if !self.read_changes(view) && self.desired.1 == (is_armed, view.version()) {
             return;
         }
+
         let candidates = self.pods.values().filter_map(|pod| pod.candidate.as_ref());
         let exclusive = candidates.filter(|pod| policy::is_exclusive(view, pod));
         let entries =
@@ -171,6 +177,7 @@ impl Leases {
     fn read_changes(&mut self, view: &View) -> bool {
         let pods = keys::prefix(Pod::KIND, None);
         let inputs = INPUTS.map(|kind| keys::prefix(kind, None));
+
         let (changed, mut is_relevant): (Vec<&[u8]>, bool) = match self
             .last_revision
             .replace(view.revision())
@@ -182,6 +189,7 @@ impl Leases {
                 (view.prefix(pods.as_bytes(), None).map(|entry| entry.key()).collect(), true)
             }
         };
+
         for key in changed {
             is_relevant |= inputs.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
             if key.starts_with(pods.as_bytes()) {
@@ -192,6 +200,7 @@ impl Leases {
                 }
             }
         }
+
         is_relevant
     }
 }
@@ -212,6 +221,7 @@ fn local_pod(view: &View, key: &[u8], node: &str) -> Option<Object> {
         .contains(&format!("\"nodeName\":\"{node}\""))
         .then(|| Object::from_slice(text.as_bytes()))?
         .ok()?;
+
     (Pod::of(&pod).spec().node_name() == node && !is_force_deleted(&pod)).then_some(pod)
 }
 
@@ -225,5 +235,6 @@ pub fn confirmed_record(view: &View, node: &str) -> Record {
         let key = keys::object(Pod::KIND, namespace, name);
         local_pod(view, key.as_bytes(), node).is_some_and(|pod| pod.uid() == uid)
     });
+
     record
 }

@@ -222,12 +222,14 @@ pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
     {
         return true;
     }
+
     // An ephemeral volume is created again with the replacement, and so are the anonymous volumes of a rescheduled container.
     let is_rescheduled = containers::is(pod, containers::RESCHEDULE);
     let persistent = Pod::of(pod).spec().volumes().filter(|volume| {
         !(volume.ephemeral().exists()
             || (is_rescheduled && containers::anonymous_claim(volume.json()).is_some()))
     });
+
     let volumes: Vec<_> = persistent
         .filter_map(|volume| {
             objects.object(PersistentVolumeClaim::KIND, pod.namespace(), &claim_name(pod, volume.json())?)
@@ -236,6 +238,7 @@ pub fn is_pinned(objects: &impl Objects, pod: &Object) -> bool {
             objects.object(PersistentVolume::KIND, "", PersistentVolumeClaim::of(&claim).spec().volume_name())
         })
         .collect();
+
     !objects.nodes().filter(|other| other.name() != node).any(|other| {
         let info = NodeInfo::read(&ObjectKey::new(Node::KIND, "", other.name()), &other);
         info.is_selected(pod) && volumes.iter().all(|volume| info.can_access(volume))

@@ -61,6 +61,7 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
     control.outages = Default::default();
     control.admissions = Default::default();
     control.timers.clear();
+
     let mut simulation = Simulation {
         control,
         view,
@@ -73,10 +74,12 @@ pub fn run(control: &mut Control, view: &View, now: Now, node: &str, terminating
         waiting: BTreeMap::new(),
         reconciliations: 0,
     };
+
     simulation.kill(node);
     while simulation.run_controllers() && (simulation.run_nodes() || simulation.advance()) {}
     let outcome = simulation.outcome(node);
     simulation.undo();
+
     outcome
 }
 
@@ -91,6 +94,7 @@ fn takes_part(work: &Work) -> bool {
             | Work::Classes
             | Work::Rebalance
     );
+
     !starts_changes
         && !matches!(work, Work::Endpoints(_) | Work::Ingresses | Work::Balancers | Work::ExpireEvents)
 }
@@ -111,11 +115,13 @@ impl Simulation<'_> {
             if !takes_part(&work) {
                 continue;
             }
+
             self.reconciliations += 1;
             if self.reconciliations > MAX_RECONCILIATIONS {
                 tracing::error!(?work, "the controllers did not converge in a failover check");
                 return false;
             }
+
             for mut step in self.control.reconcile(self.view, self.now, &work) {
                 self.control.admissions.note(&work, &mut step.admission);
                 self.control.timers.extend(step.wake.map(|at| (monotonic(self.now, at), work.clone())));
@@ -123,6 +129,7 @@ impl Simulation<'_> {
                 self.apply(step);
             }
         }
+
         true
     }
 
@@ -135,15 +142,18 @@ impl Simulation<'_> {
             };
             messages.insert(event.object.uid().into(), event.message);
         }
+
         for (key, write) in step.writes {
             self.originals.entry(key.clone()).or_insert_with(|| self.control.cache.get(&key).cloned());
             if write.object.as_ref().is_some_and(|(kind, _)| *kind == Pod::KIND) {
                 self.pods.insert(key.clone());
             }
+
             let namespace = api::keys::namespace_of(key.as_str()).unwrap_or_default();
             if self.control.cache.in_namespace(ResourceQuota::KIND, namespace).next().is_some() {
                 self.control.work_queue.queue.insert(Work::Quota(namespace.into()));
             }
+
             self.control.write(key, write);
         }
     }
@@ -183,11 +193,13 @@ impl Simulation<'_> {
                 _ => {}
             }
         }
+
         let has_acted = !step.writes.is_empty();
         // A new pod may serve a webhook that was unavailable.
         if !started.is_empty() {
             self.control.admissions.retry_refused(&mut self.control.work_queue.queue);
         }
+
         self.started.extend(started);
         self.apply(step);
         has_acted
@@ -199,6 +211,7 @@ impl Simulation<'_> {
             let ready = Condition { name: "Ready", status: True, reason: "", message: "" };
             conditions::set(&mut pod, &ready, &rfc3339(self.now.wall));
         }
+
         Pod::edit(&mut pod).status().phase().set(phase);
         pod
     }
@@ -209,12 +222,15 @@ impl Simulation<'_> {
         let timer = self.control.timers.first().map(|(at, _)| *at);
         let next = stops.map(|at| monotonic(self.now, at)).chain(timer).min();
         let Some(millis) = next.filter(|at| at - self.began.millis <= HORIZON_MS) else { return false };
+
         let elapsed = SignedDuration::from_millis((millis - self.began.millis).cast_signed());
         self.now = Now { millis, wall: self.began.wall.checked_add(elapsed).unwrap_or(Timestamp::MAX) };
+
         while let Some((_, work)) = self.control.timers.first().filter(|(at, _)| *at <= millis).cloned() {
             self.control.timers.pop_first();
             self.control.fire_timer(work);
         }
+
         true
     }
 
@@ -233,6 +249,7 @@ impl Simulation<'_> {
                     outcome.unschedulable.push((pod.clone(), reason.into()));
                 }
             }
+
             let Some(Cached { object: old, pod: Some(info), .. }) = original else { continue };
             if info.node == dead {
                 let prefix = format!("Node {dead} is unreachable. ");
@@ -247,6 +264,7 @@ impl Simulation<'_> {
                 outcome.displaced.push((old.clone(), reason.into()));
             }
         }
+
         outcome
     }
 

@@ -48,13 +48,16 @@ impl<'a> Pods<'a> {
                 pods.count(&job.object, &cached.object, pod.phase == PodPhase::Succeeded);
             }
         }
+
         let status = Job::of(&job.object).status();
         pods.succeeded = pods.succeeded.max(status.succeeded());
         pods.failed = pods.failed.max(status.failed());
+
         for pod in cx.cache.pods_of(job.object.uid()) {
             let is_lost = replacement::gives_up(cx, job, pod, step);
             pods.classify(cx, &job.object, pod, is_lost, step);
         }
+
         pods.collect_failures(cx, &job.object);
         pods.apply_indexes();
         pods
@@ -74,16 +77,19 @@ impl<'a> Pods<'a> {
                 container_statuses(&cached.object).map(ContainerStatus::restart_count).sum::<i64>();
             return self.active.push((key, cached, pod));
         }
+
         let is_terminating = !is_lost && !markers::has_stopped(&cached.object, pod);
         let is_fenced = is_terminating && fencing::is_exclusive(cx, &cached.object);
         let is_awaited = is_fenced || (is_terminating && super::awaits_termination(job));
         self.has_stopping_fenced_pod |= is_fenced;
         self.terminating += i64::from(is_terminating);
+
         if is_awaited {
             for progress in self.progress.iter_mut() {
                 progress.reserve(&cached.object);
             }
         }
+
         let is_tracked = markers::is_tracked(&cached.object);
         if !step.has_capacity() {
             self.backlog += i64::from(is_tracked || (is_lost && !pod.deleting));
@@ -109,11 +115,14 @@ impl<'a> Pods<'a> {
             self.succeeded += 1;
             return self.progress.iter_mut().for_each(|progress| progress.record_success(pod));
         }
+
         let verdict = policy::evaluate(job, pod);
         self.failed += i64::from(verdict != Verdict::Ignore);
+
         for progress in self.progress.iter_mut() {
             progress.record_failure(pod, &verdict);
         }
+
         if let Verdict::FailJob(message) = verdict {
             self.verdict.get_or_insert(message);
         }
@@ -136,6 +145,7 @@ impl<'a> Pods<'a> {
                 }
             }
         }
+
         failures.retain(|at| last_success.is_none_or(|success| *at > success));
         self.consecutive_failures = u32::try_from(failures.len()).unwrap_or(u32::MAX);
         self.last_failure = failures.into_iter().max();
@@ -145,6 +155,7 @@ impl<'a> Pods<'a> {
     fn apply_indexes(&mut self) {
         let Some(progress) = &mut self.progress else { return };
         self.succeeded = progress.succeeded.count();
+
         let (needed, surplus): (Vec<_>, Vec<_>) = std::mem::take(&mut self.active)
             .into_iter()
             .partition(|(_, cached, _)| progress.try_activate(&cached.object));
@@ -164,6 +175,7 @@ fn finish_time(pod: &Object) -> Timestamp {
     let statuses = Pod::of(pod).status().container_statuses();
     let finish_times = statuses.filter_map(|status| status.state().terminated().finished_at().timestamp());
     let ready = || conditions::get(pod, "Ready")?.last_transition_time().timestamp();
+
     finish_times
         .max()
         .or_else(ready)

@@ -47,13 +47,16 @@ impl Progress {
     pub fn read(job: &Object) -> Option<Progress> {
         let spec = Job::of(job).spec();
         let status = Job::of(job).status();
+
         if spec.completion_mode() != CompletionMode::Indexed {
             return None;
         }
+
         let completions = spec.completions().unwrap_or(0);
         let indexes = |text| Indexes::parse(text, i64::from(i32::MAX)).unwrap_or_default().below(completions);
         let history: BTreeMap<i64, (i64, i64)> =
             job.annotation(HISTORY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+
         // The annotation may have been copied from another Job, whose status was not.
         let history = history.into_iter().filter(|_| markers::is_incremental(job));
         let failures =
@@ -104,6 +107,7 @@ impl Progress {
         let failures = self.failures.entry(index).or_default();
         failures.counted = failures.counted.max(before(FAILURES) + i64::from(!is_ignored));
         failures.ignored = failures.ignored.max(before(IGNORED) + i64::from(is_ignored));
+
         let is_finished =
             self.limit.is_some_and(|limit| failures.counted > limit || *verdict == Verdict::FailIndex);
         if is_finished {
@@ -148,6 +152,7 @@ impl Progress {
         let text = index.to_string();
         template.set_annotation(INDEX, &text);
         template.set_label(INDEX, &text);
+
         if self.limit.is_some() {
             let failures = self.failures.get(&index).copied().unwrap_or_default();
             template.set_annotation(FAILURES, &failures.counted.to_string());
@@ -155,10 +160,12 @@ impl Progress {
                 template.set_annotation(IGNORED, &failures.ignored.to_string());
             }
         }
+
         let mut edit = PodTemplateSpec::edit(&mut template);
         edit.spec().hostname().set(&format!("{}-{index}", job.name()));
         edit.spec().init_containers().items().for_each(add_index_variable);
         edit.spec().containers().items().for_each(add_index_variable);
+
         let suffix = format!("-{index}-");
         let name: String = job.name().chars().take(MAX_PREFIX_LENGTH - suffix.len()).collect();
         (template, name + &suffix)

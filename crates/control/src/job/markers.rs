@@ -41,6 +41,7 @@ pub(super) fn has_stopped(pod: &Object, info: &PodInfo) -> bool {
     if info.is_terminated() || info.node.is_empty() || pod.annotation(INTERRUPTED) == Some(FORCED) {
         return true;
     }
+
     let is_running = container_statuses(pod).any(|status| status.state().running().exists());
     !is_running && Pod::of(pod).status().observed_generation() >= pod.generation().max(1)
 }
@@ -53,6 +54,7 @@ pub(crate) fn disrupted(pod: &Object, time: &str) -> Object {
         let message = "The pod's node is not ready";
         conditions::set(&mut pod, &Condition { name: DISRUPTION, status: True, reason, message }, time);
     }
+
     pod
 }
 

@@ -59,6 +59,7 @@ pub fn evaluate(cx: &Context<'_>, job: &Object, pods: &Pods<'_>, step: &mut Step
     if let Some(message) = &pods.verdict {
         return Some(Outcome::failed("PodFailurePolicy", message));
     }
+
     let spec = Job::of(job).spec();
     let done = match spec.completions() {
         Some(completions) => pods.succeeded >= completions,
@@ -69,6 +70,7 @@ pub fn evaluate(cx: &Context<'_>, job: &Object, pods: &Pods<'_>, step: &mut Step
         return by_policy
             .or(Some(Outcome::complete("CompletionsReached", "Reached expected number of succeeded pods")));
     }
+
     let limit = backoff_limit(job);
     let exceeds_restarts =
         spec.template().spec().restart_policy() == RestartPolicy::OnFailure && pods.restarts >= limit.max(1);
@@ -78,11 +80,13 @@ pub fn evaluate(cx: &Context<'_>, job: &Object, pods: &Pods<'_>, step: &mut Step
     if let Some(outcome) = pods.progress.as_ref().and_then(|progress| evaluate_indexes(job, progress)) {
         return Some(outcome);
     }
+
     let started = Job::of(job).status().start_time().timestamp()?;
     let deadline = started.checked_add(SignedDuration::from_secs(spec.active_deadline_seconds()?)).ok()?;
     if deadline <= cx.now.wall {
         return Some(Outcome::failed("DeadlineExceeded", "Job was active longer than specified deadline"));
     }
+
     step.wake_at(deadline);
     None
 }
@@ -93,9 +97,11 @@ fn evaluate_indexes(job: &Object, progress: &Progress) -> Option<Outcome> {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         return Some(Outcome::failed("MaxFailedIndexesExceeded", message));
     }
+
     if failed > 0 && failed + progress.succeeded.count() >= progress.completions {
         return Some(Outcome::failed("FailedIndexes", "Job has failed indexes"));
     }
+
     met_success_policy(job, progress)
 }
 
@@ -139,6 +145,7 @@ impl Outcome {
             let condition = Condition { name, status: True, reason: self.reason, message: &self.message };
             conditions::set(object, &condition, &cx.time());
         }
+
         match self.is_success {
             _ if !is_finished => {}
             true => {

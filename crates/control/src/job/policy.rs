@@ -31,6 +31,7 @@ pub fn evaluate(job: &Object, pod: &Object) -> Verdict {
             _ => Verdict::Count,
         };
     }
+
     Verdict::Count
 }
 
@@ -38,6 +39,7 @@ pub fn evaluate(job: &Object, pod: &Object) -> Verdict {
 fn reason(rule: PodFailurePolicyRule<'_>, pod: &Object) -> Option<String> {
     let namespace = pod.namespace();
     let name = pod.name();
+
     let codes = rule.on_exit_codes();
     if codes.exists() {
         let mut exits =
@@ -47,15 +49,18 @@ fn reason(rule: PodFailurePolicyRule<'_>, pod: &Object) -> Option<String> {
                 && codes.container_name().is_none_or(|expected| expected == *container)
                 && codes.values().any(|value| value == *code) == (codes.operator() == Operator::In)
         })?;
+
         return Some(format!(
             "Container {container} for pod {namespace}/{name} failed with exit code {code}"
         ));
     }
+
     let condition = Pod::of(pod).status().conditions().find(|condition| {
         let mut patterns = rule.on_pod_conditions();
         patterns.any(|pattern| {
             pattern.type_() == condition.type_() && pattern.status().or(True) == condition.status()
         })
     })?;
+
     Some(format!("Pod {namespace}/{name} has condition {}", condition.type_()))
 }

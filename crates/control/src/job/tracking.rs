@@ -27,6 +27,7 @@ pub(super) fn with_interruption(cx: &Context<'_>, cached: &Cached, info: &PodInf
     if !is_ready || nodes::should_abandon(cx, &cached) {
         cached.object = disrupted(&cached.object, &cx.time());
     }
+
     mark_interrupted(&mut cached.object, false);
     cached
 }
@@ -58,6 +59,7 @@ pub(super) fn claim_pods(cx: &Context<'_>, job: &Cached, step: &mut Step) {
         .pods_of(job.object.uid())
         .filter(|(_, pod, info)| cx.version >= TRACKING && info.is_active() && !is_tracked(&pod.object));
     let untracked = untracked.map(|(key, pod, _)| (key, pod, pod.object.clone()));
+
     for (key, pod, mut object) in orphans.chain(untracked) {
         if !step.has_capacity() {
             return;
@@ -65,6 +67,7 @@ pub(super) fn claim_pods(cx: &Context<'_>, job: &Cached, step: &mut Step) {
         if pod.pod.as_ref().is_some_and(PodInfo::is_active) {
             track(cx, &mut object);
         }
+
         step.put(key.clone(), pod.kind, object);
     }
 }
@@ -79,6 +82,7 @@ pub(crate) fn release(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: 
     let Some(info) = &cached.pod else { return };
     let cached = untracked(cached);
     let writes = step.writes.len();
+
     if nodes::should_abandon(cx, &cached) && info.controller.is_some() {
         nodes::abandon(cx, (key, &cached, info), step);
     } else if fencing::is_force_deleted(&cached.object) {
@@ -88,6 +92,7 @@ pub(crate) fn release(cx: &Context<'_>, key: &ObjectKey, cached: &Cached, step: 
             removal::remove(cx, key, &cached, step)
         }
     }
+
     if step.writes.len() == writes {
         step.put(key.clone(), cached.kind, cached.object);
     }
@@ -98,10 +103,12 @@ pub(crate) fn has_stale_finalizer(cx: &Context<'_>, pod: &Object) -> bool {
     if !is_tracked(pod) {
         return false;
     }
+
     if let Some(uid) = pod.controller_uid() {
         let owner = cx.cache.by_uid(&Uid::new(uid));
         return !owner.is_some_and(|(_, job)| job.kind == Job::KIND && !job.object.is_deleting());
     }
+
     let mut jobs = cx.cache.in_namespace(Job::KIND, pod.namespace());
     !jobs.any(|(_, job)| super::is_live(cx, &job.object) && queue::selects(job, pod))
 }

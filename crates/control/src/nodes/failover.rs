@@ -50,6 +50,7 @@ pub fn decide(cx: &Context<'_>, cached: &Cached, info: &PodInfo, is_deleting: bo
     if node.is_some_and(health::is_out_of_service) || fencing::is_force_deleted(&cached.object) {
         return Decision::Abandon;
     }
+
     match decide_ignoring_pause(cx, &cached.object, info, node, is_deleting) {
         Decision::Abandon if cx.eviction_paused && !is_deleting => Decision::Stay(Reason::EvictionPaused),
         decision => decision,
@@ -65,12 +66,14 @@ fn decide_ignoring_pause(
 ) -> Decision {
     let is_exclusive = policy::is_exclusive(cx, pod);
     let is_pinned = policy::is_pinned(cx.cache, pod);
+
     let Some(node) = node else {
         // The record was deleted with the Node. A member recreates its Node; a node that was removed is presumed to be powered off.
         if cx.view.get(format!("{MEMBERS}{}", info.node).as_bytes()).is_some() && (is_exclusive || is_pinned)
         {
             return Decision::Stay(Reason::NodeDeleted);
         }
+
         let lease = policy::tolerated_lease(cx, pod).filter(|_| is_exclusive).unwrap_or(LEASE_SECONDS);
         return if is_exclusive || is_pinned {
             after_lease(cx, &info.node, lease)
@@ -78,26 +81,31 @@ fn decide_ignoring_pause(
             Decision::Abandon
         };
     };
+
     // Even a pod that is being deleted keeps its name and its volumes until its node confirms that it has stopped.
     if is_pinned && (!is_deleting || is_exclusive || !info.claims.is_empty()) {
         return Decision::Stay(Reason::Pinned);
     }
+
     if policy::needs_lease(cx, pod) {
         let record = Record::of(node);
         let never_started =
             cx.version >= features::FENCING && !grace::has_started(pod, info) && !record.contains(pod);
+
         return match record.lease(pod).or(never_started.then_some(LEASE_SECONDS)) {
             Some(lease) => after_lease(cx, &info.node, lease),
             None if policy::toleration(pod) == Tolerance::Forever => Decision::Stay(Reason::Toleration),
             None => Decision::Stay(Reason::NotFenced),
         };
     }
+
     if Health::of(node) != Health::Dead {
         return Decision::Stay(Reason::Other);
     }
     if is_deleting {
         return Decision::Abandon;
     }
+
     grace::decide(cx, pod, info, node)
 }
 
@@ -108,6 +116,7 @@ fn after_lease(cx: &Context<'_>, node: &str, lease_seconds: u64) -> Decision {
     let due = i64::try_from(remaining)
         .ok()
         .and_then(|remaining| cx.now.wall.checked_add(SignedDuration::from_millis(remaining)).ok());
+
     match due {
         _ if remaining == 0 => Decision::Abandon,
         Some(due) => Decision::Wait(due, Reason::Lease),
@@ -145,6 +154,7 @@ impl Reason {
             }
             Reason::Other => "No controller replaces this pod".into(),
         };
+
         format!("Node {node} is unreachable. {detail}")
     }
 }

@@ -14,15 +14,18 @@ pub fn track(cache: &mut Cache, queue: &mut Queue, work: &Work, step: &Step, is_
     else {
         return;
     };
+
     let writes = step.writes.iter().filter(|_| is_blocked || !step.has_capacity());
     let priorities = writes.filter_map(|(key, write)| match (&write.object, cache.get(key)) {
         (_, Some(old)) => old.pod.as_ref().filter(|pod| pod.is_active())?.priority,
         (Some((kind, new)), None) if *kind == Pod::KIND => Pod::of(new).spec().priority(),
         _ => None,
     });
+
     let highest = priorities.max();
     let before = cache.awaited_priority();
     cache.set_awaited(owner, highest);
+
     if cache.awaited_priority() < before && cache.has_unscheduled() {
         queue.insert(Work::Schedule);
     }

@@ -31,6 +31,7 @@ pub fn on_version(cache: &Cache, key: &ObjectKey, cached: &Cached, queue: &mut Q
                 }
                 queue.insert(Work::Claim(key));
             }
+
             if PersistentVolume::of(object).status().phase() != VolumePhase::Bound {
                 queue_unbound_claims(cache, queue);
             }
@@ -50,6 +51,7 @@ fn queue_unbound_claims(cache: &Cache, queue: &mut Queue) {
     let waiting =
         claims.filter(|(_, claim)| PersistentVolumeClaim::of(&claim.object).spec().volume_name().is_empty());
     queue.extend(waiting.map(|(key, _)| Work::Claim(key.clone())));
+
     if cache.has_unscheduled() {
         queue.insert(Work::Schedule);
     }

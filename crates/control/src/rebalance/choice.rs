@@ -74,6 +74,7 @@ impl Balance {
             let pods = cx.cache.pods_on(node.name).filter(|(_, _, pod)| pod.is_active());
             usage.insert(node.name.to_string(), pods.fold(empty, |usage, (_, _, pod)| usage.with(pod, 1)));
         }
+
         Balance { usage, targets: targets.to_vec() }
     }
 
@@ -109,6 +110,7 @@ impl Balance {
         let counts: BTreeMap<&str, i64> =
             cache.counts(uid).map(|(node, count)| (node, count.active)).collect();
         let count = move |node: &str| counts.get(node).copied().unwrap_or(0);
+
         let pods = cache.pods_of(uid).filter(|(_, _, pod)| is_serving(cx, pod));
         let mut sources: Vec<(PodRef<'a>, Usage)> =
             pods.filter_map(|pod| Some((pod, *self.usage.get(&pod.2.node)?))).collect();
@@ -117,7 +119,9 @@ impl Balance {
             let crowding = (count(&pod.node), usage.load().to_bits());
             (Reverse(crowding), pod.node.clone(), deletion_cost(cached), Reverse(pod.ready_since))
         });
+
         sources.dedup_by_key(|((_, _, pod), _)| pod.node.clone());
+
         sources.into_iter().filter_map(move |(pod @ (_, cached, info), source)| {
             let improves = |name: &&String| match (goal, count(&info.node) - count(name)) {
                 (Goal::Spread, difference) => difference > 1,
@@ -126,11 +130,13 @@ impl Balance {
                 }
                 (Goal::Load, _) => false,
             };
+
             let accepts = |name: &&String| {
                 let key = crate::nodes::key(name);
                 let node = cache.get(&key).map(|node| NodeInfo::read(&key, &node.object));
                 node.is_some_and(|node| node.rejection_reason(&cached.object).is_none())
             };
+
             let targets: Vec<&str> =
                 self.targets.iter().filter(improves).filter(accepts).map(String::as_str).collect();
             (!targets.is_empty()).then_some((pod, targets))

@@ -113,6 +113,7 @@ pub fn survey<'a>(cx: &Context<'a>, purpose: Purpose) -> (Vec<&'a Cached>, Vec<S
             Some(reason) => skipped.push(Skipped { deployment, set, reason }),
         }
     }
+
     (movable, skipped)
 }
 
@@ -126,6 +127,7 @@ pub fn of_spec<'a>(cx: &Context<'a>, deployment: &'a Cached, set: &Cached) -> Op
             || volume.ephemeral().exists()
             || volume.host_path().exists()
     };
+
     let has_host_port = || pod.ports().any(|port| port.host_port() > 0);
     Some(if choice.is_some_and(|choice| choice != "true") {
         Reason::OptedOut(REBALANCE)

@@ -46,13 +46,16 @@ impl Watched {
         let Some(info) = old.pod.as_ref().filter(|info| info.is_active()) else { return };
         let set = info.controller.as_ref().and_then(|uid| cx.cache.by_uid(uid));
         let Some(owner) = set.and_then(|(_, set)| eligibility::owner(cx, set)) else { return };
+
         let why = if nodes::is_unreachable(cx.cache, &self.target) {
             "that node is unreachable"
         } else {
             "the new pod failed or was deleted"
         };
+
         let text = format!("Did not move {} from {} to {}: {why}", old.object.name(), info.node, self.target);
         step.warn((owner.kind, &owner.object), "RebalanceFailed", text);
+
         // Events are recorded only together with a write.
         step.put(key_of(owner), owner.kind, owner.object.clone());
     }
@@ -65,11 +68,14 @@ pub fn start(cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) {
     let mut new = template::pod(cx, set);
     new.object.set_annotation(REPLACES, old.object.uid());
     Pod::edit(&mut new.object).spec().node_name().set(&choice.target);
+
     let scheduled = Condition { name: "PodScheduled", status: True, reason: "", message: "" };
     conditions::set(&mut new.object, &scheduled, &cx.time());
+
     let Some(new) = admission::admit(cx, set, new, step) else {
         return admission::report(eligibility::owner(cx, set).unwrap_or(set), "RebalanceFailed", step);
     };
+
     let text = format!(
         "Starting {} on {} to replace {} on {}",
         new.object.name(),
@@ -77,9 +83,11 @@ pub fn start(cx: &Context<'_>, choice: &Choice<'_>, step: &mut Step) {
         old.object.name(),
         info.node
     );
+
     if let Some(owner) = eligibility::owner(cx, set) {
         step.record_event((owner.kind, &owner.object), "Rebalancing", text);
     }
+
     step.put(new.key, new.kind, new.object);
     step.reads.extend([key_of(set), old_key.clone(), nodes::key(&choice.target)]);
     step.read_namespace(set.object.namespace());
@@ -117,6 +125,7 @@ impl<'a> Move<'a> {
             self.release(step);
             return Progress::Released;
         };
+
         let available_from = info.available_from(eligibility::min_ready_seconds(set), cx.now.wall);
         let is_available = is_serving(cx, info) && available_from.is_some_and(|at| at <= cx.now.wall);
         let budgets = || eligibility::budgets(cx, self.old.1);
@@ -124,6 +133,7 @@ impl<'a> Move<'a> {
         let old = self.old.1.object.name();
         let source = &self.old.2.node;
         let target = &info.node;
+
         if let Some(why) = failure {
             if is_serving(cx, self.old.2) {
                 removal::remove(cx, new_key, new, step);
@@ -131,20 +141,24 @@ impl<'a> Move<'a> {
             } else {
                 self.release(step);
             }
+
             let text = format!("Did not move {old} from {source} to {target}: {why}");
             step.warn((owner.kind, &owner.object), "RebalanceFailed", text);
             return Progress::Failed;
         }
+
         if !is_available
             || nodes::is_unreachable(cx.cache, target)
             || budgets().any(eligibility::is_exhausted)
         {
             return Progress::Waiting;
         }
+
         removal::remove(cx, self.old.0, self.old.1, step);
         step.reads.extend(
             [key_of(set), new_key.clone(), nodes::key(target)].into_iter().chain(budgets().map(key_of)),
         );
+
         let text = format!("Moved {old} from {source} to {target}, as {}", new.object.name());
         step.record_event((owner.kind, &owner.object), "Rebalanced", text);
         Progress::Finished
@@ -162,11 +176,13 @@ impl<'a> Move<'a> {
                 return Some(format!("container {} of the new pod cannot start ({reason})", status.name()));
             }
         }
+
         let deadline = Deployment::of(&owner.object).spec().progress_deadline_seconds();
         let seconds =
             deadline.unwrap_or(MAX_SECONDS).min(MAX_SECONDS) + eligibility::min_ready_seconds(self.set);
         let created = new.meta().creation_timestamp().timestamp()?;
         let is_late = cx.now.wall.duration_since(created) > SignedDuration::from_secs(seconds);
+
         is_late.then(|| {
             if is_serving(cx, self.new.2) {
                 format!("no disruption was allowed within {seconds} s")

@@ -127,6 +127,7 @@ fn plan_for<'a>(
             plan.moves.push(planned_move(cx, &choice));
             placements.push((pod.0.clone(), choice.target));
         }
+
         return Some(placements);
     }
 

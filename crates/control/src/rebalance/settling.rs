@@ -75,14 +75,17 @@ impl Settling {
                     delay.saturating_mul(STABLE_AFTER_WAITS).max(record.wait(delay).saturating_mul(2));
                 record.deaths = if uptime < stable { record.deaths.saturating_add(1) } else { 1 };
             }
+
             if std::mem::take(&mut record.was_interrupted) {
                 record.since = None;
             }
+
             if record.since.is_none() && is_usable(&node.object) {
                 record.since = Some(now);
                 record.is_balanced = false;
                 record.returned_at.get_or_insert(now);
             }
+
             self.0.insert(node.object.name().into(), record);
         }
     }
@@ -118,6 +121,7 @@ impl Settling {
             record.is_balanced = !(is_deferred && is_recent);
             remain |= !record.is_balanced;
         }
+
         remain
     }
 

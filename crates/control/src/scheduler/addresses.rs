@@ -36,15 +36,18 @@ impl Pass<'_> {
         let Some(network) = network else { return false };
         let cache = self.cx.cache;
         let node = &self.nodes[index];
+
         // A node's number is the index of its block in the default network.
         let number = node.pod_cidr.and_then(|range| self.cx.network.default_network().number_of(range));
         if number.is_some_and(|number| network.block(number).is_none()) {
             return true;
         }
+
         let capacity = (1_usize << (32 - network.block_size)) - RESERVED;
         if self.loads[index].pods < capacity as i64 {
             return false;
         }
+
         let running =
             cache.pods_on(node.name).filter(|(_, _, pod)| !pod.is_terminated()).map(|(_, cached, _)| cached);
         let placed =
@@ -54,6 +57,7 @@ impl Pass<'_> {
                 Ok(address) => network.cidr.contains(address),
                 Err(_) => network_name(cache, &cached.object).as_ref() == Some(&network.name),
             });
+
         users.count() >= capacity
     }
 }

@@ -74,6 +74,7 @@ impl PodRules {
             rules.extend(spread_rules(pass, pod));
             rules.extend(own_rules(pass, pod));
         }
+
         let cache = pass.cx.cache;
         for (text, placed) in &pass.placed_rules {
             for term in placed.terms.iter().filter(|term| term.selects(cache, pod)) {
@@ -82,12 +83,15 @@ impl PodRules {
                 let mut rule = Rule::new(term, false);
                 rule.kind = kind;
                 rule.placed_text = Some((*text).to_string());
+
                 for (node, count) in placed.nodes.iter() {
                     rule.add(pass.node(node), *count);
                 }
+
                 rules.push(rule);
             }
         }
+
         PodRules(rules)
     }
 
@@ -116,6 +120,7 @@ impl PodRules {
                 }
                 (Constraint::Preference(_) | Constraint::SoftSpread { .. }, _) => false,
             };
+
             rule.add(Some(node).filter(|_| is_counted), change);
         }
     }
@@ -208,10 +213,12 @@ impl Rule {
                         "node(s) didn't match pod topology spread constraints (missing required label)",
                     );
                 };
+
                 let has_too_few_domains = (self.counts.len() as i64) < domains;
                 let lowest = || self.counts.values().copied().min().unwrap_or(0);
                 let minimum = if has_too_few_domains { 0 } else { *self.minimum.get_or_init(lowest) };
                 let exceeds_skew = count + i64::from(self.selects_self) - minimum > skew;
+
                 exceeds_skew.then_some("node(s) didn't match pod topology spread constraints")
             }
         }
@@ -222,6 +229,7 @@ impl Rule {
 fn own_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
     let cache = pass.cx.cache;
     let terms = terms::affinity(pod);
+
     let matches_all_affinity = |other: &Object| {
         terms.iter().filter(|term| term.kind == Constraint::Affinity).all(|term| term.selects(cache, other))
     };
@@ -232,8 +240,10 @@ fn own_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
         for (_, node) in found {
             rule.add(Some(node), 1);
         }
+
         rule
     };
+
     terms.iter().map(to_rule).collect()
 }
 
@@ -244,6 +254,7 @@ fn spread_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
     };
     let keys: Vec<&str> =
         constraints.clone().filter(is_hard).map(|constraint| constraint.topology_key()).collect();
+
     let to_rule = |constraint: TopologySpreadConstraint<'_>| {
         let kind = if is_hard(&constraint) {
             Constraint::HardSpread {
@@ -253,26 +264,32 @@ fn spread_rules(pass: &Pass<'_>, pod: &Object) -> Vec<Rule> {
         } else {
             Constraint::SoftSpread { skew: constraint.max_skew() }
         };
+
         // A constraint selects pods with the same fields as an affinity term.
         let term = Term::read(pod, PodAffinityTerm::new(constraint.json()), kind);
         let mut rule = Rule::new(&term, term.selects(pass.cx.cache, pod));
+
         let is_eligible = |node: &NodeInfo<'_>| {
             (constraint.node_affinity_policy() == InclusionPolicy::Ignore || node.is_selected(pod))
                 && (constraint.node_taints_policy() != InclusionPolicy::Honor
                     || node.untolerated(pod).is_none())
                 && (!is_hard(&constraint) || keys.iter().all(|key| node.label(key).is_some()))
         };
+
         // Domains without pods count too.
         for node in pass.nodes.iter().filter(|node| is_eligible(node)) {
             rule.add(Some(node), 0);
         }
+
         let found = pass
             .matching_pods(&term)
             .filter(|(other, node)| !other.object.is_deleting() && is_eligible(node));
         for (_, node) in found {
             rule.add(Some(node), 1);
         }
+
         rule
     };
+
     constraints.map(to_rule).collect()
 }

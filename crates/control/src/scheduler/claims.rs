@@ -50,6 +50,7 @@ impl<'a> Claims<'a> {
         if !self.0.is_empty() && node.volumes().is_none() {
             return Some("node(s) had an agent that does not support volumes: upgrade it".into());
         }
+
         let mut taken = BTreeSet::new();
         self.0.iter().find_map(|state| {
             let (is_satisfied, reason) = match state {
@@ -67,6 +68,7 @@ impl<'a> Claims<'a> {
                     )
                 }
             };
+
             (!is_satisfied).then(|| format!("node(s) {reason}"))
         })
     }
@@ -97,9 +99,11 @@ impl<'a> Claims<'a> {
                 }
             });
         }
+
         for planned in bindings.iter() {
             planned.write(step);
         }
+
         bindings
     }
 
@@ -109,6 +113,7 @@ impl<'a> Claims<'a> {
             ClaimState::Bound { claim, volume, .. } => Some((claim.name(), directory::volume_node(volume)?)),
             _ => None,
         });
+
         let hint = |(claim, node_name): (&str, &str)| {
             let reason = match pass.by_name.get(node_name).map(|index| (&pass.nodes[*index], &pass.loads[*index])) {
                 None => "which is no longer in the cluster: the pod starts if the node rejoins with the same name and disk; deleting the claim abandons the data".to_string(),
@@ -123,8 +128,10 @@ impl<'a> Claims<'a> {
                     format!("which cannot run the pod ({}): the pod starts there when that changes", reason.first()?)
                 }
             };
+
             Some(format!("The data of persistentvolumeclaim \"{claim}\" is on node {node_name}, {reason}."))
         };
+
         bound.filter_map(hint).collect()
     }
 }
@@ -146,6 +153,7 @@ impl<'a> ClaimState<'a> {
         let name = key.as_str().rsplit('/').next().unwrap_or("");
         let error = |problem: &str| Err(format!("persistentvolumeclaim \"{name}\" {problem}"));
         let Some(cached) = pass.cx.cached(key) else { return error("not found") };
+
         let claim = &cached.object;
         if claim.is_deleting() {
             return error("is being deleted");
@@ -153,15 +161,18 @@ impl<'a> ClaimState<'a> {
         if !is_usable_by(claim, &pod.1.object, name) {
             return error("was not created for this pod, whose ephemeral volume needs that name");
         }
+
         let spec = PersistentVolumeClaim::of(claim).spec();
         if spec.access_modes().any(|mode| mode == AccessMode::ReadWriteOncePod)
             && pass.is_claim_in_use(key, pod.0)
         {
             return error("is ReadWriteOncePod and is in use by another pod");
         }
+
         if let Some(planned) = pass.bindings.get(key) {
             return Ok(ClaimState::PendingBinding(Box::new(planned.clone())));
         }
+
         let volume = spec.volume_name();
         if !volume.is_empty() {
             let found = pass
@@ -176,6 +187,7 @@ impl<'a> ClaimState<'a> {
                 None => error(&format!("is not bound yet: it requests volume \"{volume}\"")),
             };
         }
+
         let class = Class::of(pass.cx.cache, claim);
         if !class.waits_for_consumer() {
             let reason = class
@@ -183,6 +195,7 @@ impl<'a> ClaimState<'a> {
                 .map_or_else(String::new, |(_, _, reason)| format!(" ({reason})"));
             return Err(format!("pod has unbound immediate PersistentVolumeClaims: \"{name}\"{reason}"));
         }
+
         let mut candidates = matching::candidates(pass.cx.cache, claim);
         candidates.retain(|(key, _)| !pass.bindings.values().any(|planned| planned.volume.0 == **key));
         Ok(ClaimState::Unbound { key, claim, class, candidates })

@@ -69,6 +69,7 @@ fn necessary_moves<'a>(
         if trial.fits() {
             break;
         }
+
         if let Some(target) = destination(cx, pod, receivers, &moves) {
             trial.remove(pod);
             moves.push((pod, target));

@@ -73,8 +73,10 @@ impl<'a> NodeInfo<'a> {
         if pod.host_ports.iter().any(|port| load.ports.contains_key(port)) {
             return vec!["node(s) didn't have free ports for the requested pod ports".into()];
         }
+
         let requested = &pod.requests;
         let exceeds = |requested: i64, used: i64, capacity: i64| requested > 0 && used + requested > capacity;
+
         let mut reasons = Vec::new();
         if load.pods >= self.pods {
             reasons.push("Too many pods".into());
@@ -85,17 +87,20 @@ impl<'a> NodeInfo<'a> {
         if exceeds(requested.memory_bytes, load.memory_bytes, self.memory_bytes) {
             reasons.push("Insufficient memory".into());
         }
+
         for (name, requested) in &pod.extended {
             let allocatable = Node::of(self.object).status().allocatable();
             // Older agents, and those with `--no-storage-eviction`, do not report their disk.
             if name == "ephemeral-storage" && allocatable.get(name).is_none() {
                 continue;
             }
+
             let capacity = allocatable.quantity(name).map_or(0, Quantity::units);
             if exceeds(*requested, load.extended.get(name).copied().unwrap_or(0), capacity) {
                 reasons.push(format!("Insufficient {name}"));
             }
         }
+
         reasons
     }
 

@@ -22,13 +22,16 @@ impl<'a> Pass<'a> {
                 self.assume(*pod, *index);
             }
         }
+
         for (pod, node) in pods.iter().zip(nodes) {
             if self.is_full() {
                 return;
             }
+
             for index in node.iter() {
                 self.forget(*pod, *index);
             }
+
             if !node.is_some_and(|index| self.follow_nomination(*pod, index)) {
                 self.place_group(&[*pod]);
             }
@@ -49,22 +52,28 @@ impl<'a> Pass<'a> {
     fn follow_nomination(&mut self, pod: PodRef<'a>, index: usize) -> bool {
         let Ok(mut group) = Group::read(self, pod) else { return false };
         let Some(own) = group.feasible.iter().copied().find(|node| node.0 == index) else { return false };
+
         let trial = self.trial(&group, index);
         if !trial.fits() {
             return false;
         }
+
         let recheck = trial.recheck;
         let mut others = std::mem::replace(&mut group.feasible, vec![own]);
+
         if self.place(&[pod], &mut group) == 1 {
             return true;
         }
+
         // Capacity that was freed for another pod is left to it, or that pod would need new victims.
         others.retain(|node| !self.nominated_nodes.contains(self.nodes[node.0].name));
         group.feasible = others;
+
         if self.place(&[pod], &mut group) == 0 {
             self.assume(pod, index);
             self.wake = self.wake.into_iter().chain(recheck).min();
         }
+
         true
     }
 
@@ -72,6 +81,7 @@ impl<'a> Pass<'a> {
         let node = &self.nodes[index];
         let mut pod = cached.object.clone();
         Pod::edit(&mut pod).status().nominated_node_name().set(node.name);
+
         let message =
             format!("Waiting for pods on node {} to terminate and free their resources.", node.name);
         let condition =
@@ -79,6 +89,7 @@ impl<'a> Pass<'a> {
         if conditions::set(&mut pod, &condition, &self.cx.time()) {
             step.record_event((cached.kind, &cached.object), "Nominated", message);
         }
+
         step.read(node.key.clone());
         step.put(key.clone(), cached.kind, pod);
     }

@@ -108,6 +108,7 @@ fn violations(victims: &[Victim<'_>], budgets: &[Budget<'_>]) -> Vec<bool> {
         }
         victim.budgets.iter().any(|index| spent[index] > budgets[*index].allowed)
     };
+
     victims.iter().map(exceeds).collect()
 }
 
@@ -121,6 +122,7 @@ fn read_budgets<'a>(cx: &Context<'a>) -> Vec<Budget<'a>> {
             allowed: disruption_budget::allowed(cx, budget),
         })
     });
+
     budgets.collect()
 }
 
@@ -155,16 +157,20 @@ impl<'a> Pass<'a> {
                 score::tie_breaker(&pod.2.group, node),
             )
         });
+
         for index in best.iter().flat_map(|(_, victims)| victims).flat_map(|victim| &victim.budgets) {
             budgets[*index].allowed -= 1;
         }
+
         self.preemptions.budgets = Some(budgets);
         let Some((index, victims)) = best else { return false };
+
         let mut step = Step::default();
         for victim in victims {
             delete(self.cx, victim.pod, pod, &mut step);
             self.preemptions.victims.insert(victim.pod.0);
         }
+
         self.nominate(pod, index, &mut step);
         let written = self.preemptions.written.entry(index).or_default();
         step.reads.extend(written.iter().cloned());
@@ -172,6 +178,7 @@ impl<'a> Pass<'a> {
         self.preemptions.steps.push(step);
         self.assume(pod, index);
         group.add(&self.nodes[index]);
+
         true
     }
 
@@ -180,6 +187,7 @@ impl<'a> Pass<'a> {
         let cache = self.cx.cache;
         let node = &self.nodes[index];
         let now = self.cx.now.wall;
+
         let mut trial = Trial {
             cache,
             node,
@@ -189,6 +197,7 @@ impl<'a> Pass<'a> {
             has_address: !self.lacks_address(index, group.network.as_ref()),
             recheck: None,
         };
+
         for pod @ (key, cached, _) in cache.pods_on(node.name).filter(|(_, _, pod)| !pod.is_terminated()) {
             if self.preemptions.victims.contains(key) {
                 trial.remove(pod);
@@ -200,6 +209,7 @@ impl<'a> Pass<'a> {
                 trial.recheck = trial.recheck.into_iter().chain([stuck]).min();
             }
         }
+
         trial
     }
 
@@ -212,13 +222,16 @@ impl<'a> Pass<'a> {
         for victim in candidates.iter() {
             trial.remove(victim.pod);
         }
+
         if !trial.fits() {
             return None;
         }
+
         candidates.sort_by_cached_key(Victim::importance);
         let mut ordered: Vec<(bool, Victim<'a>)> =
             violations(&candidates, budgets).into_iter().zip(candidates).collect();
         ordered.sort_by_key(|(exceeds_budget, _)| *exceeds_budget);
+
         // Spares as many as possible: first those that a budget protects, then the most important.
         let needed = ordered.into_iter().rev().map(|(_, victim)| victim).filter(|victim| {
             trial.restore(victim.pod);
@@ -228,16 +241,19 @@ impl<'a> Pass<'a> {
             }
             is_needed
         });
+
         Some(needed.collect())
     }
 
     fn candidate(&self, group: &Group<'a>, pod: PodRef<'a>, budgets: &[Budget<'_>]) -> Option<Victim<'a>> {
         let cache = self.cx.cache;
         let (key, cached, info) = pod;
+
         let priority = priority::of(self.cx, cached);
         if priority >= group.priority || !info.is_active() || self.preemptions.victims.contains(key) {
             return None;
         }
+
         let owner = info.controller.as_ref().and_then(|uid| cache.by_uid(uid)).map(|(_, owner)| owner);
         // Its replacement would bypass the scheduler and return to the same node, causing a preemption loop.
         let returns = owner.is_some_and(|owner| {
@@ -246,6 +262,7 @@ impl<'a> Pass<'a> {
         if returns || is_container(pod) || group.pod_rules.requires(cache, &cached.object) {
             return None;
         }
+
         let is_irreplaceable = owner.is_none_or(|owner| owner.kind == DaemonSet::KIND)
             || policy::is_last_attempt(cache, &cached.object, 1)
             || (!info.claims.is_empty() && policy::is_pinned(cache, &cached.object));
@@ -254,6 +271,7 @@ impl<'a> Pass<'a> {
                 && budget.selector.matches(cached.object.labels())
                 && is_serving(self.cx, info)
         };
+
         let budgets = (0..budgets.len()).filter(|index| covers(&budgets[*index])).collect();
         Some(Victim { pod, priority, is_irreplaceable, budgets })
     }
@@ -262,6 +280,7 @@ impl<'a> Pass<'a> {
 fn delete(cx: &Context<'_>, (key, cached, info): PodRef<'_>, preemptor: PodRef<'_>, step: &mut Step) {
     let other = &preemptor.1.object;
     let mut victim = cached.clone();
+
     // Pod names must not leak to other namespaces.
     let name = if other.namespace() == cached.object.namespace() { other.name() } else { other.uid() };
     let message = format!("Preempted by pod {name} on node {}", info.node);
@@ -271,6 +290,7 @@ fn delete(cx: &Context<'_>, (key, cached, info): PodRef<'_>, preemptor: PodRef<'
         reason: "PreemptionByScheduler",
         message: &message,
     };
+
     conditions::set(&mut victim.object, &condition, &cx.time());
     removal::remove(cx, key, &victim, step);
     step.record_event((cached.kind, &cached.object), "Preempted", message);

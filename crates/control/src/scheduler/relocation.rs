@@ -25,14 +25,18 @@ pub(super) fn best_node<'a>(
     let cx = pass.cx;
     let object = &cached.object;
     pass.assume_nominees();
+
     let source = *pass.by_name.get(pod.node.as_str())?;
     let during = PodRules::read(&pass, object, pod);
     pass.loads[source].subtract(pod);
+
     if let Some(rules) = pod.affinity_rules.as_deref().and_then(|text| pass.placed_rules.get_mut(text)) {
         rules.remove(&pod.node);
     }
+
     let mut after = PodRules::read(&pass, object, pod);
     after.remove(&pass.nodes[source]);
+
     let others = |(node, count): (&str, crate::cache::Count)| {
         (node.to_string(), count.active - i64::from(node == pod.node))
     };
@@ -42,9 +46,11 @@ pub(super) fn best_node<'a>(
             && during.rejection_reason(node).is_none()
             && !pass.placed_rules.values().any(|rules| rules.needs(&pass, object, &pass.nodes[source], node))
     };
+
     let targets = targets.iter().filter_map(|name| pass.by_name.get(name).copied());
     let nodes: Vec<usize> =
         targets.filter(|index| is_allowed(&pass.nodes[*index])).chain(may_stay.then_some(source)).collect();
+
     let network = addresses::network_of(cx, object);
     let inputs = |index: &usize| {
         let node = &pass.nodes[*index];
@@ -58,6 +64,7 @@ pub(super) fn best_node<'a>(
             &spread,
         )
     };
+
     let best = nodes[score::Ranking::new(nodes.iter().map(inputs).collect()).best()?];
     (best != source).then(|| pass.nodes[best].name)
 }
@@ -72,14 +79,17 @@ pub fn relocation_obstacle<'a>(cx: &'a Context<'a>, pods: &[ObjectKey], target: 
         let object = &cached.object;
         let pod = cached.pod.as_ref()?;
         let node = &pass.nodes[index];
+
         let mut rules = PodRules::read(&pass, object, pod);
         if let Some(source) = pass.by_name.get(pod.node.as_str()) {
             rules.remove(&pass.nodes[*source]);
         }
+
         let reason = (node.rejection_reason(object))
             .or_else(|| node.insufficient_resources(&pass.loads[index], pod).into_iter().next())
             .or_else(|| rules.rejection_reason(node).map(String::from));
         pass.loads[index].add(pod);
+
         Some(format!("pod {} does not fit there ({})", object.name(), reason?))
     })
 }

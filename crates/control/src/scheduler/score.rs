@@ -69,6 +69,7 @@ impl Ranking {
         for inputs in nodes.iter() {
             ranking.count(*inputs, 1);
         }
+
         ranking.nodes = nodes;
         ranking.sort();
         ranking
@@ -86,6 +87,7 @@ impl Ranking {
         let old = std::mem::replace(&mut self.nodes[index], inputs);
         self.count(inputs, 1);
         self.count(old, -1);
+
         if self.ranges() == ranges {
             self.heap.extend(inputs.map(|inputs| (score(&inputs, &ranges), inputs.tie_breaker, index)));
         } else {
@@ -129,6 +131,7 @@ fn score(inputs: &ScoreInputs, ranges: &Ranges) -> i64 {
     let spread = inputs
         .spread_count
         .map_or(0, |spread_count| normalize(max_spread + min_spread - spread_count, max_spread, MAX_SCORE));
+
     TAINT_WEIGHT * (MAX_SCORE - normalize(inputs.taints, taints, 0))
         + NODE_AFFINITY_WEIGHT * normalize(inputs.preferred, preferred, 0)
         + POD_AFFINITY_WEIGHT * normalize(inputs.pod_affinity - min_affinity, max_affinity - min_affinity, 0)
@@ -172,6 +175,7 @@ mod tests {
                 tie_breaker: random.next() % 3,
             })
         };
+
         for size in 1..60 {
             let mut nodes: Vec<_> = (0..size).map(|_| inputs()).collect();
             let mut ranking = Ranking::new(nodes.clone());
@@ -180,6 +184,7 @@ mod tests {
                 nodes[index] = inputs();
                 ranking.update_best(nodes[index]);
             }
+
             assert_eq!(ranking.best(), None);
         }
     }
@@ -207,6 +212,7 @@ mod tests {
         ] {
             assert_eq!(best(&nodes.map(Some)), Some(expected), "{nodes:?}");
         }
+
         assert_eq!((best(&[None, Some(BASELINE)]), best(&[None])), (Some(1), None));
     }
 }

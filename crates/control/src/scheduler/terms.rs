@@ -44,6 +44,7 @@ pub fn affinity(pod: &Object) -> Vec<Term> {
     let affinity = Pod::of(pod).spec().affinity();
     let required =
         |terms: List<'_, PodAffinityTerm<'_>>, kind| terms.map(|term| Term::read(pod, term, kind)).collect();
+
     let preferred = |terms: List<'_, WeightedPodAffinityTerm<'_>>, sign: i64| {
         terms
             .map(|term| {
@@ -51,6 +52,7 @@ pub fn affinity(pod: &Object) -> Vec<Term> {
             })
             .collect()
     };
+
     let terms: [Vec<Term>; 4] = [
         required(
             affinity.pod_affinity().required_during_scheduling_ignored_during_execution(),
@@ -63,6 +65,7 @@ pub fn affinity(pod: &Object) -> Vec<Term> {
         ),
         preferred(affinity.pod_anti_affinity().preferred_during_scheduling_ignored_during_execution(), -1),
     ];
+
     terms.into_iter().flatten().collect()
 }
 
@@ -72,6 +75,7 @@ impl Term {
         if namespaces.is_empty() && !term.namespace_selector().exists() {
             namespaces.push(pod.namespace().to_string());
         }
+
         Term {
             kind,
             key: term.topology_key().to_string(),
@@ -94,6 +98,7 @@ impl Term {
                 .get(&namespace_key(namespace))
                 .is_some_and(|cached| selector.matches(cached.object.labels()))
         };
+
         self.namespaces.iter().any(|name| name == namespace)
             || self.namespace_selector.as_ref().is_some_and(matches_labels)
     }
@@ -109,6 +114,7 @@ impl Term {
             let all = self.match_labels.is_empty().then(|| cache.in_namespace(Pod::KIND, namespace));
             indexed.into_iter().flatten().chain(all.into_iter().flatten())
         });
+
         let info = pods.filter_map(|(_, cached)| Some((cached, cached.pod.as_ref()?)));
         info.filter(|(cached, _)| self.selects(cache, &cached.object))
     }
@@ -128,5 +134,6 @@ fn with_label_keys(mut selector: LabelSelector, pod: &Object, term: PodAffinityT
         .filter_map(pod_label)
         .map(|(key, values)| Requirement::NotIn { key, values });
     selector.0.extend(matching.chain(mismatching));
+
     selector
 }

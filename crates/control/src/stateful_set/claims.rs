@@ -33,6 +33,7 @@ pub fn volumes(set: &Cached, pod: &str, spec: PodSpec<'_>) -> Vec<Value> {
 pub fn create(cx: &Context<'_>, set: &Cached, pod: &str, step: &mut Step) -> bool {
     let kind = PersistentVolumeClaim::KIND;
     let namespace = set.object.namespace();
+
     let mut missing = Vec::new();
     for (template, name) in claim_templates(set, pod) {
         match cx.cached(&ObjectKey::new(kind, namespace, &name)) {
@@ -43,6 +44,7 @@ pub fn create(cx: &Context<'_>, set: &Cached, pod: &str, step: &mut Step) -> boo
             None => missing.push((template, name)),
         }
     }
+
     for (template, name) in missing {
         let new = template::complete(cx, kind, namespace, claim(set, template, &name));
         let Some(new) = admission::admit(cx, set, new, step) else { return false };
@@ -50,18 +52,22 @@ pub fn create(cx: &Context<'_>, set: &Cached, pod: &str, step: &mut Step) -> boo
         step.record_event((set.kind, &set.object), "SuccessfulCreate", text);
         step.put(new.key, kind, new.object);
     }
+
     true
 }
 
 fn claim(set: &Cached, template: PersistentVolumeClaim<'_>, name: &str) -> Object {
     let mut claim = template::instantiate(name, template.metadata(), template.spec().json());
     PersistentVolumeClaim::edit(&mut claim).status().phase().set(ClaimPhase::Pending);
+
     for (label, value) in StatefulSet::of(&set.object).spec().selector().match_labels().iter() {
         claim.set_label(label, value);
     }
+
     if let Some(owner) = owner(set, None) {
         claim.edit_meta().owner_references().push(owner);
     }
+
     claim
 }
 
@@ -83,16 +89,20 @@ pub fn update_owners(cx: &Context<'_>, set: &Cached, pod: &Cached, is_desired: b
     for (_, name) in claim_templates(set, pod.object.name()) {
         let key = ObjectKey::new(PersistentVolumeClaim::KIND, set.object.namespace(), &name);
         let Some(claim) = cx.cached(&key).filter(|claim| !claim.object.is_deleting()) else { continue };
+
         let is_foreign =
             |owner: OwnerReference<'_>| ![set.object.uid(), pod.object.uid()].contains(&owner.uid());
         if claim.object.meta().owner_references().any(|owner| is_foreign(owner) && owner.is_controller()) {
             continue;
         }
+
         let mut updated = claim.object.clone();
         updated.edit_meta().owner_references().retain(is_foreign).omit_if_empty();
+
         if let Some(owner) = &owner {
             updated.edit_meta().owner_references().push(owner.clone());
         }
+
         step.put_changed(&key, claim, updated);
     }
 }

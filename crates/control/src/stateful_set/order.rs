@@ -49,18 +49,21 @@ pub enum Action {
 pub fn next(slots: &[Slot], rules: Rules) -> Vec<Action> {
     let (desired, condemned): (Vec<Slot>, Vec<Slot>) = slots.iter().partition(|slot| slot.is_desired);
     let first_unavailable = desired.iter().position(|slot| slot.state != State::Available);
+
     // With `OrderedReady`, ordinals after the first unavailable pod are not considered.
     let considered = match first_unavailable {
         Some(index) if rules.is_ordered => &desired[..=index],
         _ => &desired[..],
     };
     let steps = [create_missing(considered), replace_unready_stale(considered, &desired, rules)];
+
     if let Some(actions) = steps.into_iter().find(|actions| !actions.is_empty()) {
         return actions;
     }
     if rules.is_ordered && first_unavailable.is_some() {
         return Vec::new();
     }
+
     let deletable = condemned.iter().rev().filter(|slot| slot.state != State::Terminating);
     let mut actions: Vec<Action> = deletable.map(|slot| Action::Delete(slot.ordinal)).collect();
     if rules.is_ordered && !condemned.is_empty() {
@@ -71,6 +74,7 @@ pub fn next(slots: &[Slot], rules: Rules) -> Vec<Action> {
         actions.truncate(usize::from(!any_terminating && !is_blocked));
         return actions;
     }
+
     actions.extend(rolling_update(&desired, rules));
     actions
 }
@@ -98,6 +102,7 @@ fn replace_unready_stale(considered: &[Slot], desired: &[Slot], rules: Rules) ->
         State::Unready | State::Ready => !slot.is_stale,
         _ => false,
     };
+
     let allowance = rules.max_unavailable.saturating_sub(desired.iter().filter(is_being_replaced).count());
     considered.iter().filter(is_broken).take(allowance).map(|slot| Action::Delete(slot.ordinal)).collect()
 }
@@ -135,11 +140,13 @@ mod tests {
             may_update: letter.is_ascii_uppercase(),
             is_established: letter == 'B',
         });
+
         let actions = next(&slots.collect::<Vec<_>>(), Rules { is_ordered, max_unavailable });
         let words = actions.iter().map(|action| match action {
             Action::Create(ordinal) => format!("+{ordinal}"),
             Action::Delete(ordinal) => format!("-{ordinal}"),
         });
+
         words.collect::<Vec<_>>().join(" ")
     }
 

@@ -21,6 +21,7 @@ fn workload(kind: &str) -> Value {
         "StatefulSet" => body["spec"]["podManagementPolicy"] = json!("Parallel"),
         _ => {}
     }
+
     body
 }
 
@@ -73,11 +74,14 @@ fn pods_exist_only_once_admitted_and_a_new_leader_asks_again() {
         fixture.create(kind, workload(kind));
         let mut first = requests(&mut fixture);
         assert_eq!((first.len(), fixture.list("Pod").len()), (3, 0), "{kind}");
+
         admit(&mut fixture, first.split_off(2));
         assert_eq!((requests(&mut fixture).len(), fixture.list("Pod").len()), (0, 1), "{kind}");
+
         fixture.new_leader();
         let second = requests(&mut fixture);
         assert_eq!(second.len(), 2, "{kind}");
+
         admit(&mut fixture, second);
         let pods = fixture.list("Pod");
         assert!(
@@ -93,6 +97,7 @@ fn a_refusal_is_reported_once_and_retried_with_backoff() {
         let mut fixture = cluster();
         watch(&mut fixture, "pods");
         fixture.create(kind, workload(kind));
+
         let mut calls = 0;
         for _ in 0..60 {
             for request in requests(&mut fixture) {
@@ -101,12 +106,14 @@ fn a_refusal_is_reported_once_and_retried_with_backoff() {
             }
             fixture.millis += 1_000;
         }
+
         assert!((6..=12).contains(&calls), "{kind}: {calls}");
         assert_eq!(
             (failure(&fixture, kind).as_str(), fixture.event_count("FailedCreate")),
             ("no", 1),
             "{kind}"
         );
+
         fixture.delete("MutatingWebhookConfiguration", "a", None);
         fixture.settle();
         assert_eq!((fixture.active().len(), failure(&fixture, kind).as_str()), (3, ""), "{kind}");
@@ -119,8 +126,10 @@ fn a_silent_webhook_delays_no_other_pod_and_costs_it_no_transaction() {
     watch(&mut fixture, "pods");
     fixture.deployment("w", 1_000);
     assert_eq!(requests(&mut fixture).len(), 16);
+
     fixture.deployment("other", 3);
     assert_eq!((fixture.settle(), fixture.spread().len()), (1, 3));
+
     fixture.converge();
     fixture.kill_node("a");
     assert_eq!((fixture.settle(), fixture.active().len(), fixture.spread().len()), (1, 3, 2));
@@ -131,6 +140,7 @@ fn consent_to_an_old_template_creates_nothing() {
     let mut fixture = cluster();
     watch(&mut fixture, "pods");
     fixture.create("ReplicaSet", workload("ReplicaSet"));
+
     let old = requests(&mut fixture);
     fixture.change("ReplicaSet", "w", |set| set.set(&["spec", "template", "spec", "hostname"], json!("new")));
     admit(&mut fixture, old);
@@ -148,6 +158,7 @@ fn pod_security_judges_the_mutated_pod() {
         });
         watch(&mut fixture, "pods");
         fixture.create("ReplicaSet", set);
+
         let mut sent = requests(&mut fixture);
         sent[0].object.set(&["spec", "hostPID"], json!(!is_fixed));
         admit(&mut fixture, sent);
@@ -160,14 +171,17 @@ fn pod_security_judges_the_mutated_pod() {
 fn a_cron_job_keeps_its_run_due_until_the_job_is_admitted() {
     let mut fixture = cluster();
     watch(&mut fixture, "jobs");
+
     let job = json!({"metadata": {"labels": {"app": "w"}}, "spec": {"template": deployment("w", 1)["spec"]["template"]}});
     fixture.create(
         "CronJob",
         json!({"metadata": {"name": "w"}, "spec": {"schedule": "* * * * *", "jobTemplate": job}}),
     );
     fixture.advance(61);
+
     let sent = requests(&mut fixture);
     assert_eq!((sent.len(), fixture.list("Job").len()), (1, 0));
+
     admit(&mut fixture, sent);
     assert_eq!(fixture.list("Job").iter().map(is_admitted).collect::<Vec<_>>(), [true]);
 }
@@ -180,19 +194,23 @@ fn a_quota_limits_every_controller_until_it_is_raised() {
         fixture.create(kind, workload(kind));
         fixture.converge();
         assert!(failure(&fixture, kind).contains("must specify requests.cpu for: c"), "{kind}");
+
         let limits = json!([{"type": "Container", "defaultRequest": {"cpu": "100m"}}]);
         fixture.create("LimitRange", json!({"metadata": {"name": "l"}, "spec": {"limits": limits}}));
         fixture.converge();
+
         assert_eq!((fixture.active().len(), used(&fixture)), (2, json!({"requests.cpu": "200m"})), "{kind}");
         assert!(
             failure(&fixture, kind).contains("exceeded quota: q, requested: requests.cpu=100m"),
             "{kind}"
         );
         assert_eq!(fixture.active()[0].text("/status/qosClass"), "Burstable");
+
         let revision = fixture.view().revision();
         fixture.new_leader();
         fixture.advance(300);
         assert_eq!(fixture.view().revision(), revision, "{kind} keeps writing");
+
         fixture
             .change("ResourceQuota", "q", |quota| quota.set(&["spec", "hard", "requests.cpu"], json!("1")));
         fixture.converge();
@@ -206,6 +224,7 @@ fn a_plan_fails_if_a_client_took_the_room_first() {
     limit(&mut fixture, json!({"pods": "3"}));
     fixture.settle();
     fixture.deployment("w", 3);
+
     let batches = fixture.plan();
     fixture.create(
         "Pod",
@@ -213,6 +232,7 @@ fn a_plan_fails_if_a_client_took_the_room_first() {
     );
     fixture.change("ResourceQuota", "q", |quota| quota.set(&["status", "used", "pods"], json!("1")));
     assert!(batches.into_iter().all(|batch| !fixture.apply(batch)));
+
     fixture.converge();
     assert_eq!((fixture.active().len(), used(&fixture)), (3, json!({"pods": "3"})));
 }
@@ -223,8 +243,10 @@ fn claims_and_replica_sets_are_charged() {
     let mut set = workload("StatefulSet");
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "d"}, "spec": claim}]);
+
     let storage = "local-path.storageclass.storage.k8s.io/requests.storage";
     limit(&mut fixture, json!({storage: "2Gi", "count/replicasets.apps": "0"}));
+
     fixture.create("StatefulSet", set);
     fixture.deployment("other", 1);
     fixture.converge();
@@ -232,6 +254,7 @@ fn claims_and_replica_sets_are_charged() {
         (fixture.active().len(), used(&fixture)),
         (2, json!({storage: "2Gi", "count/replicasets.apps": "0"}))
     );
+
     let events = fixture.control.take_admissions().1;
     assert!(
         events.len() == 1 && events[0].message.starts_with("replicasets.apps is forbidden"),
@@ -246,6 +269,7 @@ fn pods_of_a_dead_node_do_not_block_their_replacements() {
         limit(&mut fixture, json!({"pods": "3"}));
         fixture.create(kind, workload(kind));
         fixture.converge();
+
         fixture.kill_node("a");
         fixture.advance(120);
         assert!(
@@ -253,6 +277,7 @@ fn pods_of_a_dead_node_do_not_block_their_replacements() {
             "{kind}: {:?}",
             fixture.spread()
         );
+
         assert_eq!(
             (fixture.event_count("FailedCreate"), used(&fixture)),
             (0, json!({"pods": "3"})),
@@ -270,6 +295,7 @@ fn a_stored_quota_applies_after_the_upgrade_and_spares_running_pods() {
     fixture.propose(Command::SetVersion { version: Version(5), epoch: fixture.epoch() });
     fixture.converge();
     assert_eq!(used(&fixture), json!({"pods": "3"}));
+
     fixture.kill_node("a");
     fixture.change("Deployment", "w", |one| one.set(&["spec", "replicas"], json!(4)));
     fixture.converge();
@@ -283,6 +309,7 @@ fn the_forecast_knows_quotas_and_assumes_that_webhooks_agree() {
     fixture.deployment("w", 3);
     fixture.converge();
     watch(&mut fixture, "pods");
+
     let reasons = |fixture: &Fixture| -> Vec<String> {
         let quorum = QuorumForecast { holds: true, ..Default::default() };
         let given = NodeForecast { node: "a".into(), quorum, ..Default::default() };
@@ -291,6 +318,7 @@ fn the_forecast_knows_quotas_and_assumes_that_webhooks_agree() {
         forecast.workloads.into_iter().map(|workload| workload.reason).collect()
     };
     assert!(reasons(&fixture).is_empty());
+
     fixture.change("ResourceQuota", "q", |quota| quota.set(&["spec", "hard", "cpu"], json!("1")));
     assert!(reasons(&fixture)[0].contains("must specify cpu"));
 }
@@ -305,17 +333,21 @@ fn the_extra_pod_of_a_move_is_admitted_like_any_other() {
         fixture.add_node("b", json!({}));
         watch(&mut fixture, "pods");
         fixture.advance(5);
+
         let request = Op::Put { key: Key::from(crate::rebalance::REQUEST), value: b"{}".to_vec().into() };
         fixture.transact(Transaction { compares: vec![], ops: vec![request] }, None);
+
         // The rebalancer checks every second while it waits, so the cluster never converges.
         fixture.advance(1);
         let sent = fixture.control.take_admissions().0;
         assert_eq!((sent.len(), fixture.active().len()), (1, 2));
+
         admit(&mut fixture, sent);
         for _ in 0..10 {
             fixture.advance(1);
             fixture.run_nodes();
         }
+
         let moved = fixture.active().iter().filter(|pod| is_admitted(pod)).count();
         assert_eq!((fixture.active().len(), moved), (2, usize::from(has_room)));
         assert!(fixture.view().get(crate::rebalance::REQUEST.as_bytes()).is_none(), "the request ends");

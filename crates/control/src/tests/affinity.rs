@@ -65,6 +65,7 @@ fn required_anti_affinity_allows_one_pod_per_node() {
         scheduling_message(&fixture),
         "0/4 nodes are available: 4 node(s) didn't match pod anti-affinity rules."
     );
+
     fixture.add_node("e", json!({HOST: "e", "zone": "3"}));
     fixture.settle();
     assert_eq!(fixture.spread().get("e"), Some(&1));
@@ -74,8 +75,10 @@ fn required_anti_affinity_allows_one_pod_per_node() {
 fn anti_affinity_of_an_existing_pod_excludes_new_pods() {
     let mut fixture = fixture();
     pod(&mut fixture, "loner", json!({"app": "loner"}), required("podAntiAffinity", term("web", "zone")));
+
     let loner_node = node_of(&fixture, "loner");
     replicas(&mut fixture, "web", 8, json!({}));
+
     let same_zone: &[&str] =
         if matches!(loner_node.as_str(), "a" | "b") { &["a", "b"] } else { &[&loner_node] };
     let count_in_zone = |fixture: &Fixture| {
@@ -86,6 +89,7 @@ fn anti_affinity_of_an_existing_pod_excludes_new_pods() {
             .count()
     };
     assert_eq!(count_in_zone(&fixture), 0);
+
     let selector = json!({"nodeSelector": {HOST: loner_node}});
     pod(&mut fixture, "late", json!({"app": "web"}), selector);
     assert!(
@@ -93,6 +97,7 @@ fn anti_affinity_of_an_existing_pod_excludes_new_pods() {
         "{}",
         scheduling_message(&fixture)
     );
+
     let loner = fixture.get("Pod", "loner").unwrap();
     fixture.remove(&loner);
     fixture.settle();
@@ -107,6 +112,7 @@ fn required_affinity_schedules_pods_in_the_domain_of_matching_pods() {
         scheduling_message(&fixture),
         "0/4 nodes are available: 4 node(s) didn't match pod affinity rules."
     );
+
     pod(&mut fixture, "db", json!({"app": "db"}), json!({"nodeSelector": {HOST: "b"}}));
     let mut nodes = fixture.spread();
     *nodes.get_mut("b").unwrap() -= 1;
@@ -127,6 +133,7 @@ fn affinity_matches_other_namespaces_only_if_selected() {
         term.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         required("podAffinity", term)
     };
+
     for (extra, expected) in [
         (json!({}), ""),
         (json!({"namespaces": ["other"]}), "c"),
@@ -148,18 +155,22 @@ fn preferences_rank_feasible_nodes() {
     pod(&mut fixture, "db", json!({"app": "db"}), json!({"nodeSelector": {HOST: "c"}}));
     pod(&mut fixture, "near", json!({}), preferred("podAffinity", term("db", "zone")));
     assert_eq!(node_of(&fixture, "near"), "c");
+
     replicas(&mut fixture, "far", 12, preferred("podAntiAffinity", term("db", "zone")));
     let far = fixture.active().into_iter().filter(|pod| pod.label("app") == Some("far"));
     assert_eq!(far.filter(|pod| pod.text("/spec/nodeName") == "c").count(), 0);
+
     let preference = json!({"weight": 1, "preference": {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["3"]}]}});
     let preference = json!({"affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [preference]}}});
     pod(&mut fixture, "zone", json!({}), preference);
     assert_eq!(node_of(&fixture, "zone"), "d");
+
     for node in ["a", "b", "d"] {
         fixture.change("Node", node, |node| {
             node.set(&["spec", "taints"], json!([{"key": "old", "effect": "PreferNoSchedule"}]))
         });
     }
+
     pod(&mut fixture, "soft", json!({"app": "soft"}), json!({}));
     assert_eq!(node_of(&fixture, "soft"), "c");
 }
@@ -183,10 +194,12 @@ fn topology_spread_balances_domains() {
         replicas(&mut fixture, "web", 6, constraint("web", "zone", when, json!({})));
         assert_eq!(zones(&fixture), [2, 2, 2], "{when}");
     }
+
     let mut fixture = fixture();
     fixture.change("Node", "d", |node| node.set(&["spec", "unschedulable"], json!(true)));
     replicas(&mut fixture, "web", 4, constraint("web", "zone", "DoNotSchedule", json!({})));
     assert_eq!((zones(&fixture), fixture.spread().get("")), ([1, 1, 0], Some(&2)));
+
     let expected = "0/4 nodes are available: 1 node(s) were unschedulable, 3 node(s) didn't match pod topology spread constraints.";
     assert_eq!(scheduling_message(&fixture), expected);
 }
@@ -217,6 +230,7 @@ fn an_insufficient_extended_resource_is_reported() {
     let gpu_spec = json!({"containers": [{"name": "c", "image": "x:1", "resources": {"limits": {"nvidia.com/gpu": 1}}}]});
     pod(&mut fixture, "p", json!({}), gpu_spec.clone());
     assert_eq!(scheduling_message(&fixture), "0/4 nodes are available: 4 Insufficient nvidia.com/gpu.");
+
     fixture.change("Node", "b", |node| node.set(&["status", "allocatable", "nvidia.com/gpu"], json!("1")));
     pod(&mut fixture, "q", json!({}), gpu_spec);
     assert_eq!(fixture.spread(), spread(&[("", 1), ("b", 1)]));

@@ -33,6 +33,7 @@ fn pods_stay_ready_for_five_minutes_while_the_agent_is_down() {
     fixture.advance(299);
     assert_eq!(fixture.spread(), [("a".to_string(), 2), ("b".to_string(), 2)].into());
     assert_eq!(fixture.get("Deployment", "web").unwrap().int("/status/readyReplicas"), 4);
+
     fixture.advance(2);
     assert_eq!(fixture.spread(), [("a".to_string(), 4)].into());
     assert_eq!(
@@ -40,6 +41,7 @@ fn pods_stay_ready_for_five_minutes_while_the_agent_is_down() {
         6,
         "the old pods stay terminating until the agent recovers or the node is declared dead"
     );
+
     fixture.kill_node("b");
     fixture.settle();
     assert_eq!(fixture.list("Pod").len(), 4);
@@ -50,6 +52,7 @@ fn pods_are_not_evicted_if_the_agent_recovers_in_time() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("web", 4);
     fixture.converge();
+
     let names =
         |fixture: &Fixture| fixture.list("Pod").iter().map(|pod| pod.name().to_string()).collect::<Vec<_>>();
     let before = names(&fixture);
@@ -71,6 +74,7 @@ fn toleration_seconds_set_the_eviction_delay_while_the_agent_is_down() {
         web["spec"]["template"]["spec"]["tolerations"] = json!([toleration]);
         fixture.create("Deployment", web);
         fixture.converge();
+
         stop_agent(&mut fixture, "b");
         fixture.advance(after);
         assert_eq!(!fixture.spread().contains_key("b"), moved, "{seconds} after {after} s");
@@ -92,11 +96,14 @@ fn eviction_pauses_while_most_agents_are_down() {
     let mut fixture = Fixture::new(&["a", "b", "c", "d"]);
     fixture.deployment("web", 8);
     fixture.converge();
+
     for node in ["b", "c", "d"].iter() {
         stop_agent(&mut fixture, node);
     }
+
     fixture.advance(400);
     assert_eq!(fixture.spread().len(), 4);
+
     restore_agent(&mut fixture, "d");
     fixture.advance(31);
     assert_eq!(fixture.spread().keys().collect::<Vec<_>>(), ["a", "d"]);

@@ -35,13 +35,16 @@ fn pending_services_get_addresses_that_others_release() {
     service(&mut fixture, "choosy", json!({"loadBalancerIP": "192.0.2.100"}));
     service(&mut fixture, "foreign", json!({"loadBalancerClass": "example.com/other"}));
     assert_eq!((assignment(&mut fixture, "any"), fixture.event_count("AddressPending")), (None, 2));
+
     pool(&mut fixture);
     service(&mut fixture, "late", json!({}));
     let all =
         |fixture: &mut Fixture| ["choosy", "any", "late", "foreign"].map(|name| assignment(fixture, name));
     assert_eq!(all(&mut fixture), [Some((100, "a".into())), Some((101, "b".into())), None, None]);
+
     fixture.change("Service", "any", |service| service.set(&["spec", "type"], json!("ClusterIP")));
     assert_eq!(all(&mut fixture)[1..3], [None, Some((101, "b".into()))]);
+
     fixture.new_leader();
     assert_eq!(fixture.settle(), 0);
 }
@@ -64,6 +67,7 @@ fn an_address_is_shared_only_with_the_same_key_other_ports_and_compatible_polici
     };
     let mut fixture = Fixture::at_version(&["a", "b"], Version(5));
     pool(&mut fixture);
+
     let first = annotated(&mut fixture, "first", json!({KEY: "k"}), spec(53, "TCP", "Cluster", "x"));
     for (name, key, spec, is_shared) in [
         ("keyless", "", spec(54, "TCP", "Cluster", "x"), false),
@@ -76,12 +80,15 @@ fn an_address_is_shared_only_with_the_same_key_other_ports_and_compatible_polici
         let given = annotated(&mut fixture, name, json!({KEY: key, ADDRESS: "192.0.2.100"}), spec);
         assert_eq!(given, first.clone().filter(|_| is_shared), "{name}");
     }
+
     assert_eq!(annotated(&mut fixture, "any", json!({KEY: "k"}), spec(55, "TCP", "Cluster", "x")), first);
     let now = fixture.now().wall;
     fixture.change("Node", "a", |node| *node = health::with_health(node, Health::Dead, now));
+
     for name in ["first", "udp", "same-pods", "any"] {
         assert_eq!(assignment(&mut fixture, name), Some((100, "b".into())));
     }
+
     fixture.new_leader();
     assert_eq!(fixture.settle(), 0);
 }
@@ -90,9 +97,11 @@ fn an_address_is_shared_only_with_the_same_key_other_ports_and_compatible_polici
 fn a_service_gets_an_address_of_the_pool_that_it_names() {
     let mut fixture = Fixture::at_version(&["a"], Version(5));
     pool(&mut fixture);
+
     let annotations = json!({"metallb.io/address-pool": "q"});
     let spec = json!({"ports": [{"port": 80}]});
     assert_eq!(annotated(&mut fixture, "web", annotations, spec), None);
+
     fixture.create("AddressPool", json!({"metadata": {"name": "q"}, "spec": {"addresses": ["192.0.2.7"]}}));
     assert_eq!(assignment(&mut fixture, "web"), Some((7, "a".into())));
 }
@@ -104,8 +113,10 @@ fn an_annotation_from_before_the_upgrade_moves_no_address_until_it_is_confirmed(
     let given =
         annotated(&mut fixture, "web", json!({ADDRESS: "192.0.2.101"}), json!({"ports": [{"port": 80}]}));
     assert_eq!(given, Some((100, "a".into())));
+
     fixture.propose(Command::SetVersion { version: Version(5), epoch: fixture.epoch() });
     assert_eq!((assignment(&mut fixture, "web"), fixture.event_count("AddressKept")), (given, 1));
+
     fixture.change("Service", "web", |service| service.set_annotation(balancer::request::MOVABLE, "true"));
     assert_eq!(assignment(&mut fixture, "web"), Some((101, "a".into())));
 }
@@ -145,6 +156,7 @@ fn an_address_fails_over_from_a_stopped_agent_after_30_seconds_if_the_version_al
         set_health(&mut fixture, Health::AgentDown);
         fixture.advance(28);
         assert_eq!(holder(&mut fixture), "a");
+
         fixture.advance(3);
         assert_eq!(holder(&mut fixture), expected);
     }

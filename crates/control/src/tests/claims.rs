@@ -13,6 +13,7 @@ fn fixture(nodes: &[&str]) -> Fixture {
     for name in nodes.iter() {
         fixture.set_member(name, true);
     }
+
     fixture.settle();
     fixture
 }
@@ -82,21 +83,25 @@ fn a_claim_binds_with_its_first_consumer_and_later_pods_use_the_same_node() {
     let mut fixture = fixture(&["a", "b", "c"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.settle();
+
     let waiting = fixture.get("PersistentVolumeClaim", "data").unwrap();
     assert_eq!(
         (waiting.text("/status/phase"), waiting.text("/spec/storageClassName")),
         ("Pending", "local-path")
     );
     assert_eq!(fixture.event_count("WaitForFirstConsumer"), 1);
+
     for name in ["first", "second"] {
         fixture.create("Pod", pod(name, &["data"]));
     }
+
     fixture.settle();
     let data_node = node(&fixture, "first");
     assert!(
         !data_node.is_empty() && data_node == node(&fixture, "second"),
         "both pods are scheduled on the same node in one pass"
     );
+
     let provisioned = bound_volume(&fixture, "data");
     assert_eq!(
         provisioned.text("/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0"),
@@ -110,16 +115,19 @@ fn a_claim_binds_with_its_first_consumer_and_later_pods_use_the_same_node() {
         (phase(&fixture, "PersistentVolumeClaim", "data"), fixture.event_count("ProvisioningSucceeded")),
         ("Bound".into(), 1)
     );
+
     for name in ["first", "second"] {
         let old = fixture.get("Pod", name).unwrap();
         fixture.remove(&old);
     }
+
     // Load the volume's node, so that the others would score higher.
     for number in 0..3 {
         let mut filler = pod(&format!("filler{number}"), &[]);
         filler["spec"]["nodeName"] = json!(data_node);
         fixture.create("Pod", filler);
     }
+
     fixture.create("Pod", pod("third", &["data"]));
     fixture.settle();
     assert_eq!((node(&fixture, "third"), fixture.list("PersistentVolume").len()), (data_node, 1));
@@ -135,19 +143,23 @@ fn a_pod_with_an_unavailable_volume_reports_the_node_and_the_remedy() {
         scheduling_message(&fixture, "p"),
         "0/2 nodes are available: persistentvolumeclaim \"data\" not found."
     );
+
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.settle();
     let data_node = node(&fixture, "p");
     assert!(!data_node.is_empty(), "the pod is scheduled once the claim exists");
+
     let old = fixture.get("Pod", "p").unwrap();
     fixture.remove(&old);
     fixture.kill_node(&data_node);
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
+
     let expected = format!(
         "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) were not ready. The data of persistentvolumeclaim \"data\" is on node {data_node}, which is unreachable: the pod starts when the node is back; deleting the claim abandons the data."
     );
     assert_eq!((scheduling_message(&fixture, "p"), node(&fixture, "p")), (expected, String::new()));
+
     fixture.change("Node", &data_node, |node| {
         node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "True"}]));
         node.set(&["spec", "unschedulable"], json!(true));
@@ -156,6 +168,7 @@ fn a_pod_with_an_unavailable_volume_reports_the_node_and_the_remedy() {
     assert!(scheduling_message(&fixture, "p").ends_with(&format!(
         "which is cordoned: run 'kubectl uncordon {data_node}' to let the pod start there."
     )));
+
     fixture.change("Node", &data_node, |node| node.set(&["spec", "unschedulable"], json!(false)));
     fixture.settle();
     assert_eq!(node(&fixture, "p"), data_node);
@@ -167,18 +180,22 @@ fn a_claim_is_protected_while_in_use_and_then_deleted_with_its_directory() {
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
+
     let provisioned = bound_volume(&fixture, "data");
     create_directory(&mut fixture, provisioned.name());
     delete(&mut fixture, "PersistentVolume", provisioned.name());
     delete(&mut fixture, "PersistentVolumeClaim", "data");
     assert_eq!(phase(&fixture, "PersistentVolume", provisioned.name()), "Bound");
+
     fixture.create("Pod", pod("late", &["data"]));
     fixture.settle();
     assert!(scheduling_message(&fixture, "late").contains("persistentvolumeclaim \"data\" is being deleted"));
+
     let user = fixture.get("Pod", "p").unwrap();
     fixture.remove(&user);
     fixture.settle();
     assert!(fixture.get("PersistentVolumeClaim", "data").is_none());
+
     remove_directory(&mut fixture, provisioned.name());
     assert!(fixture.list("PersistentVolume").is_empty());
 }
@@ -190,10 +207,12 @@ fn deleting_a_retained_volume_keeps_its_directory() {
     fixture.create("StorageClass", class);
     fixture.create("PersistentVolumeClaim", claim("data", json!({"storageClassName": "kept"})));
     fixture.settle();
+
     let provisioned = bound_volume(&fixture, "data");
     create_directory(&mut fixture, provisioned.name());
     delete(&mut fixture, "PersistentVolumeClaim", "data");
     assert_eq!(phase(&fixture, "PersistentVolume", provisioned.name()), "Released");
+
     delete(&mut fixture, "PersistentVolume", provisioned.name());
     assert!(
         fixture.list("PersistentVolume").is_empty(),
@@ -207,13 +226,16 @@ fn a_rejected_claim_deletion_keeps_the_volume() {
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
+
     let provisioned = bound_volume(&fixture, "data");
     create_directory(&mut fixture, provisioned.name());
+
     let user = fixture.get("Pod", "p").unwrap();
     fixture.remove(&user);
     fixture.change("PersistentVolumeClaim", "data", |claim| {
         claim.set(&["metadata", "deletionTimestamp"], json!("2027-01-01T00:00:00Z"));
     });
+
     // A concurrent write wins twice: after the first conflict, the plan is split into small transactions.
     for others in [vec![], vec!["example.com/wait"]] {
         let batches = fixture.plan();
@@ -221,10 +243,12 @@ fn a_rejected_claim_deletion_keeps_the_volume() {
             claim.set_annotation("others", &others.len().to_string());
             claim.set(&["metadata", "finalizers"], json!([vec![CLAIM_PROTECTION], others].concat()));
         });
+
         for batch in batches {
             assert!(!fixture.apply(batch), "the claim and the volume are deleted atomically");
         }
     }
+
     fixture.settle();
     assert!(!fixture.get("PersistentVolume", provisioned.name()).unwrap().is_deleting());
 }
@@ -233,6 +257,7 @@ fn a_rejected_claim_deletion_keeps_the_volume() {
 fn a_pod_with_a_node_name_gets_its_volume_on_that_node() {
     let mut fixture = fixture(&["a", "b"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
+
     let mut bound = pod("p", &["data"]);
     bound["spec"]["nodeName"] = json!("b");
     fixture.create("Pod", bound);
@@ -247,27 +272,33 @@ fn a_released_volume_follows_its_reclaim_policy_and_does_not_wait_for_a_removed_
         fixture.create("PersistentVolumeClaim", claim(name, json!({})));
         fixture.create("Pod", pod(name, &[name]));
     }
+
     fixture.settle();
     let [kept, lost] = ["kept", "lost"].map(|name| bound_volume(&fixture, name));
     for provisioned in [&kept, &lost] {
         create_directory(&mut fixture, provisioned.name());
     }
+
     fixture.change("PersistentVolume", kept.name(), |volume| {
         volume.set(&["spec", "persistentVolumeReclaimPolicy"], json!("Retain"));
     });
+
     for name in ["kept", "lost"] {
         let user = fixture.get("Pod", name).unwrap();
         fixture.remove(&user);
         delete(&mut fixture, "PersistentVolumeClaim", name);
     }
+
     assert_eq!(phase(&fixture, "PersistentVolume", kept.name()), "Released");
     assert!(fixture.get("PersistentVolume", lost.name()).unwrap().is_deleting());
+
     fixture.set_member("a", false);
     fixture.settle();
     assert!(
         fixture.get("PersistentVolume", lost.name()).is_none(),
         "a removed node cannot delete the directory"
     );
+
     fixture.set_member("a", true);
     fixture.change("PersistentVolume", kept.name(), |volume| {
         volume.set(&["spec", "persistentVolumeReclaimPolicy"], json!("Delete"));
@@ -286,12 +317,14 @@ fn static_volumes_are_matched_to_claims_and_keep_their_data() {
         "PersistentVolume",
         volume("fits", "2Gi", json!({"nodeAffinity": on_b, "persistentVolumeReclaimPolicy": "Delete"})),
     );
+
     fixture.create("PersistentVolume", volume("small", "1Mi", json!({})));
     fixture.create("PersistentVolume", volume("manual", "1Gi", json!({"storageClassName": "manual"})));
     fixture.create(
         "PersistentVolume",
         volume("meant", "1Gi", json!({"claimRef": {"namespace": "default", "name": "named"}})),
     );
+
     for (name, extra) in [
         ("plain", json!({"storageClassName": ""})),
         ("classy", json!({"storageClassName": "manual"})),
@@ -302,6 +335,7 @@ fn static_volumes_are_matched_to_claims_and_keep_their_data() {
         fixture.create("PersistentVolumeClaim", claim(name, extra));
         fixture.settle();
     }
+
     let actual = ["plain", "classy", "named", "none", "asks"]
         .map(|name| fixture.get("PersistentVolumeClaim", name).unwrap().text("/spec/volumeName").to_string());
     assert_eq!(actual, ["fits", "manual", "meant", "", "big"]);
@@ -309,6 +343,7 @@ fn static_volumes_are_matched_to_claims_and_keep_their_data() {
         (phase(&fixture, "PersistentVolume", "small"), phase(&fixture, "PersistentVolume", "big")),
         ("Available".into(), "Bound".into())
     );
+
     fixture.create("Pod", pod("p", &["plain"]));
     fixture.create("Pod", pod("q", &["none"]));
     fixture.settle();
@@ -317,6 +352,7 @@ fn static_volumes_are_matched_to_claims_and_keep_their_data() {
         scheduling_message(&fixture, "q"),
         "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims: \"none\" (no persistent volumes available for this claim and no storage class is set)."
     );
+
     let user = fixture.get("Pod", "p").unwrap();
     fixture.remove(&user);
     delete(&mut fixture, "PersistentVolumeClaim", "plain");
@@ -329,23 +365,28 @@ fn the_claims_of_a_pod_bind_to_volumes_on_one_node() {
     let mut fixture = fixture(&["a", "b", "c"]);
     let class = json!({"metadata": {"name": "disks"}, "provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer"});
     fixture.create("StorageClass", class);
+
     for (name, node) in [("a1", "a"), ("b1", "b"), ("b2", "b"), ("c1", "c")] {
         let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [node]});
         let affinity = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}});
         let extra = json!({"storageClassName": "disks", "nodeAffinity": affinity});
         fixture.create("PersistentVolume", volume(name, "1Gi", extra));
     }
+
     for name in ["x", "y", "z"] {
         fixture.create("PersistentVolumeClaim", claim(name, json!({"storageClassName": "disks"})));
     }
+
     fixture.create("Pod", pod("two", &["x", "y"]));
     fixture.create("Pod", pod("three", &["x", "y", "z"]));
     fixture.settle();
     assert_eq!(node(&fixture, "two"), "b");
+
     let mut actual =
         [bound_volume(&fixture, "x"), bound_volume(&fixture, "y")].map(|volume| volume.name().to_string());
     actual.sort();
     assert_eq!(actual, ["b1", "b2"]);
+
     let expected = "1 node(s) didn't find available persistent volumes to bind, 2 node(s) didn't match PersistentVolume's node affinity";
     assert!(
         scheduling_message(&fixture, "three").contains(expected),
@@ -358,14 +399,17 @@ fn the_claims_of_a_pod_bind_to_volumes_on_one_node() {
 fn a_read_write_once_pod_claim_is_used_by_one_pod_at_a_time() {
     let mut fixture = fixture(&["a"]);
     fixture.create("PersistentVolumeClaim", claim("data", json!({"accessModes": ["ReadWriteOncePod"]})));
+
     for name in ["p", "q"] {
         fixture.create("Pod", pod(name, &["data"]));
     }
+
     fixture.settle();
     let [first, second] = if node(&fixture, "p").is_empty() { ["q", "p"] } else { ["p", "q"] };
     assert!(
         scheduling_message(&fixture, second).contains("is ReadWriteOncePod and is in use by another pod")
     );
+
     let user = fixture.get("Pod", first).unwrap();
     fixture.remove(&user);
     fixture.settle();
@@ -376,6 +420,7 @@ fn a_read_write_once_pod_claim_is_used_by_one_pod_at_a_time() {
 fn an_immediate_class_provisions_without_a_pod_under_its_configured_path() {
     let mut fixture = fixture(&["a", "b"]);
     fixture.change("Node", "a", |node| node.set(&["spec", "unschedulable"], json!(true)));
+
     let class = json!({"metadata": {"name": "fast"}, "provisioner": "rancher.io/local-path", "parameters": {"path": "/ssd/"}});
     fixture.create("PersistentVolumeClaim", claim("data", json!({"storageClassName": "fast"})));
     fixture.settle();
@@ -383,19 +428,23 @@ fn an_immediate_class_provisions_without_a_pod_under_its_configured_path() {
         (phase(&fixture, "PersistentVolumeClaim", "data"), fixture.event_count("ProvisioningFailed")),
         ("Pending".into(), 1)
     );
+
     fixture.create("StorageClass", class);
     fixture.settle();
     let provisioned = bound_volume(&fixture, "data");
     assert!(provisioned.text("/spec/local/path").starts_with("/ssd/skein-volumes/pvc-"));
+
     fixture.create("Pod", pod("p", &["data"]));
     fixture.settle();
     assert_eq!(node(&fixture, "p"), "b");
+
     // Sizes are not enforced.
     fixture.change("StorageClass", "fast", |class| class.0["allowVolumeExpansion"] = json!(true));
     fixture.change("PersistentVolumeClaim", "data", |claim| {
         claim.set(&["spec", "resources", "requests", "storage"], json!("3Gi"));
     });
     fixture.settle();
+
     let expanded = fixture.get("PersistentVolumeClaim", "data").unwrap();
     assert_eq!(
         (
@@ -414,11 +463,13 @@ fn an_ephemeral_claim_is_deleted_with_its_pod() {
     body["spec"]["volumes"] = json!([{"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}]);
     fixture.create("Pod", body);
     fixture.settle();
+
     let provisioned = fixture.get("PersistentVolumeClaim", "p-scratch").unwrap();
     assert_eq!(
         (provisioned.text("/status/phase"), provisioned.label("app"), node(&fixture, "p").as_str()),
         ("Bound", Some("x"), "a")
     );
+
     let user = fixture.get("Pod", "p").unwrap();
     fixture.remove(&user);
     fixture.settle();
@@ -432,6 +483,7 @@ fn the_default_storage_class_is_recreated_and_can_be_changed() {
         fixture.get("StorageClass", "local-path").unwrap().text("/provisioner"),
         "skein.dev/local-path"
     );
+
     let old = fixture.get("StorageClass", "local-path").unwrap();
     fixture.remove(&old);
     fixture.settle();
@@ -440,8 +492,10 @@ fn the_default_storage_class_is_recreated_and_can_be_changed() {
     });
     fixture.create("PersistentVolumeClaim", claim("data", json!({})));
     fixture.settle();
+
     let waiting = fixture.get("PersistentVolumeClaim", "data").unwrap();
     assert!(waiting.0["spec"]["storageClassName"].is_null() && fixture.event_count("FailedBinding") == 1);
+
     let class = json!({"metadata": {"name": "mine", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}, "provisioner": "skein.dev/local-path"});
     fixture.create("StorageClass", class);
     fixture.settle();
@@ -459,6 +513,7 @@ fn replicas_with_their_own_claims_are_spread_across_nodes() {
             "volumeClaimTemplates": [claim("data", json!({}))],
         })
     };
+
     // Each set has different tie-breakers, which must not affect the result.
     for name in ["one", "two", "three", "four", "five", "six"] {
         fixture.create("StatefulSet", json!({"metadata": {"name": name}, "spec": spec(name)}));

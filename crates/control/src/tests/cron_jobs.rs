@@ -41,10 +41,13 @@ fn a_job_is_created_at_the_scheduled_time() {
     cron(&mut fixture, json!({}));
     fixture.advance(HOUR / 2 - 1);
     assert!(jobs(&fixture).is_empty());
+
     fixture.advance(1);
+
     // The suffix is the scheduled time in minutes since the Unix epoch.
     assert_eq!(jobs(&fixture), ["c-30000030"]);
     assert_eq!((status(&fixture), fixture.active().len()), ((1, "15T08:30".into(), String::new()), 1));
+
     let job = fixture.get("Job", "c-30000030").unwrap();
     let due = job.annotation("batch.kubernetes.io/cronjob-scheduled-timestamp");
     assert_eq!(
@@ -53,6 +56,7 @@ fn a_job_is_created_at_the_scheduled_time() {
     );
     assert_eq!(job.list("/metadata/ownerReferences")[0]["kind"], "CronJob");
     assert!(api::validate::create(kind("Job"), &job).is_ok(), "the Job passes API validation");
+
     finish_all(&mut fixture, "Succeeded");
     assert_eq!(status(&fixture), (0, "15T08:30".into(), "15T08:30".into()));
     assert_eq!(
@@ -75,10 +79,12 @@ fn the_schedule_uses_the_time_zone() {
 fn finished_jobs_are_kept_up_to_the_history_limit() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({"successfulJobsHistoryLimit": 2}));
+
     for phase in ["Succeeded", "Succeeded", "Succeeded", "Succeeded"] {
         fixture.advance(HOUR);
         finish_all(&mut fixture, phase);
     }
+
     assert_eq!(jobs(&fixture), ["c-30000150", "c-30000210"]);
     assert_eq!(
         (fixture.list("Pod").len(), fixture.event_count("SuccessfulDelete"), fixture.settle()),
@@ -95,10 +101,12 @@ fn the_concurrency_policy_applies_to_overlapping_runs() {
     ] {
         let mut fixture = Fixture::new(&["a"]);
         cron(&mut fixture, json!({"concurrencyPolicy": policy}));
+
         for _ in 0..2 {
             fixture.advance(HOUR);
             fixture.converge();
         }
+
         assert_eq!(
             (jobs(&fixture), status(&fixture).0, fixture.active().len()),
             (jobs_after.iter().map(ToString::to_string).collect(), active, active),
@@ -128,18 +136,22 @@ fn only_the_latest_missed_run_is_started() {
     ] {
         let mut fixture = Fixture::new(&["a"]);
         cron(&mut fixture, json!({"schedule": schedule}));
+
         // There is no leader for hours, then several leader changes.
         fixture.millis += downtime * 1000;
+
         for _ in 0..3 {
             fixture.new_leader();
             fixture.settle();
         }
+
         assert_eq!(jobs(&fixture).len(), 1, "{schedule}");
         let warned = ["MissSchedule", "TooManyMissedTimes"].map(|reason| fixture.event_count(reason));
         assert_eq!(
             warned,
             ["MissSchedule", "TooManyMissedTimes"].map(|reason| usize::from(reason == expected))
         );
+
         fixture.advance(HOUR);
         assert!(jobs(&fixture).len() > 1, "later runs still create Jobs");
     }
@@ -153,6 +165,7 @@ fn a_run_past_its_starting_deadline_is_skipped() {
     fixture.new_leader();
     fixture.settle();
     assert!(jobs(&fixture).is_empty());
+
     fixture.advance(HOUR / 2);
     assert_eq!((status(&fixture).1.as_str(), fixture.event_count("MissSchedule")), ("15T09:30", 1));
 }
@@ -171,6 +184,7 @@ fn a_changed_schedule_does_not_start_past_runs() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({}));
     fixture.advance(HOUR);
+
     let now = api::duration::rfc3339(fixture.now().wall);
     fixture.change("CronJob", "c", |cron| {
         cron.set(&["spec", "schedule"], json!("45 * * * *"));
@@ -178,6 +192,7 @@ fn a_changed_schedule_does_not_start_past_runs() {
     });
     fixture.advance(HOUR / 2);
     assert_eq!(jobs(&fixture).len(), 1);
+
     fixture.advance(HOUR / 4);
     assert_eq!((jobs(&fixture).len(), status(&fixture).1.as_str()), (2, "15T09:45"));
 }
@@ -188,6 +203,7 @@ fn a_suspended_cron_job_creates_no_jobs() {
     cron(&mut fixture, json!({"suspend": true}));
     fixture.advance(2 * HOUR);
     assert!(jobs(&fixture).is_empty());
+
     fixture.change("CronJob", "c", |cron| cron.set(&["spec", "suspend"], json!(false)));
     fixture.settle();
     assert_eq!(status(&fixture).1, "15T09:30");
@@ -197,18 +213,21 @@ fn a_suspended_cron_job_creates_no_jobs() {
 fn a_manually_created_job_does_not_count_as_active() {
     let mut fixture = Fixture::new(&["a"]);
     cron(&mut fixture, json!({"concurrencyPolicy": "Forbid"}));
+
     let owner = fixture.get("CronJob", "c").unwrap();
     let reference = json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": "c", "uid": owner.uid(), "controller": true});
     let metadata = json!({"name": "now", "annotations": {"cronjob.kubernetes.io/instantiate": "manual"}, "ownerReferences": [reference]});
     fixture.create("Job", json!({"metadata": metadata, "spec": owner.0["spec"]["jobTemplate"]["spec"]}));
     fixture.converge();
     assert_eq!(status(&fixture), (0, String::new(), String::new()));
+
     fixture.advance(HOUR / 2);
     assert_eq!(
         (jobs(&fixture).len(), status(&fixture).0),
         (2, 1),
         "a manual Job does not block a scheduled run"
     );
+
     finish_all(&mut fixture, "Succeeded");
     assert_eq!(
         (status(&fixture).0, fixture.event_count("SawCompletedJob"), fixture.event_count("MissingJob")),

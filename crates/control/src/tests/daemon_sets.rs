@@ -14,9 +14,11 @@ fn set(extra: Value) -> Value {
         "metadata": {"name": "log"},
         "spec": {"selector": {"matchLabels": {"app": "log"}}, "template": {"metadata": {"labels": {"app": "log"}}, "spec": spec}},
     });
+
     for (field, value) in extra.as_object().unwrap() {
         set["spec"][field] = value.clone();
     }
+
     set
 }
 
@@ -64,14 +66,18 @@ fn all(count: i64) -> BTreeMap<String, i64> {
 fn every_node_gets_one_pod_including_nodes_added_later() {
     let mut fixture = fixture(&["a", "b"], json!({"hostNetwork": true}));
     assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:1 b:1", all(2)));
+
     let pod = fixture.active().remove(0);
     assert!(api::validate::create(kind("Pod"), &pod).is_ok());
+
     let required = "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution";
     let bound = json!([{"key": "metadata.name", "operator": "In", "values": [pod.text("/spec/nodeName")]}]);
     assert_eq!(pod.0.pointer(required).unwrap()["nodeSelectorTerms"], json!([{"matchFields": bound}]));
     assert_eq!(pod.list("/spec/tolerations").len(), 7);
+
     let revision = fixture.list("ControllerRevision").remove(0);
     assert_eq!(pod.label("controller-revision-hash"), revision.label("controller-revision-hash"));
+
     fixture.add_node("c", json!({}));
     fixture.converge();
     assert_eq!((pods(&fixture).as_str(), fixture.settle()), ("a:1 b:1 c:1", 0));
@@ -81,16 +87,19 @@ fn every_node_gets_one_pod_including_nodes_added_later() {
 fn pods_run_only_on_eligible_nodes() {
     let mut fixture = fixture(&["a"], json!({"nodeSelector": {"disk": "ssd"}}));
     assert_eq!(pods(&fixture), "");
+
     fixture.change("Node", "a", |node| node.set_label("disk", "ssd"));
     fixture.add_node("b", json!({"disk": "ssd"}));
     fixture.converge();
     assert_eq!(pods(&fixture), "a:1 b:1");
+
     fixture.change("Node", "a", |node| node.set_label("disk", "slow"));
     let taint = |effect: &str| json!([{"key": "mine", "effect": effect}]);
     fixture.change("Node", "b", |node| node.set(&["spec", "taints"], taint("NoSchedule")));
     fixture.converge();
     assert_eq!(pods(&fixture), "b:1", "NoSchedule does not evict a running pod");
     assert_eq!((counts(&fixture)["desired Scheduled"], counts(&fixture)["Misscheduled"]), (0, 1));
+
     fixture.change("Node", "b", |node| node.set(&["spec", "taints"], taint("NoExecute")));
     fixture.converge();
     assert_eq!((pods(&fixture).as_str(), fixture.list("Pod").len()), ("", 0));
@@ -110,17 +119,20 @@ fn pods_are_scheduled_on_cordoned_nodes() {
 fn pods_of_an_unreachable_node_stay_until_the_node_is_deleted() {
     let mut fixture = fixture(&["a", "b"], json!({}));
     let before: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
+
     for health in [Health::AgentDown, Health::Dead] {
         let node = health::with_health(&fixture.get("Node", "b").unwrap(), health, fixture.now().wall);
         fixture.store(&node);
         fixture.advance(1_000);
         assert_eq!((pods(&fixture).as_str(), counts(&fixture)["Ready"]), ("a:1 b:1", 1), "{health:?}");
     }
+
     let node = health::with_health(&fixture.get("Node", "b").unwrap(), Health::Healthy, fixture.now().wall);
     fixture.store(&node);
     fixture.converge();
     let after: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
     assert_eq!(before, after);
+
     let node = fixture.get("Node", "b").unwrap();
     fixture.remove(&node);
     fixture.settle();
@@ -133,11 +145,14 @@ fn a_rolling_update_replaces_one_node_at_a_time() {
     set_image(&mut fixture, "2");
     fixture.settle();
     assert_eq!(pods(&fixture), "b:1 c:1");
+
     for pod in fixture.list("Pod").iter().filter(|pod| pod.is_deleting()) {
         fixture.remove(pod);
     }
+
     fixture.advance(1_000);
     assert_eq!((pods(&fixture).as_str(), counts(&fixture)["updated Scheduled"]), ("a:2 b:1 c:1", 1));
+
     fixture.converge();
     assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:2 b:2 c:2", all(3)));
     assert_eq!(fixture.list("ControllerRevision").len(), 2);
@@ -152,6 +167,7 @@ fn with_surge_the_old_pod_stays_until_the_new_one_is_available() {
     set_image(&mut fixture, "2");
     fixture.advance(1_000);
     assert_eq!(pods(&fixture), "a:1 a:2 b:1");
+
     fixture.converge();
     assert_eq!(pods(&fixture), "a:2 b:2");
 }
@@ -161,11 +177,14 @@ fn a_failed_update_recovers_after_a_rollback() {
     let mut fixture = fixture(&["a", "b"], json!({}));
     set_image(&mut fixture, "bad");
     fixture.settle();
+
     for pod in fixture.list("Pod").iter().filter(|pod| pod.is_deleting()) {
         fixture.remove(pod);
     }
+
     fixture.settle();
     assert_eq!(pods(&fixture), "a:bad b:1");
+
     set_image(&mut fixture, "1");
     fixture.converge();
     assert_eq!((pods(&fixture).as_str(), counts(&fixture)), ("a:1 b:1", all(2)));
@@ -179,6 +198,7 @@ fn on_delete_updates_only_deleted_pods() {
     set_image(&mut fixture, "2");
     fixture.converge();
     assert_eq!(pods(&fixture), "a:1 b:1");
+
     let pod = fixture.active().remove(0);
     fixture.remove(&pod);
     fixture.converge();
@@ -192,6 +212,7 @@ fn a_failed_pod_is_recreated_after_a_backoff() {
     fixture.set_pod(&failed, "Failed", false);
     fixture.advance(20);
     assert_eq!(pods(&fixture), "");
+
     fixture.advance(11);
     fixture.converge();
     assert_eq!((pods(&fixture).as_str(), fixture.event_count("FailedDaemonPod")), ("a:1", 1));

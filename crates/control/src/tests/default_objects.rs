@@ -13,15 +13,19 @@ fn every_namespace_has_a_service_account_and_the_ca_certificate() {
     fixture.settle();
     let count = |fixture: &Fixture| (fixture.list("ServiceAccount").len(), fixture.list("ConfigMap").len());
     assert_eq!(count(&fixture), (2, 2));
+
     let map = fixture.get("ConfigMap", "kube-root-ca.crt").unwrap();
     assert_eq!(map.0["data"], json!({"ca.crt": CA_CERTIFICATE}));
+
     fixture.remove(&map);
     fixture.remove(&fixture.get("ServiceAccount", "default").unwrap());
     assert!(fixture.settle() > 0);
+
     fixture.change("ConfigMap", "kube-root-ca.crt", |map| map.set(&["data"], json!({"ca.crt": "another"})));
     fixture.settle();
     assert_eq!(fixture.get("ConfigMap", "kube-root-ca.crt").unwrap().0["data"], map.0["data"]);
     assert_eq!((count(&fixture), fixture.settle()), ((2, 2), 0));
+
     fixture.change("Namespace", "new", |namespace| {
         namespace.set(&["metadata", "deletionTimestamp"], json!("2027-01-01T00:00:00Z"));
     });
@@ -38,10 +42,13 @@ fn new_pods_get_a_token_from_version_5_on_unless_their_account_opts_out() {
         let pods = fixture.active();
         (pods.len(), pods.iter().filter(|pod| !pod.list("/spec/volumes").is_empty()).count())
     };
+
     fixture.deployment("web", 1);
     assert_eq!(scale_and_count(&mut fixture, 1), (1, 0));
+
     fixture.propose(Command::SetVersion { version: features::ACCESS_CONTROL, epoch: fixture.epoch() });
     assert_eq!(scale_and_count(&mut fixture, 2), (2, 1));
+
     fixture.change("ServiceAccount", "default", |account| {
         account.set(&["automountServiceAccountToken"], json!(false));
     });
@@ -56,6 +63,7 @@ fn system_priority_classes_are_created_and_restored() {
         (class.int("/value"), class.text("/preemptionPolicy")),
         (2_000_001_000, "PreemptLowerPriority")
     );
+
     fixture.remove(&class);
     fixture.settle();
     assert_eq!(fixture.list("PriorityClass").len(), 2);

@@ -42,10 +42,12 @@ fn unready_and_lost_pods_are_not_healthy() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("web", 4);
     budget(&mut fixture, json!({"maxUnavailable": 2}));
+
     let pod = fixture.active()[0].clone();
     fixture.set_pod(&pod, "Running", false);
     fixture.settle();
     assert_eq!(status(&fixture).0, [4, 3, 2, 1]);
+
     fixture.eviction_paused = true;
     fixture.kill_node("a");
     fixture.kill_node("b");
@@ -70,6 +72,7 @@ fn a_controller_without_the_scale_subresource_causes_sync_failed() {
     fixture.create("Job", json!({"metadata": {"name": "j"}, "spec": {"template": template}}));
     budget(&mut fixture, json!({"maxUnavailable": 1}));
     assert_eq!((status(&fixture).0[3], status(&fixture).1), (0, "SyncFailed".into()));
+
     let condition = fixture.get("PodDisruptionBudget", "b").unwrap().list("/status/conditions")[0].clone();
     assert_eq!(condition["message"], "jobs.batch does not implement the scale subresource");
 }

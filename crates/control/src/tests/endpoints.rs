@@ -29,9 +29,11 @@ fn endpoints_follow_readiness() {
     fixture.settle();
     let slice = fixture.list("EndpointSlice").pop().unwrap();
     assert_eq!((slice.label("kubernetes.io/service-name"), endpoints(&fixture)), (Some("web"), 0));
+
     fixture.converge();
     let slice = fixture.list("EndpointSlice").pop().unwrap();
     assert_eq!(slice.0["ports"], json!([{"name": "http", "protocol": "TCP", "port": 8080}]));
+
     let pod = fixture.active()[0].clone();
     let endpoint =
         slice.list("/endpoints").iter().find(|endpoint| endpoint["targetRef"]["name"] == pod.name()).unwrap();
@@ -40,9 +42,11 @@ fn endpoints_follow_readiness() {
         (&endpoint["addresses"][0], &endpoint["nodeName"]),
         (&pod.0["status"]["podIP"], &pod.0["spec"]["nodeName"])
     );
+
     fixture.set_pod(&pod, "Running", false);
     fixture.settle();
     assert_eq!(endpoints(&fixture), 1);
+
     fixture.kill_node(fixture.active()[1].text("/spec/nodeName").to_string().as_str());
     fixture.settle();
     assert_eq!(endpoints(&fixture), 0);
@@ -53,11 +57,13 @@ fn a_slice_gets_its_service_label_back() {
     let mut fixture = Fixture::new(&["a"]);
     service(&mut fixture, json!({"port": 80}));
     fixture.settle();
+
     let before = fixture.list("EndpointSlice").pop().unwrap();
     let other = |slice: &mut Object| slice.set_label("kubernetes.io/service-name", "other");
     let none = |slice: &mut Object| {
         slice.0["metadata"]["labels"].as_object_mut().unwrap().remove("kubernetes.io/service-name");
     };
+
     for change in [other, none] {
         fixture.change("EndpointSlice", before.name(), change);
         fixture.settle();
@@ -72,12 +78,14 @@ fn endpoint_conditions_reflect_unready_and_terminating_pods() {
     service(&mut fixture, json!({"port": 80}));
     fixture.deployment("web", 3);
     fixture.converge();
+
     let pods = fixture.active();
     fixture.set_pod(&pods[0], "Running", false);
     fixture.change("Pod", pods[1].name(), |pod| {
         pod.set(&["metadata", "deletionTimestamp"], json!("2027-01-01T00:00:00Z"))
     });
     fixture.settle();
+
     let slices = fixture.list("EndpointSlice");
     let conditions = |pod: &Object| {
         let endpoints = slices.iter().flat_map(|slice| slice.list("/endpoints"));
@@ -87,6 +95,7 @@ fn endpoint_conditions_reflect_unready_and_terminating_pods() {
     assert_eq!(conditions(&pods[0]), [false, false, false]);
     assert_eq!(conditions(&pods[1]), [false, true, true]);
     assert_eq!(conditions(&pods[2]), [true, true, false]);
+
     fixture.set_pod(&pods[2], "Succeeded", false);
     fixture.settle();
     let names = fixture.list("EndpointSlice")[0].0["endpoints"].to_string();
@@ -108,6 +117,7 @@ fn a_terminating_pod_is_not_a_ready_endpoint() {
 fn a_named_port_is_looked_up_in_the_pod() {
     let mut fixture = Fixture::new(&["a"]);
     service(&mut fixture, json!({"port": 80, "targetPort": "web"}));
+
     let mut body = deployment("web", 1);
     body["spec"]["template"]["spec"]["containers"][0]["ports"] =
         json!([{"name": "web", "containerPort": 7000}]);
@@ -122,20 +132,24 @@ fn many_endpoints_are_split_across_slices() {
     service(&mut fixture, json!({"port": 80}));
     fixture.deployment("web", 250);
     fixture.converge();
+
     let mut sizes: Vec<usize> =
         fixture.list("EndpointSlice").iter().map(|slice| slice.list("/endpoints").len()).collect();
     sizes.sort();
     assert_eq!(sizes, [50, 100, 100]);
+
     let before = fixture.list("EndpointSlice");
     let first = fixture.active()[0].clone();
     fixture.set_pod(&first, "Running", false);
     fixture.settle();
+
     let after = fixture.list("EndpointSlice");
     assert_eq!(
         before.iter().filter(|slice| !after.contains(slice)).count(),
         1,
         "the other slices are unchanged"
     );
+
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(5)));
     fixture.converge();
     assert_eq!((fixture.list("EndpointSlice").len(), endpoints(&fixture)), (1, 5));
@@ -155,15 +169,18 @@ fn slices_are_deleted_with_their_service() {
 fn the_kubernetes_service_tracks_the_cluster_members() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     assert!(fixture.list("Service").is_empty(), "without members there is no API");
+
     let write = |fixture: &mut Fixture, name: &str, port: i64| {
         let member = json!({"name": name, "address": format!("192.0.2.{}:7000", name.as_bytes()[0]), "api_port": port});
         let op =
             Op::Put { key: Key::from(&format!("m/{name}")), value: member.to_string().into_bytes().into() };
         fixture.transact(Transaction { compares: vec![], ops: vec![op] }, None);
     };
+
     for (name, port) in [("a", 6443), ("b", 6443), ("c", 7443)] {
         write(&mut fixture, name, port);
     }
+
     let members = |fixture: &mut Fixture| -> Vec<(Value, Vec<Value>)> {
         fixture.settle();
         let slices = fixture.list("EndpointSlice");
@@ -172,19 +189,24 @@ fn the_kubernetes_service_tracks_the_cluster_members() {
         };
         slices.iter().map(|slice| (slice.0["ports"][0]["port"].clone(), names(slice))).collect()
     };
+
     assert_eq!(
         members(&mut fixture),
         [(json!(6443), vec![json!("a"), json!("b")]), (json!(7443), vec![json!("c")])]
     );
     assert_eq!(fixture.get("Service", "kubernetes").unwrap().text("/spec/clusterIP"), "10.43.0.1");
+
     fixture.kill_node("b");
     assert_eq!(members(&mut fixture)[0].1, [json!("a")]);
+
     write(&mut fixture, "c", 6443);
     assert_eq!(members(&mut fixture), [(json!(6443), vec![json!("a"), json!("c")])]);
+
     fixture.delete("Service", "kubernetes", None);
     fixture.remove(&fixture.list("EndpointSlice")[0]);
     assert_eq!(members(&mut fixture).len(), 1);
     assert!(fixture.get("Service", "kubernetes").is_some(), "the Service is recreated");
+
     fixture
         .change("Service", "kubernetes", |service| service.set(&["spec", "clusterIP"], json!("10.43.7.7")));
     fixture.settle();
@@ -199,15 +221,18 @@ fn legacy_endpoints_mirror_the_slices() {
     fixture.deployment("web", 3);
     fixture.converge();
     fixture.advance(1);
+
     let pod = fixture.active()[0].clone();
     fixture.set_pod(&pod, "Running", false);
     fixture.advance(1);
     let endpoints = fixture.get("Endpoints", "web").unwrap();
     assert_eq!((endpoints.list("/subsets").len(), endpoints.label("team")), (1, Some("a")));
+
     let subset = &endpoints.list("/subsets")[0];
     assert_eq!(subset["ports"], json!([{"name": "http", "port": 8080, "protocol": "TCP"}]));
     assert_eq!(subset["addresses"].as_array().unwrap().len(), 2);
     assert_eq!(subset["notReadyAddresses"][0]["targetRef"]["name"], pod.name());
+
     fixture.delete("Service", "web", None);
     fixture.converge();
     assert!(fixture.list("Endpoints").is_empty());
@@ -217,6 +242,7 @@ fn legacy_endpoints_mirror_the_slices() {
 fn endpoints_of_a_service_without_a_selector_are_mirrored_to_a_slice() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("Service", json!({"metadata": {"name": "outside"}, "spec": {"ports": [{"port": 80}]}}));
+
     let subset = |ip: &str| json!([{"addresses": [{"ip": ip}], "notReadyAddresses": [{"ip": "10.9.9.9"}], "ports": [{"port": 8080}]}]);
     fixture.create("Endpoints", json!({"metadata": {"name": "outside"}, "subsets": subset("10.1.1.1")}));
     fixture.settle();
@@ -224,6 +250,7 @@ fn endpoints_of_a_service_without_a_selector_are_mirrored_to_a_slice() {
     assert_eq!(slice.label("kubernetes.io/service-name"), Some("outside"));
     assert_eq!(slice.0["ports"], json!([{"name": "", "port": 8080, "protocol": "TCP"}]));
     assert_eq!((slice.list("/endpoints").len(), endpoints(&fixture)), (2, 1));
+
     fixture.change("Endpoints", "outside", |outside| outside.0["subsets"] = subset("10.1.1.2"));
     fixture.settle();
     let changed = fixture.list("EndpointSlice").pop().unwrap();
@@ -231,6 +258,7 @@ fn endpoints_of_a_service_without_a_selector_are_mirrored_to_a_slice() {
         (changed.uid(), &changed.list("/endpoints")[0]["addresses"][0]),
         (slice.uid(), &json!("10.1.1.2"))
     );
+
     fixture.delete("Endpoints", "outside", None);
     fixture.settle();
     assert!(fixture.list("EndpointSlice").is_empty() && fixture.settle() == 0);

@@ -13,11 +13,14 @@ fn pods_of_a_dead_node_are_replaced_once() {
     fixture.kill_node("b");
     let batches = fixture.plan();
     assert_eq!(batches.len(), 1);
+
     for batch in batches {
         assert!(fixture.apply(batch));
     }
+
     assert_eq!(fixture.spread(), [("a".to_string(), 3), ("c".to_string(), 3)].into());
     assert_eq!((fixture.list("Pod").len(), fixture.event_count("TaintManagerEviction")), (6, 2));
+
     fixture.settle();
     assert_eq!(fixture.active().len(), 6);
 }
@@ -32,6 +35,7 @@ fn paused_eviction_keeps_pods_in_place_but_not_ready() {
     fixture.settle();
     assert_eq!(fixture.spread().len(), 2);
     assert_eq!(fixture.get("Deployment", "web").unwrap().int("/status/readyReplicas"), 1);
+
     fixture.eviction_paused = false;
     fixture.settle();
     assert_eq!(fixture.spread(), [("a".to_string(), 2)].into());
@@ -44,6 +48,7 @@ fn a_reschedulable_container_starts_on_another_node_with_the_same_name() {
     let spec = json!({"nodeName": "a", "containers": [{"name": "c", "image": "x:1"}]});
     fixture.create("Pod", json!({"metadata": {"name": "alone", "annotations": annotations}, "spec": spec}));
     fixture.converge();
+
     let before = fixture.get("Pod", "alone").unwrap();
     fixture.kill_node("a");
     fixture.converge();
@@ -62,9 +67,11 @@ fn a_pod_without_an_owner_stays_on_its_dead_node() {
     fixture.converge();
     fixture.kill_node("a");
     fixture.settle();
+
     let pod = fixture.get("Pod", "alone").unwrap();
     let ready = pod.list("/status/conditions").iter().find(|c| c["type"] == "Ready").unwrap().clone();
     assert_eq!((ready["status"].clone(), ready["reason"].clone()), (json!("False"), json!("NodeLost")));
+
     fixture.change("Pod", "alone", |pod| {
         pod.set(&["metadata", "deletionTimestamp"], json!("2027-01-01T00:00:00Z"))
     });
@@ -76,16 +83,20 @@ fn a_pod_without_an_owner_stays_on_its_dead_node() {
 fn nothing_is_planned_twice_while_writes_are_in_flight() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.deployment("web", 5);
+
     let batches = fixture.plan();
     for _ in 0..10 {
         fixture.millis += 100;
         assert!(fixture.plan().is_empty());
     }
+
     fixture.change("Deployment", "web", |web| web.set_annotation("touched", "yes"));
     assert!(fixture.plan().is_empty());
+
     for batch in batches {
         fixture.apply(batch);
     }
+
     fixture.converge();
     assert_eq!(fixture.list("Pod").len(), 5);
 }
@@ -94,6 +105,7 @@ fn nothing_is_planned_twice_while_writes_are_in_flight() {
 fn a_batch_that_is_applied_but_not_yet_observed_is_not_planned_again() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 3);
+
     let before = fixture.view();
     let batches = fixture.plan();
     let epoch = fixture.epoch();
@@ -104,8 +116,10 @@ fn a_batch_that_is_applied_but_not_yet_observed_is_not_planned_again() {
         };
         fixture.control.record_result(batch.id, BatchResult::Applied(revision));
     }
+
     let now = fixture.now();
     assert!(fixture.control.plan(&before, now, false).is_empty());
+
     fixture.settle();
     assert_eq!(fixture.list("Pod").len(), 3);
 }
@@ -114,11 +128,14 @@ fn a_batch_that_is_applied_but_not_yet_observed_is_not_planned_again() {
 fn a_rejected_batch_is_replanned_from_the_new_state() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("web", 4);
+
     let batches = fixture.plan();
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(2)));
+
     for batch in batches {
         assert!(!fixture.apply(batch));
     }
+
     fixture.converge();
     assert_eq!(fixture.list("Pod").len(), 2);
 }
@@ -128,18 +145,23 @@ fn one_conflict_does_not_block_other_writes() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("one", 2);
     fixture.deployment("two", 2);
+
     let batches = fixture.plan();
     fixture.change("Deployment", "one", |one| one.set_annotation("touched", "1"));
+
     for batch in batches {
         fixture.apply(batch);
     }
+
     let batches = fixture.plan();
     assert_eq!(batches.len(), 2);
+
     fixture.change("Deployment", "one", |one| one.set_annotation("touched", "2"));
     assert_eq!(
         batches.into_iter().filter(|_| true).map(|batch| fixture.apply(batch)).filter(|done| *done).count(),
         1
     );
+
     fixture.converge();
     assert_eq!(fixture.list("Pod").len(), 4);
 }
@@ -150,21 +172,26 @@ fn the_batches_of_a_deposed_leader_are_rejected() {
     fixture.deployment("web", 3);
     fixture.converge();
     fixture.kill_node("a");
+
     // The old leader plans and stalls; the new leader, with a different seed, plans and commits.
     let mut old = Control::new(&fixture.view(), 77, super::fixture::CA_CERTIFICATE, Default::default());
     let stale_batches = old.plan(&fixture.view(), fixture.now(), false);
     assert!(!stale_batches.is_empty());
+
     fixture.converge();
     assert_eq!(fixture.list("Pod").len(), 3);
+
     // Even with a valid epoch, the compares would reject the batch.
     for batch in stale_batches {
         let stale = raft_store::Epoch(fixture.epoch().0 - 1);
         let outcome = fixture.transact(batch.transaction.clone(), Some(stale));
         assert!(matches!(outcome, raft_store::Outcome::StaleEpoch { .. }));
+
         let epoch = fixture.epoch();
         let outcome = fixture.transact(batch.transaction, Some(epoch));
         assert!(matches!(outcome, raft_store::Outcome::CompareFailed { .. }), "{outcome:?}");
     }
+
     fixture.converge();
     assert_eq!(fixture.list("Pod").len(), 3);
 }
@@ -175,10 +202,12 @@ fn no_extra_pods_are_created_when_batches_complete_out_of_order() {
         let random = crate::step::Random::new(seed);
         let mut fixture = Fixture::new(&["a", "b", "c"]);
         fixture.deployment("web", 4);
+
         let mut in_flight = Vec::new();
         let mut desired = 4;
         for _ in 0..120 {
             in_flight.extend(fixture.plan());
+
             match random.next() % 6 {
                 0 if desired < 9 => {
                     desired += 1;
@@ -192,11 +221,14 @@ fn no_extra_pods_are_created_when_batches_complete_out_of_order() {
                 }
                 _ => fixture.millis += 10,
             }
+
             assert!(fixture.active().len() <= desired, "seed {seed}");
         }
+
         for batch in in_flight {
             fixture.apply(batch);
         }
+
         fixture.converge();
         assert_eq!(fixture.list("Pod").len(), desired, "seed {seed}");
     }
@@ -214,6 +246,7 @@ fn a_pod_with_a_finalizer_on_a_dead_node_is_replaced_but_not_removed() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.deployment("web", 4);
     fixture.converge();
+
     let finalized = with_finalizer(&mut fixture, "b");
     fixture.kill_node("b");
     fixture.settle();
@@ -221,8 +254,10 @@ fn a_pod_with_a_finalizer_on_a_dead_node_is_replaced_but_not_removed() {
     assert!(fixture.get("Pod", &finalized).unwrap().is_deleting());
     assert_eq!(fixture.list("Pod").len(), 5);
     assert_eq!(fixture.event_count("TaintManagerEviction"), 2);
+
     fixture.advance(120);
     assert!(fixture.get("Pod", &finalized).is_some(), "only the finalizer's owner removes it");
+
     fixture.change("Pod", &finalized, |pod| drop(pod.metadata_mut().remove("finalizers")));
     fixture.settle();
     assert!(fixture.get("Pod", &finalized).is_none());
@@ -236,6 +271,7 @@ fn a_terminating_ownerless_pod_on_a_dead_node_waits_for_its_finalizer() {
         json!({"metadata": {"name": "alone"}, "spec": {"containers": [{"name": "c", "image": "x:1"}]}});
     fixture.create("Pod", body);
     fixture.converge();
+
     fixture.change("Pod", "alone", |pod| {
         pod.set(&["metadata", "finalizers"], json!(["example.com/wait"]));
         pod.set(&["metadata", "deletionTimestamp"], json!("2027-01-01T00:00:00Z"));
@@ -243,6 +279,7 @@ fn a_terminating_ownerless_pod_on_a_dead_node_waits_for_its_finalizer() {
     fixture.kill_node("a");
     fixture.settle();
     assert!(fixture.get("Pod", "alone").is_some());
+
     fixture.change("Pod", "alone", |pod| drop(pod.metadata_mut().remove("finalizers")));
     fixture.settle();
     assert!(fixture.get("Pod", "alone").is_none());
@@ -257,11 +294,13 @@ fn a_job_pod_with_a_finalizer_on_a_dead_node_is_replaced_but_not_removed() {
         json!({"metadata": {"name": "j"}, "spec": {"completions": 2, "parallelism": 2, "template": template}}),
     );
     fixture.converge();
+
     let finalized = with_finalizer(&mut fixture, "b");
     fixture.kill_node("b");
     fixture.settle();
     assert_eq!(fixture.spread(), [("a".to_string(), 2)].into());
     assert!(fixture.get("Pod", &finalized).unwrap().is_deleting());
+
     fixture.change("Pod", &finalized, |pod| drop(pod.metadata_mut().remove("finalizers")));
     fixture.settle();
     assert_eq!(fixture.list("Pod").len(), 2);
@@ -275,6 +314,7 @@ fn bytes(transaction: &raft_store::Transaction) -> usize {
         }
         raft_store::Op::Delete { key } => key.0.len(),
     });
+
     keys + ops.sum::<usize>()
 }
 
@@ -290,19 +330,23 @@ fn batches_are_limited_in_bytes() {
     for index in 0..60 {
         fixture.create("Pod", large_pod(index));
     }
+
     let mut rounds = 0;
     loop {
         let batches = fixture.plan();
         if batches.is_empty() {
             break;
         }
+
         rounds += 1;
         assert!(rounds < 100);
+
         for batch in batches {
             assert!(bytes(&batch.transaction) <= 2 << 20, "{}", bytes(&batch.transaction));
             assert!(fixture.apply(batch));
         }
     }
+
     assert_eq!(fixture.spread().values().sum::<usize>(), 60);
     assert_eq!(fixture.spread().len(), 2, "all pods are scheduled: {:?}", fixture.spread());
 }
@@ -319,6 +363,7 @@ fn a_replica_set_with_large_pods_stays_below_the_command_size_limit() {
                 "template": {"metadata": {"labels": {"app": "fat"}}, "spec": spec}},
         }),
     );
+
     for _ in 0..200 {
         let batches = fixture.plan();
         for batch in batches {
@@ -326,6 +371,7 @@ fn a_replica_set_with_large_pods_stays_below_the_command_size_limit() {
             assert!(fixture.apply(batch));
         }
     }
+
     assert_eq!(fixture.active().len(), 80);
 }
 
@@ -341,14 +387,17 @@ fn many_large_dependents_are_orphaned_in_steps_and_none_is_deleted() {
             json!({"metadata": {"name": format!("c{index}"), "ownerReferences": reference}, "data": data}),
         );
     }
+
     fixture.settle();
     fixture.delete("ConfigMap", "owner", Some("orphan"));
+
     for _ in 0..100 {
         for batch in fixture.plan() {
             assert!(bytes(&batch.transaction) <= 2 << 20, "{}", bytes(&batch.transaction));
             assert!(fixture.apply(batch));
         }
     }
+
     assert_eq!(fixture.list("ConfigMap").len(), 40 + 1, "only the owner is deleted");
     assert!(fixture.list("ConfigMap").iter().all(|map| map.list("/metadata/ownerReferences").is_empty()));
 }

@@ -69,9 +69,11 @@ impl Simulation {
         set["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(seed % 2 * 30);
         fixture.create("StatefulSet", set);
         fixture.create("Job", job("work", 2));
+
         for name in NODES.iter() {
             fixture.change("Node", name, |node| node.set_label("pool", "db"));
         }
+
         let random = Random::new(seed);
         let node = |name| Node {
             name,
@@ -85,6 +87,7 @@ impl Simulation {
             guard: BTreeMap::new(),
             running: BTreeMap::new(),
         };
+
         let nodes = NODES.map(node).into();
         Simulation {
             fixture,
@@ -156,6 +159,7 @@ impl Simulation {
             Some(_) if link == Link::Up => Health::Healthy,
             Some(_) => return,
         };
+
         let now = self.fixture.now().wall;
         if self.one_in(2) && self.fixture.get("Node", name).is_some_and(|node| Health::of(&node) != health) {
             self.fixture.change("Node", name, |node| *node = health::with_health(node, health, now));
@@ -179,11 +183,13 @@ impl Simulation {
         let node = &mut self.nodes[index];
         let fixture = &mut self.fixture;
         let now = fixture.millis + node.offset;
+
         if commits && let Some(RecordUpdate { key, revision, node }) = node.proposals.pop() {
             let compares = vec![Compare { key: Key::from(&key), expect: Expect::ModRevision(revision) }];
             let ops = vec![Op::Put { key: Key::from(&key), value: node.to_vec().into() }];
             fixture.transact(Transaction { compares, ops }, None);
         }
+
         let Some(leases) = &mut node.agent else { return };
         match node.read.take_if(|_| delivers) {
             Some((started_at, Reply::Direct(view))) => {
@@ -192,12 +198,15 @@ impl Simulation {
             Some((started_at, Reply::Relayed(record))) => leases.renew_relayed(started_at, &record),
             None => {}
         }
+
         leases.prune_deadlines(|uid| node.running.contains_key(uid));
         node.guard = leases.deadlines().clone();
+
         if node.read.is_none() {
             if node.link == Link::Up {
                 node.local = fixture.view();
             }
+
             leases.is_outdated(&node.local, !node.is_stopping);
             node.read = match node.link {
                 Link::Up => Some((now, Reply::Direct(fixture.view()))),
@@ -207,6 +216,7 @@ impl Simulation {
                 Link::Down => None,
             };
         }
+
         node.run_pods(fixture, now);
         if node.is_stopping && node.agent.as_ref().is_some_and(|leases| !leases.is_armed()) {
             node.agent = None;
@@ -219,18 +229,22 @@ impl Simulation {
         if has_faults && self.one_in(8) {
             self.fault();
         }
+
         for index in 0..NODES.len() {
             self.detect(index, has_faults);
             self.judge(index);
             self.run_agent(index);
         }
+
         let planned = self.fixture.plan();
         self.batches.extend(planned);
+
         if self.one_in(2) {
             for batch in std::mem::take(&mut self.batches) {
                 self.fixture.apply(batch);
             }
         }
+
         self.check()
     }
 
@@ -251,6 +265,7 @@ impl Simulation {
                 }
             }
         }
+
         self.overlaps_prevented += frozen.iter().filter(|identity| unfrozen.contains_key(*identity)).count();
         Ok(())
     }
@@ -270,11 +285,13 @@ impl Simulation {
             let is_unfrozen = |uid: &String| {
                 node.guard.get(uid).is_none_or(|deadline| *deadline > self.fixture.millis + node.offset)
             };
+
             node.running
                 .iter()
                 .filter(|(uid, identity)| identity.starts_with("db-") && is_unfrozen(uid))
                 .count()
         };
+
         self.nodes.iter().map(unfrozen).sum()
     }
 }
@@ -286,6 +303,7 @@ impl Node {
             self.local.prefix(b"o/core/pods/", None).map(|entry| Object::from_slice(entry.value()).unwrap());
         let local: Vec<Object> = pods.filter(|pod| pod.text("/spec/nodeName") == self.name).collect();
         self.running.retain(|uid, _| local.iter().any(|pod| pod.uid() == uid && !pod.is_deleting()));
+
         for pod in local.iter().filter(|pod| pod.text("/status/phase") != "Failed" || pod.is_deleting()) {
             let is_admitted = self.agent.as_ref().is_some_and(|leases| leases.admitted().contains(pod.uid()));
             if is_admitted
@@ -295,10 +313,12 @@ impl Node {
                 let identity = if pod.name().starts_with("db-") { pod.name() } else { "work" };
                 self.running.insert(pod.uid().into(), identity.into());
             }
+
             let stored = fixture
                 .get("Pod", pod.name())
                 .filter(|stored| stored.uid() == pod.uid() && self.link == Link::Up);
             let Some(stored) = stored else { continue };
+
             let is_ready = crate::conditions::is_true(&stored, "Ready");
             match (pod.is_deleting(), stored.finalizers().is_empty()) {
                 (true, true) => fixture.remove(pod),
@@ -325,11 +345,14 @@ fn no_exclusive_pod_runs_twice_and_all_run_once_the_faults_end() {
     for seed in seeds() {
         let mut simulation = Simulation::new(seed, 0);
         assert_eq!(simulation.run(), Ok(()), "seed {seed}");
+
         let replicas = simulation.fixture.get("StatefulSet", "db").unwrap().int("/spec/replicas");
         assert_eq!(simulation.unfrozen() as i64, replicas, "seed {seed}");
+
         freezes += simulation.freezes.len();
         prevented += simulation.overlaps_prevented;
     }
+
     assert!(freezes > 20 && prevented > 20, "the faults must exercise fencing: {freezes} and {prevented}");
 }
 

@@ -52,8 +52,10 @@ impl Fixture {
         let supported = Supported { newest: version, ..Supported::OURS };
         let disk = MemDisk::new();
         drop(Replica::create_first(disk.clone(), Config { supported, ..config.clone() }).unwrap());
+
         let mut replica = Replica::open(disk, config).unwrap();
         replica.advance(Millis(1)).unwrap();
+
         let control = Control::new(&replica.view(), 1, CA_CERTIFICATE, Default::default());
         let seen = replica.view().revision();
         let random = Random::new(99);
@@ -68,11 +70,14 @@ impl Fixture {
             eviction_paused: false,
             events: Vec::new(),
         };
+
         fixture.propose(Command::OpenSession { session: SESSION });
         fixture.create("Namespace", json!({"metadata": {"name": "default"}}));
+
         for node in nodes {
             fixture.add_node(node, json!({}));
         }
+
         fixture.settle();
         fixture
     }
@@ -111,11 +116,13 @@ impl Fixture {
     pub fn propose(&mut self, command: Command) -> Outcome {
         self.sequence += 1;
         self.replica.handle(Millis(1), Input::Propose { id: ProposalId(self.sequence), command });
+
         let effects = self.replica.advance(Millis(1)).unwrap();
         let outcomes = effects.into_iter().filter_map(|effect| match effect {
             Effect::Answer { outcome, .. } => Some(outcome),
             _ => None,
         });
+
         outcomes.last().unwrap()
     }
 
@@ -136,6 +143,7 @@ impl Fixture {
         object.0["kind"] = json!(kind.kind);
         object.set(&["metadata", "uid"], json!(self.random.uid()));
         object.set(&["metadata", "creationTimestamp"], json!(rfc3339(self.now().wall)));
+
         if kind.namespaced && object.namespace().is_empty() {
             object.set(&["metadata", "namespace"], json!("default"));
         }
@@ -145,6 +153,7 @@ impl Fixture {
         if name == "Pod" && object.text("/status/phase").is_empty() {
             object.set(&["status", "phase"], json!("Pending"));
         }
+
         defaults::apply(kind.type_name, &mut object.0);
         self.store(&object);
         object
@@ -168,9 +177,11 @@ impl Fixture {
         let old = self.get(name, object).unwrap();
         let mut new = old.clone();
         change(&mut new);
+
         if kind(name).counts_generation && new.0["spec"] != old.0["spec"] {
             new.set(&["metadata", "generation"], json!(old.generation() + 1));
         }
+
         self.store(&new);
     }
 
@@ -206,6 +217,7 @@ impl Fixture {
         for change in view.changes(self.seen).unwrap() {
             self.control.observe(change);
         }
+
         self.seen = view.revision();
         self.control.plan(&view, self.now(), self.eviction_paused)
     }
@@ -217,15 +229,18 @@ impl Fixture {
             !matches!(outcome, Outcome::Refused(_)),
             "a planned transaction must be within the store's limits: {outcome:?}"
         );
+
         let result = match outcome {
             Outcome::Applied { revision, .. } => BatchResult::Applied(revision),
             _ => BatchResult::Rejected,
         };
         self.control.record_result(batch.id, result);
+
         if result != BatchResult::Rejected {
             self.events
                 .extend(batch.events.into_iter().map(|event| (event.reason.to_string(), event.message)));
         }
+
         result != BatchResult::Rejected
     }
 
@@ -237,11 +252,13 @@ impl Fixture {
             if batches.is_empty() {
                 return commits;
             }
+
             for batch in batches {
                 commits += 1;
                 self.apply(batch);
             }
         }
+
         panic!("the controllers did not converge");
     }
 
@@ -261,6 +278,7 @@ impl Fixture {
                 None => break,
             }
         }
+
         self.millis = end;
         self.settle();
     }
@@ -271,6 +289,7 @@ impl Fixture {
         let host = pod.name().bytes().fold(0u32, |sum, byte| (sum * 31 + u32::from(byte)) % 65_000);
         pod.set(&["status", "phase"], json!(phase));
         pod.set(&["status", "podIP"], json!(format!("10.42.{}.{}", host / 256, host % 256)));
+
         let scheduled =
             pod.list("/status/conditions").iter().filter(|c| c["type"] == "PodScheduled").cloned();
         let mut conditions: Vec<Value> = scheduled.collect();
@@ -303,15 +322,18 @@ impl Fixture {
             let before = self.view().revision();
             self.settle();
             self.run_nodes();
+
             if self.view().revision() != before {
                 continue;
             }
+
             // Wait for pods that must be ready briefly before they are available.
             match self.control.next_wake().filter(|at| *at <= self.millis + 3_000) {
                 Some(at) => self.millis = self.millis.max(at),
                 None => return,
             }
         }
+
         panic!("the cluster did not converge");
     }
 
@@ -320,6 +342,7 @@ impl Fixture {
         if let Some(update) = crate::fencing::Leases::new(name, [].into()).renew(0, &self.view(), true) {
             self.store(&update.node);
         }
+
         self.change("Node", name, |node| {
             node.set(&["status", "conditions"], json!([{"type": "Ready", "status": "Unknown"}]));
         });

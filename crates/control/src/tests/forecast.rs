@@ -44,12 +44,15 @@ fn on_first_node(objects: &[(&str, Value)]) -> Fixture {
     for (kind, object) in objects.iter() {
         drop(fixture.create(kind, object.clone()));
     }
+
     fixture.converge();
     fixture.add_node("b", json!({}));
     fixture.converge();
+
     if let Some(update) = Leases::new("a", [].into()).renew(0, &fixture.view(), true) {
         fixture.store(&update.node);
     }
+
     fixture
 }
 
@@ -60,6 +63,7 @@ fn each_kind_of_pod_returns_when_the_controllers_replace_it() {
     let mut stored = deployment("stored", 1);
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
     stored["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
+
     let pod = |name: &str, annotations: Value| {
         let spec = json!({"containers": [{"name": "c", "image": "x:1"}]});
         json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec})
@@ -76,8 +80,10 @@ fn each_kind_of_pod_returns_when_the_controllers_replace_it() {
             pod("moved", json!({api::containers::CONTAINER: "true", api::containers::RESCHEDULE: "true"})),
         ),
     ]);
+
     let mut all = forecaster(&fixture);
     let forecast = all.predict(given("a", true));
+
     let expected = [
         "Container/moved 1 0 1 0",
         "Deployment/patient 1 0 1 60",
@@ -86,6 +92,7 @@ fn each_kind_of_pod_returns_when_the_controllers_replace_it() {
         "StatefulSet/fenced 1 0 1 13",
         "StatefulSet/stored 1 0 0 never",
     ];
+
     assert_eq!(summary(&forecast), expected);
     assert_eq!(forecast.risks, ["outage", "interruption"]);
     assert_eq!(forecast.workloads[3].reason, "No controller replaces this pod");
@@ -114,10 +121,12 @@ fn replacements_that_do_not_fit_have_the_schedulers_reason() {
     let forecast = forecaster(&fixture).predict(given("a", true));
     assert_eq!(summary(&forecast), ["Deployment/large 3 2 2 never"]);
     assert_eq!((forecast.unschedulable.len(), forecast.risks), (1, vec!["capacity".into()]));
+
     fixture.change("Node", "a", |node| {
         *node = crate::health::with_health(node, crate::health::Health::Dead, jiff::Timestamp::UNIX_EPOCH)
     });
     fixture.converge();
+
     let is_waiting =
         |pod: &api::Object| pod.name().starts_with("large") && pod.text("/spec/nodeName").is_empty();
     let pod = fixture.active().into_iter().find(is_waiting).unwrap();
@@ -151,6 +160,7 @@ fn a_node_of_a_large_cluster_is_checked_without_reloading_the_state() {
         let set = fixture.create("ReplicaSet", requesting(&name, 20, "10m"));
         let service = json!({"selector": {"app": name}, "ports": [{"port": 80}]});
         fixture.create("Service", json!({"metadata": {"name": name}, "spec": service}));
+
         for replica in 0..20 {
             let mut pod = set.0["spec"]["template"].clone();
             pod["metadata"]["name"] = json!(format!("{name}-{replica}"));
@@ -160,14 +170,18 @@ fn a_node_of_a_large_cluster_is_checked_without_reloading_the_state() {
             fixture.create("Pod", pod);
         }
     }
+
     let began = std::time::Instant::now();
     let mut all = forecaster(&fixture);
     let loaded = began.elapsed();
+
     for name in &names[..10] {
         let forecast = all.predict(given(name, true));
         assert_eq!((forecast.pods, summary(&forecast), forecast.risks.len()), (50, vec![], 0));
     }
+
     println!("loaded in {loaded:?}, ten nodes checked after {:?}", began.elapsed());
+
     // The limit is relative to the load time, so that the machine's speed does not matter.
     assert!(began.elapsed() < 6 * loaded, "a node must cost less than half of loading the state");
 }
@@ -182,6 +196,7 @@ fn a_preempted_pod_is_reported_as_displaced() {
     fixture.add_node("b", json!({}));
     fixture.create("Deployment", requesting("batch", 1, "3"));
     fixture.converge();
+
     let forecast = forecaster(&fixture).predict(given("a", true));
     assert_eq!(summary(&forecast), ["Deployment/batch 1 0 0 never", "Deployment/important 1 0 1 30"]);
     assert!(forecast.displaced[0].reason.starts_with("Preempted"));

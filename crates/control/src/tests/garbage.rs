@@ -12,12 +12,14 @@ fn deleting_a_deployment_cascades_to_its_replica_sets_and_pods() {
     fixture.delete("Deployment", "web", None);
     fixture.settle();
     assert!(fixture.list("ReplicaSet").is_empty());
+
     assert!(
         fixture
             .list("Pod")
             .iter()
             .all(|pod| pod.is_deleting() && pod.int("/metadata/deletionGracePeriodSeconds") == 30)
     );
+
     fixture.converge();
     assert!(fixture.list("Pod").is_empty());
 }
@@ -40,6 +42,7 @@ fn foreground_deletion_waits_for_dependents() {
     fixture.delete("Deployment", "web", Some("foregroundDeletion"));
     fixture.settle();
     assert!(fixture.get("Deployment", "web").is_some());
+
     fixture.converge();
     assert!(
         fixture.get("Deployment", "web").is_none()
@@ -57,6 +60,7 @@ fn orphans_stay_and_are_adopted_again() {
     fixture.converge();
     assert!(fixture.get("Deployment", "web").is_none());
     assert_eq!((fixture.list("ReplicaSet").len(), fixture.active().len()), (1, 2));
+
     let web = fixture.deployment("web", 2);
     fixture.converge();
     let sets = fixture.list("ReplicaSet");
@@ -67,8 +71,10 @@ fn orphans_stay_and_are_adopted_again() {
 fn owners_are_matched_by_uid_not_by_name() {
     let mut fixture = Fixture::new(&[]);
     fixture.create("ConfigMap", json!({"metadata": {"name": "owner"}}));
+
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": "another"});
     fixture.create("ConfigMap", json!({"metadata": {"name": "owned", "ownerReferences": [reference]}}));
+
     let foreign = json!({"apiVersion": "example.com/v1", "kind": "Thing", "name": "x", "uid": "unknown"});
     fixture.create("ConfigMap", json!({"metadata": {"name": "foreign", "ownerReferences": [foreign]}}));
     fixture.settle();
@@ -82,10 +88,12 @@ fn a_namespace_is_deleted_once_it_is_empty() {
     fixture.create("ConfigMap", json!({"metadata": {"name": "settings"}}));
     fixture.create("Service", json!({"metadata": {"name": "web"}, "spec": {"clusterIP": "10.43.1.1", "selector": {"app": "web"}, "ports": [{"port": 80, "nodePort": 30001}]}}));
     fixture.create("Event", json!({"metadata": {"name": "e"}, "lastTimestamp": "2027-01-15T08:00:00Z"}));
+
     for key in ["a/ip/10.43.1.1", "a/port/30001"] {
         let op = raft_store::Op::Put { key: raft_store::Key::from(key), value: "default/web".into() };
         fixture.transact(raft_store::Transaction { compares: vec![], ops: vec![op] }, None);
     }
+
     fixture.converge();
     fixture.change("Namespace", "default", |namespace| {
         namespace.set(&["metadata", "deletionTimestamp"], json!("2027-01-15T08:00:00Z"))
@@ -96,10 +104,12 @@ fn a_namespace_is_deleted_once_it_is_empty() {
         fixture.get("ConfigMap", "settings").is_some(),
         "other objects are kept until the pods are deleted"
     );
+
     let namespace = fixture.get("Namespace", "default").unwrap();
     let condition = |name: &str| crate::conditions::get(&namespace, name).unwrap().json().clone();
     assert_eq!(condition("NamespaceDeletionContentFailure")["status"], "False");
     assert!(condition("NamespaceContentRemaining")["message"].as_str().unwrap().contains("pods (2)"));
+
     fixture.converge();
     let view = fixture.view();
     let mut remaining: Vec<_> =
@@ -115,8 +125,10 @@ fn events_expire_after_an_hour() {
     for number in 0..450 {
         fixture.create("Event", json!({"metadata": {"name": format!("e{number}")}, "lastTimestamp": time}));
     }
+
     fixture.advance(3_590);
     assert_eq!(fixture.list("Event").len(), 450);
+
     fixture.advance(120);
     assert_eq!(fixture.list("Event").len(), 0);
 }
@@ -140,11 +152,14 @@ fn foreground_deletion_of_an_ownership_cycle_completes() {
                 let spec = json!({"containers": [{"name": "c", "image": "x:1"}]});
                 fixture.create(kind, json!({"metadata": {"name": name}, "spec": spec}));
             }
+
             for index in 0..size {
                 set_owners(&mut fixture, kind, names[index], &[names[(index + 1) % size]]);
             }
+
             fixture.converge();
             fixture.delete(kind, "o0", Some("foregroundDeletion"));
+
             for _ in 0..size {
                 fixture.settle();
                 let released = fixture.list("Pod").into_iter().filter(|pod| pod.finalizers().is_empty());
@@ -152,6 +167,7 @@ fn foreground_deletion_of_an_ownership_cycle_completes() {
                     fixture.remove(&pod);
                 }
             }
+
             assert!(
                 names.iter().all(|name| fixture.get(kind, name).is_none()),
                 "{size} of {kind} on {nodes:?}"
@@ -167,12 +183,15 @@ fn a_cycle_waits_for_its_other_dependents_but_not_for_one_with_a_second_owner() 
         let finalizers = if name == "leaf" { json!(["example.com/wait"]) } else { json!([]) };
         fixture.create("ConfigMap", json!({"metadata": {"name": name, "finalizers": finalizers}}));
     }
+
     for (name, owners) in [("a", &["b"][..]), ("b", &["a"]), ("leaf", &["b"]), ("shared", &["a", "other"])] {
         set_owners(&mut fixture, "ConfigMap", name, owners);
     }
+
     fixture.delete("ConfigMap", "a", Some("foregroundDeletion"));
     fixture.settle();
     assert!(fixture.get("ConfigMap", "a").is_some() && fixture.get("ConfigMap", "b").is_some());
+
     fixture.delete("ConfigMap", "leaf", None);
     fixture.settle();
     assert!(fixture.get("ConfigMap", "a").is_none() && fixture.get("ConfigMap", "b").is_none());
@@ -218,6 +237,7 @@ fn an_owner_outlives_the_references_to_it_when_their_removal_is_rejected() {
         for attempt in 0..5 {
             let batches: Vec<_> = (0..3).flat_map(|_| fixture.plan()).collect();
             fixture.change("ConfigMap", "d0", |map| map.set_label("attempt", &attempt.to_string()));
+
             for batch in batches {
                 fixture.apply(batch);
             }

@@ -41,6 +41,7 @@ fn finish(fixture: &mut Fixture, index: &str, code: i64) -> Object {
             json!([{"name": "c", "state": {"terminated": {"exitCode": code}}}]),
         )
     });
+
     fixture.set_pod(&pod, if code == 0 { "Succeeded" } else { "Failed" }, false);
     fixture.settle();
     pod
@@ -63,17 +64,21 @@ fn each_index_succeeds_once() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, indexed(4, 2));
     assert_eq!(running(&fixture), ["0", "1"]);
+
     finish(&mut fixture, "1", 0);
     assert_eq!(
         (running(&fixture), status(&fixture, "completedIndexes")),
         (vec!["0".into(), "2".into()], "1".into())
     );
+
     finish(&mut fixture, "0", 1);
     fixture.advance(11);
     assert_eq!(running(&fixture), ["0", "2"], "a failed index is retried");
+
     for index in ["2", "0", "3"] {
         finish(&mut fixture, index, 0);
     }
+
     assert_eq!(
         (status(&fixture, "completedIndexes").as_str(), final_condition(&mut fixture).0.as_str()),
         ("0-3", "Complete")
@@ -92,6 +97,7 @@ fn a_pod_gets_its_completion_index() {
         (pod.text("/spec/hostname"), pod.label(INDEX), pod.annotation(INDEX)),
         ("j-0", Some("0"), Some("0"))
     );
+
     let path = json!(format!("metadata.labels['{INDEX}']"));
     for container in ["/spec/initContainers/0", "/spec/containers/0"] {
         let variable = pod.0.pointer(container).unwrap()["env"][0].clone();
@@ -100,6 +106,7 @@ fn a_pod_gets_its_completion_index() {
             (&json!("JOB_COMPLETION_INDEX"), &path)
         );
     }
+
     assert_eq!(
         pod.0["spec"]["containers"][1]["env"],
         json!([{"name": "JOB_COMPLETION_INDEX", "value": "mine"}])
@@ -114,11 +121,13 @@ fn indexes_fail_independently_with_a_backoff_limit_per_index() {
     fixture.advance(11);
     let second = finish(&mut fixture, "1", 1);
     assert_eq!(second.annotation("batch.kubernetes.io/job-index-failure-count"), Some("1"));
+
     fixture.advance(600);
     assert_eq!(
         (running(&fixture), status(&fixture, "failedIndexes")),
         (vec!["0".into(), "2".into()], "1".into())
     );
+
     finish(&mut fixture, "0", 0);
     finish(&mut fixture, "2", 0);
     assert_eq!(final_condition(&mut fixture).1, "FailedIndexes");
@@ -131,6 +140,7 @@ fn exceeding_max_failed_indexes_fails_the_job() {
     job(&mut fixture, with(indexed(5, 5), json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 1})));
     finish(&mut fixture, "1", 1);
     assert_eq!(running(&fixture).len(), 4);
+
     finish(&mut fixture, "3", 1);
     assert_eq!(
         (final_condition(&mut fixture).1.as_str(), running(&fixture).len()),
@@ -155,9 +165,11 @@ fn the_pod_failure_policy_matches_exit_codes() {
     ] {
         let mut fixture = Fixture::new(&["a"]);
         job(&mut fixture, on_code(action));
+
         let pod = finish(&mut fixture, "", code);
         let (_, reason, message) = final_condition(&mut fixture);
         assert_eq!(reason, expected, "{action} {code}");
+
         if reason == "PodFailurePolicy" {
             let expected_message = format!(
                 "Container c for pod default/{} failed with exit code 42 matching FailJob rule at index 0",
@@ -165,6 +177,7 @@ fn the_pod_failure_policy_matches_exit_codes() {
             );
             assert_eq!(message, expected_message);
         }
+
         fixture.advance(11);
         assert_eq!(fixture.active().len(), usize::from(reason.is_empty()), "{action} {code}");
     }
@@ -187,6 +200,7 @@ fn the_pod_failure_policy_can_ignore_disruptions() {
     let mut fixture = Fixture::new(&["a"]);
     let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]});
     job(&mut fixture, json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}}));
+
     let name = fixture.active()[0].name().to_string();
     fixture.change("Pod", &name, |pod| {
         pod.set(&["status", "phase"], json!("Failed"));
@@ -207,10 +221,12 @@ fn the_success_policy_completes_a_job_early() {
     ] {
         let mut fixture = Fixture::new(&["a"]);
         job(&mut fixture, with(indexed(4, 4), json!({"successPolicy": {"rules": [rule]}})));
+
         for (finished, index) in needed.iter().enumerate() {
             assert_eq!(running(&fixture).len(), 4 - finished, "{rule}");
             finish(&mut fixture, index, 0);
         }
+
         let expected = ("Complete".into(), "SuccessPolicy".into(), "Matched rules at index 0".into());
         assert_eq!((final_condition(&mut fixture), running(&fixture).len()), (expected, 0), "{rule}");
     }

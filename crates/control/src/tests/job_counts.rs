@@ -62,10 +62,12 @@ fn delete(fixture: &mut Fixture, name: &str, deletion: Deletion) {
     if !has_grace && pod.finalizers().is_empty() {
         return fixture.remove(&pod);
     }
+
     if !pod.is_deleting() || !has_grace {
         pod.set(&["metadata", "deletionTimestamp"], json!("2027-02-01T00:00:00Z"));
         pod.set(&["metadata", "deletionGracePeriodSeconds"], json!(if has_grace { 30 } else { 0 }));
     }
+
     if !is_terminated(&pod) {
         mark_interrupted(&mut pod, deletion == Deletion::Forced);
         if deletion == Deletion::Eviction {
@@ -73,6 +75,7 @@ fn delete(fixture: &mut Fixture, name: &str, deletion: Deletion) {
             conditions::set(&mut pod, &condition, "2027-01-01T00:00:00Z");
         }
     }
+
     fixture.store(&pod);
 }
 
@@ -92,6 +95,7 @@ fn a_deleted_pod_that_exits_with_zero_counts_as_failed() {
             let pod = first(&fixture);
             delete(&mut fixture, &pod, deletion);
             finish(&mut fixture, &pod, "Succeeded");
+
             fixture.new_leader();
             fixture.converge();
             assert_eq!(
@@ -114,6 +118,7 @@ fn a_pod_that_is_deleted_right_after_its_success_is_not_repeated() {
             fixture.converge();
             assert_eq!(counts(&fixture), (done, 0, usize::from(done < 3)), "{deletion:?}");
         }
+
         assert!(conditions::is_true(&job(&fixture), "Complete") && fixture.list("Pod").is_empty());
     }
 }
@@ -124,6 +129,7 @@ fn would_replace_predicts_whether_a_lost_pod_is_replaced() {
         |limit: i64| json!({"completionMode": "Indexed", "completions": 1, "backoffLimitPerIndex": limit});
     let mut fails_index = per_index(3);
     fails_index["podFailurePolicy"] = on_disruption("FailIndex");
+
     for (spec, failed, is_replaced) in [
         (json!({"backoffLimit": 0}), 1, false),
         (json!({"backoffLimit": 1}), 1, true),
@@ -136,6 +142,7 @@ fn would_replace_predicts_whether_a_lost_pod_is_replaced() {
         let mut fixture = running(spec.clone());
         let pod = fixture.active().remove(0);
         assert_eq!(would_replace(&job(&fixture), &pod, 1), is_replaced, "{spec}");
+
         fixture.kill_node(pod.text("/spec/nodeName"));
         fixture.advance(FAILOVER_SECONDS);
         assert_eq!(counts(&fixture), (0, failed, usize::from(is_replaced)), "{spec}");
@@ -176,8 +183,10 @@ fn an_index_waits_for_its_terminating_pod_even_if_that_never_started() {
     let pods = fixture.active();
     delete(&mut fixture, pods[0].name(), Deletion::Eviction);
     finish(&mut fixture, pods[1].name(), "Succeeded");
+
     fixture.advance(600);
     assert_eq!((indexes(&fixture), counts(&fixture)), (vec!["2".to_string()], (1, 0, 1)));
+
     fixture.change("Pod", pods[0].name(), |pod| {
         pod.set(&["status"], json!({"phase": "Pending", "observedGeneration": pod.generation()}));
     });
@@ -198,6 +207,7 @@ fn the_failures_of_an_index_outlive_its_pods() {
         fixture.converge();
         assert_eq!(counts(&fixture), (0, failed, usize::from(failed < 3)));
     }
+
     assert_eq!(job(&fixture).text("/status/failedIndexes"), "0");
 }
 
@@ -214,6 +224,7 @@ fn pods_that_the_job_deletes_count_only_if_it_has_failed() {
         fixture.converge();
         assert_eq!((counts(&fixture), fixture.list("Pod").len()), (expected, expected.2), "{field}");
     }
+
     assert!(conditions::is_true(&job(&fixture), "Failed"));
 }
 
@@ -231,6 +242,7 @@ fn no_finalizer_outlives_its_job() {
             assert!(!pods.iter().any(is_tracked), "{policy:?}");
         }
     }
+
     let mut fixture = running(json!({"podReplacementPolicy": "Failed"}));
     fixture.change("Namespace", "default", |namespace| {
         namespace.set(&["metadata", "deletionTimestamp"], json!("2027-01-15T08:00:00Z"));
@@ -270,10 +282,12 @@ fn a_job_adopts_ownerless_pods_and_releases_those_that_stop_matching() {
 fn a_job_keeps_its_counts_when_the_cluster_version_is_raised() {
     let mut fixture = Fixture::at_version(&["a", "b"], Version(4));
     create(&mut fixture, json!({"completions": 103, "parallelism": 100}));
+
     let pods = fixture.active();
     for (pod, phase) in pods.iter().zip(["Succeeded", "Succeeded", "Failed"]) {
         finish(&mut fixture, pod.name(), phase);
     }
+
     fixture.advance(20);
     fixture.remove(&pods[0]);
     fixture.converge();
@@ -284,9 +298,11 @@ fn a_job_keeps_its_counts_when_the_cluster_version_is_raised() {
     fixture.advance(5);
     assert!(fixture.active().iter().all(|pod| pod.finalizers() == [FINALIZER]));
     assert_eq!(counts(&fixture), (2, 1, 100));
+
     for pod in fixture.active() {
         finish(&mut fixture, pod.name(), "Succeeded");
     }
+
     fixture.advance(20);
     assert_eq!(counts(&fixture), (102, 1, 1));
 }
@@ -317,6 +333,7 @@ impl Outcomes {
         if !self.is_undecided(pod) {
             return;
         }
+
         self.succeeded.insert(pod.name().into());
         if let Some(index) = pod.annotation(INDEX) {
             assert_eq!(self.indexes.insert(index.into(), pod.name().into()), None, "index {index} ran twice");
@@ -328,6 +345,7 @@ impl Outcomes {
 fn random_action(fixture: &mut Fixture, random: &Random, outcomes: &mut Outcomes) {
     let pods = fixture.list("Pod");
     let Some(pod) = pods.get(random.next() as usize % pods.len().max(1)) else { return };
+
     let is_running = !is_terminated(pod) && !pod.text("/spec/nodeName").is_empty();
     match random.next() % 10 {
         0..=3 if is_running => {
@@ -351,12 +369,14 @@ fn random_action(fixture: &mut Fixture, random: &Random, outcomes: &mut Outcomes
 #[test]
 fn counts_are_exact_under_random_deletions_node_losses_and_leader_changes() {
     const COMPLETIONS: i64 = 12;
+
     for seed in 0..48 {
         let random = Random::new(seed);
         let mut outcomes = Outcomes { ignores_disruptions: seed % 3 == 2, ..Outcomes::default() };
         let mut spec = json!({"completions": COMPLETIONS, "parallelism": 1 + seed % 5, "backoffLimit": 1000});
         let waits = seed % 3 > 0;
         spec["podReplacementPolicy"] = json!(if waits { "Failed" } else { "TerminatingOrFailed" });
+
         if outcomes.ignores_disruptions {
             spec["podFailurePolicy"] = on_disruption("Ignore");
         }
@@ -366,33 +386,41 @@ fn counts_are_exact_under_random_deletions_node_losses_and_leader_changes() {
         if seed % 4 == 3 {
             spec["backoffLimitPerIndex"] = json!(1000);
         }
+
         let mut fixture = running(spec);
         for round in 0..80 {
             let batches = fixture.plan();
             for _ in 0..random.next() % 3 {
                 random_action(&mut fixture, &random, &mut outcomes);
             }
+
             // A leader may be deposed with any part of its plan applied.
             let loses_leadership = random.next().is_multiple_of(5);
+
             for batch in batches {
                 if !loses_leadership || random.next().is_multiple_of(2) {
                     fixture.apply(batch);
                 }
             }
+
             fixture.millis += 1 + random.next() % 20_000;
             if loses_leadership {
                 fixture.new_leader();
             }
+
             if round == 10 + seed % 20 {
                 // Let deletions in progress finish first: on a dead node they would become disruptions.
                 fixture.converge();
+
                 let lost = fixture.active().into_iter().filter(|pod| pod.text("/spec/nodeName") == "a");
                 for pod in lost {
                     outcomes.fail(&pod, true);
                 }
+
                 fixture.kill_node("a");
                 fixture.advance(FAILOVER_SECONDS);
             }
+
             let (succeeded, failed, active) = counts(&fixture);
             let context = format!("seed {seed} round {round}");
             assert!(
@@ -400,18 +428,22 @@ fn counts_are_exact_under_random_deletions_node_losses_and_leader_changes() {
                 "{context}"
             );
             assert!((outcomes.succeeded.len() + active) as i64 <= COMPLETIONS, "{context}: work is repeated");
+
             let unfinished =
                 fixture.list("Pod").iter().filter(|pod| is_tracked(pod) && !is_terminated(pod)).count();
             assert!(!waits || unfinished as u64 <= 1 + seed % 5, "{context}: replaced while terminating");
         }
+
         for _ in 0..=COMPLETIONS {
             fixture.converge();
             fixture.advance(400);
+
             for pod in fixture.active() {
                 outcomes.succeed(&pod);
                 finish(&mut fixture, pod.name(), "Succeeded");
             }
         }
+
         fixture.converge();
         assert_eq!(counts(&fixture), (COMPLETIONS, outcomes.failed.len() as i64, 0), "seed {seed}");
         assert_eq!(outcomes.succeeded.len() as i64, COMPLETIONS, "seed {seed}");

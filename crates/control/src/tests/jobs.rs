@@ -10,6 +10,7 @@ fn job(fixture: &mut Fixture, extra: Value) {
     for (key, value) in extra.as_object().unwrap() {
         body["spec"][key] = value.clone();
     }
+
     fixture.create("Job", body);
     fixture.converge();
 }
@@ -32,10 +33,12 @@ fn a_job_runs_to_completion_and_keeps_its_pods() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, json!({"completions": 5, "parallelism": 2}));
     assert_eq!(fixture.active().len(), 2);
+
     for _ in 0..3 {
         finish_all(&mut fixture, "Succeeded");
         fixture.converge();
     }
+
     let job = fixture.get("Job", "j").unwrap();
     assert_eq!(
         (job.int("/status/succeeded"), job.int("/status/active"), fixture.list("Pod").len()),
@@ -50,16 +53,20 @@ fn a_job_runs_to_completion_and_keeps_its_pods() {
 fn failed_pods_are_retried_with_exponential_backoff() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, json!({"backoffLimit": 3}));
+
     for backoff in [10, 20, 40] {
         finish_all(&mut fixture, "Failed");
         fixture.advance(backoff - 2);
         assert_eq!(fixture.active().len(), 0, "{backoff}");
+
         fixture.advance(3);
         fixture.converge();
         assert_eq!(fixture.active().len(), 1, "{backoff}");
     }
+
     finish_all(&mut fixture, "Failed");
     assert_eq!(condition(&fixture), ("Failed".into(), "BackoffLimitExceeded".into()));
+
     fixture.advance(1_000);
     assert_eq!(
         (fixture.active().len(), fixture.list("Pod").len(), fixture.event_count("BackoffLimitExceeded")),
@@ -76,6 +83,7 @@ fn a_retry_that_succeeds_completes_the_job() {
     fixture.converge();
     finish_all(&mut fixture, "Succeeded");
     assert_eq!(condition(&fixture).0, "Complete");
+
     let job = fixture.get("Job", "j").unwrap();
     assert_eq!((job.int("/status/succeeded"), job.int("/status/failed")), (1, 1));
 }
@@ -86,6 +94,7 @@ fn exceeding_the_active_deadline_fails_the_job() {
     job(&mut fixture, json!({"activeDeadlineSeconds": 30}));
     fixture.advance(29);
     assert_eq!(fixture.active().len(), 1);
+
     fixture.advance(2);
     assert_eq!((condition(&fixture).1, fixture.active().len()), ("DeadlineExceeded".into(), 0));
 }
@@ -95,6 +104,7 @@ fn a_suspended_job_has_no_pods_until_it_is_resumed() {
     let mut fixture = Fixture::new(&["a"]);
     job(&mut fixture, json!({"suspend": true}));
     assert_eq!((fixture.list("Pod").len(), condition(&fixture).1), (0, "JobSuspended".into()));
+
     fixture.change("Job", "j", |job| job.set(&["spec", "suspend"], json!(false)));
     fixture.converge();
     assert_eq!((fixture.active().len(), condition(&fixture).1), (1, "JobResumed".into()));
@@ -112,6 +122,7 @@ fn container_restarts_count_towards_the_backoff_limit() {
         let mut fixture = Fixture::new(&["a"]);
         let spec = json!({"restartPolicy": "OnFailure", "containers": [{"name": "c", "image": "x:1"}]});
         job(&mut fixture, json!({"backoffLimit": limit, "template": {"spec": spec}}));
+
         let name = fixture.active()[0].name().to_string();
         fixture.change("Pod", &name, |pod| {
             pod.set(&["status", list], json!([{"name": "c", "restartCount": restarts}]))
@@ -128,6 +139,7 @@ fn the_failed_condition_is_set_once_all_pods_have_terminated() {
     fixture.advance(31);
     assert_eq!(condition(&fixture), ("FailureTarget".into(), "DeadlineExceeded".into()));
     assert_eq!(fixture.event_count("DeadlineExceeded"), 0);
+
     fixture.converge();
     assert_eq!(condition(&fixture), ("Failed".into(), "DeadlineExceeded".into()));
     assert_eq!((fixture.event_count("DeadlineExceeded"), fixture.settle()), (1, 0));
@@ -148,12 +160,14 @@ fn the_pod_replacement_policy_can_wait_for_termination() {
     for (policy, pods) in [("TerminatingOrFailed", 1), ("Failed", 0)] {
         let mut fixture = Fixture::new(&["a"]);
         job(&mut fixture, json!({"podReplacementPolicy": policy}));
+
         let name = fixture.active()[0].name().to_string();
         fixture.change("Pod", &name, |pod| {
             pod.set(&["metadata", "deletionTimestamp"], json!("2027-01-01T00:00:00Z"))
         });
         fixture.settle();
         assert_eq!(fixture.active().len(), pods, "{policy}");
+
         fixture.converge();
         assert_eq!(fixture.active().len(), 1);
     }
@@ -166,6 +180,7 @@ fn a_finished_job_is_deleted_after_its_ttl() {
     finish_all(&mut fixture, "Succeeded");
     fixture.advance(58);
     assert!(fixture.get("Job", "j").is_some());
+
     fixture.advance(4);
     fixture.converge();
     assert!(fixture.get("Job", "j").is_none() && fixture.list("Pod").is_empty());

@@ -18,12 +18,15 @@ fn a_controller_owns_what_it_changes_and_derived_objects_have_no_managed_fields(
     web["spec"]["template"]["metadata"]["managedFields"] = entries;
     fixture.create("Deployment", web);
     fixture.converge();
+
     let web = fixture.get("Deployment", "web").unwrap();
     let [user, controller] = managed::of(&web) else { panic!("{web:?}") };
+
     assert_eq!(user["fieldsV1"], json!({"f:spec": {"f:replicas": {}}}));
     let revision =
         json!({"f:metadata": {"f:annotations": {".": {}, "f:deployment.kubernetes.io/revision": {}}}});
     assert_eq!((&controller["manager"], &controller["fieldsV1"]), (&json!("skein-controller"), &revision));
+
     let derived = [fixture.list("ReplicaSet"), fixture.list("Pod")].concat();
     assert!(derived.len() == 2 && derived.iter().all(|object| managed::of(object).is_empty()));
 }
@@ -32,15 +35,18 @@ fn a_controller_owns_what_it_changes_and_derived_objects_have_no_managed_fields(
 fn tracking_the_objects_of_controllers_causes_no_writes() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 1);
+
     let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}], "clusterIP": "10.43.0.9"});
     fixture.create("Service", json!({"metadata": {"name": "web"}, "spec": spec}));
     fixture.converge();
+
     for kind in ["ReplicaSet", "Pod", "EndpointSlice", "Endpoints", "ConfigMap", "ServiceAccount"] {
         for mut object in fixture.list(kind) {
             managed::replace(&mut object.0, Some(owning(json!({"f:metadata": {"f:labels": {}}}))));
             fixture.store(&object);
         }
     }
+
     fixture.new_leader();
     assert_eq!(fixture.settle(), 0);
 }

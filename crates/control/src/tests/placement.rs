@@ -25,16 +25,19 @@ fn node_of(fixture: &Fixture, name: &str) -> String {
 fn an_unschedulable_pod_reports_the_reasons_of_all_nodes() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.add_node("c", json!({"disk": "ssd"}));
+
     let mut body = pod("big", cpu("5"));
     body["spec"]["nodeSelector"] = json!({"disk": "ssd"});
     fixture.create("Pod", body);
     fixture.settle();
+
     let big = fixture.get("Pod", "big").unwrap();
     let condition = &big.list("/status/conditions")[0];
     assert_eq!(
         (condition["type"].clone(), condition["status"].clone(), condition["reason"].clone()),
         (json!("PodScheduled"), json!("False"), json!("Unschedulable"))
     );
+
     let message =
         "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) didn't match Pod's node affinity/selector.";
     assert_eq!(condition["message"], message);
@@ -46,6 +49,7 @@ fn ephemeral_storage_requests_must_fit_a_node_that_reports_its_disk() {
     let mut fixture = Fixture::new(&["a"]);
     fixture
         .change("Node", "a", |node| node.set(&["status", "allocatable", "ephemeral-storage"], json!("10Gi")));
+
     for (name, amount, node) in [("first", "6Gi", "a"), ("second", "6Gi", ""), ("third", "4Gi", "a")] {
         let mut body = pod(name, json!({}));
         body["spec"]["containers"][0]["resources"] = json!({"requests": {"ephemeral-storage": amount}});
@@ -53,9 +57,11 @@ fn ephemeral_storage_requests_must_fit_a_node_that_reports_its_disk() {
         fixture.settle();
         assert_eq!(node_of(&fixture, name), node, "{name}");
     }
+
     let second = fixture.get("Pod", "second").unwrap();
     let message = second.text("/status/conditions/0/message");
     assert_eq!(message, "0/1 nodes are available: 1 Insufficient ephemeral-storage.");
+
     fixture.add_node("unreported", json!({}));
     fixture.settle();
     assert_eq!(node_of(&fixture, "second"), "unreported");
@@ -69,14 +75,17 @@ fn a_pending_pod_is_scheduled_when_capacity_becomes_available() {
     fixture.create("Pod", pod("second", cpu("3")));
     fixture.settle();
     assert_eq!(node_of(&fixture, "second"), "");
+
     fixture.add_node("b", json!({}));
     fixture.create("Pod", pod("third", cpu("3")));
     fixture.settle();
     let placed = [node_of(&fixture, "second"), node_of(&fixture, "third")];
     assert_eq!(placed.iter().filter(|node| *node == "b").count(), 1);
+
     let first = fixture.get("Pod", "first").unwrap();
     fixture.remove(&first);
     fixture.settle();
+
     let mut placed = [node_of(&fixture, "second"), node_of(&fixture, "third")];
     placed.sort();
     assert_eq!(placed, ["a", "b"]);
@@ -89,12 +98,15 @@ fn a_pod_is_scheduled_once_its_scheduling_gates_are_removed() {
     gated["spec"]["template"]["spec"]["schedulingGates"] = json!([{"name": "later"}]);
     fixture.create("Deployment", gated);
     fixture.settle();
+
     let pod = fixture.active().remove(0);
     let scheduled = |pod: &Object| pod.list("/status/conditions")[0].clone();
     assert_eq!((pod.text("/spec/nodeName"), &scheduled(&pod)["reason"]), ("", &json!("SchedulingGated")));
+
     fixture.change("Pod", pod.name(), |pod| pod.set(&["spec", "schedulingGates"], json!([])));
     fixture.settle();
     assert_eq!(node_of(&fixture, pod.name()), "a");
+
     let condition = scheduled(&fixture.get("Pod", pod.name()).unwrap());
     assert_eq!((&condition["status"], condition.get("reason")), (&json!("True"), None));
 }
@@ -105,6 +117,7 @@ fn a_scheduling_pass_accounts_for_its_own_placements() {
     for number in 0..5 {
         fixture.create("Pod", pod(&format!("p{number}"), cpu("2")));
     }
+
     fixture.settle();
     assert_eq!(fixture.spread(), [(String::new(), 1), ("a".into(), 2), ("b".into(), 2)].into());
 }
@@ -117,9 +130,11 @@ fn cordoned_tainted_and_dead_nodes_are_filtered_out() {
         node.set(&["spec", "taints"], json!([{"key": "gpu", "value": "yes", "effect": "NoSchedule"}]))
     });
     fixture.kill_node("c");
+
     fixture.create("Deployment", deployment("web", 3));
     fixture.settle();
     assert_eq!(fixture.spread(), [("d".to_string(), 3)].into());
+
     fixture.create("Pod", pod("gpu", json!({"tolerations": [{"key": "gpu", "operator": "Exists"}], "nodeName": null, "affinity": {"nodeAffinity": {
         "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["b"]}]}]}}}})));
     fixture.settle();
@@ -155,8 +170,10 @@ fn a_host_port_is_allocated_once_per_node() {
     for name in ["p", "q", "r"] {
         fixture.create("Pod", pod(name, ports.clone()));
     }
+
     fixture.settle();
     assert_eq!(fixture.spread().get("a"), Some(&1));
+
     let waiting = fixture.active().into_iter().find(|pod| pod.text("/spec/nodeName").is_empty()).unwrap();
     let message = waiting.list("/status/conditions")[0]["message"].as_str().unwrap().to_string();
     assert_eq!(
@@ -177,14 +194,17 @@ fn nodes_without_a_free_address_in_the_network_are_avoided() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let spec = json!({"cidr": "10.61.0.0/26", "blockSize": 29, "vni": 7});
     fixture.create("Network", json!({"metadata": {"name": "small"}, "spec": spec}));
+
     for index in 0..11 {
         let mut body =
             pod(&format!("p{index}"), if index < 5 { json!({"nodeName": "a"}) } else { json!({}) });
         body["metadata"]["annotations"] = json!({"skein.dev/network": "small"});
         fixture.create("Pod", body);
     }
+
     fixture.create("Pod", pod("other", json!({})));
     fixture.settle();
+
     let mut nodes: Vec<String> = (5..11).map(|index| node_of(&fixture, &format!("p{index}"))).collect();
     nodes.sort();
     assert_eq!(nodes, ["", "b", "b", "b", "b", "b"]);
@@ -197,16 +217,20 @@ fn a_nodes_number_is_its_position_in_the_clusters_pod_range() {
     let network =
         api::network::ClusterNetwork { pod_cidr: "10.48.0.0/15".parse().unwrap(), ..Default::default() };
     fixture.control = crate::Control::new(&fixture.view(), 1, super::fixture::CA_CERTIFICATE, network);
+
     for (node, block) in [("a", "10.49.0.0/24"), ("b", "10.48.255.0/24")] {
         fixture.change("Node", node, |node| node.set(&["spec", "podCIDR"], json!(block)));
     }
+
     let spec = json!({"cidr": "10.61.0.0/16", "blockSize": 24, "vni": 7});
     fixture.create("Network", json!({"metadata": {"name": "first-256"}, "spec": spec}));
+
     for name in ["p", "q", "r"] {
         let mut body = pod(name, json!({}));
         body["metadata"]["annotations"] = json!({"skein.dev/network": "first-256"});
         fixture.create("Pod", body);
     }
+
     fixture.settle();
     assert_eq!(["p", "q", "r"].map(|name| node_of(&fixture, name)), ["b"; 3]);
 }

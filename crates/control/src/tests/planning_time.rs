@@ -22,18 +22,22 @@ fn planning_scales_with_the_pods() {
         fixture.deployment("web", pods);
         let (batches, first) = timed(&format!("{pods} pods on {nodes} nodes, first plan"), || fixture.plan());
         assert!(first < Duration::from_secs(5));
+
         let writes: usize = batches.iter().map(|batch| batch.transaction.ops.len()).sum();
         for batch in batches {
             assert!(fixture.apply(batch));
         }
+
         let (more, _) = timed("  the rest, with the store", || fixture.settle());
         println!("  {writes} writes in the first round, {more} transactions more");
         assert_eq!(fixture.active().len(), pods as usize);
+
         let even = fixture
             .spread()
             .into_values()
             .all(|count| count == (pods as usize).div_ceil(nodes) || pods < nodes as i64);
         assert!(even, "{:?}", fixture.spread());
+
         fixture.run_nodes();
         timed("  all become ready", || fixture.settle());
         timed("  controllers restart", || {

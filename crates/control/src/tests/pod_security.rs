@@ -35,21 +35,25 @@ fn rejected_pods_are_reported_once_and_created_when_the_label_or_the_template_al
         enforce(&mut fixture, "baseline");
         fixture.create(kind, workload(true));
         fixture.settle();
+
         let message = failure(&fixture, kind).unwrap_or_default();
         assert!(
             message.contains(r#"violates PodSecurity "baseline:latest": host namespaces"#),
             "{kind}: {message}"
         );
+
         let revision = fixture.view().revision();
         fixture.new_leader();
         fixture.advance(300);
         assert_eq!(fixture.view().revision(), revision, "{kind} keeps writing");
         assert_eq!((fixture.list("Pod").len(), fixture.event_count("FailedCreate")), (0, 1), "{kind}");
+
         if by_label {
             enforce(&mut fixture, "privileged");
         } else {
             set_host_pid(&mut fixture, kind, false);
         }
+
         fixture.converge();
         assert_eq!((fixture.active().len(), failure(&fixture, kind)), (1, None), "{kind} {by_label}");
     }
@@ -75,6 +79,7 @@ fn an_update_to_a_rejected_template_keeps_the_old_pods() {
         enforce(&mut fixture, "baseline");
         fixture.create(kind, workload(false));
         fixture.converge();
+
         let before = fixture.active();
         set_host_pid(&mut fixture, kind, true);
         fixture.converge();
@@ -95,9 +100,11 @@ fn a_container_is_rescheduled_only_if_the_level_allows_it() {
     enforce(&mut fixture, "baseline");
     fixture.kill_node("a");
     fixture.converge();
+
     let pod = fixture.get("Pod", "p").unwrap();
     assert!(conditions::get(&pod, "Ready").unwrap().message().contains("violates PodSecurity"));
     assert_eq!(fixture.spread(), [("a".to_string(), 1)].into());
+
     enforce(&mut fixture, "privileged");
     fixture.converge();
     assert_eq!(fixture.spread(), [("b".to_string(), 1)].into());

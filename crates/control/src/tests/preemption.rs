@@ -36,6 +36,7 @@ fn running(nodes: &[&str], pods: &[Value]) -> Fixture {
     for pod in pods.iter() {
         drop(fixture.create("Pod", pod.clone()));
     }
+
     fixture.converge();
     fixture
 }
@@ -77,15 +78,18 @@ fn the_victims_are_the_least_important_and_the_fewest() {
 fn a_nomination_holds_the_room_across_a_leader_change() {
     let mut fixture = running(&["a"], &[pod("x", "a", 1, 2), pod("y", "a", 1, 2)]);
     assert_eq!(add(&mut fixture, pod("new", "", 5, 4)), "x y");
+
     let victim = fixture.get("Pod", "x").unwrap();
     assert_eq!(victim.meta().deletion_grace_period_seconds(), Some(30));
     assert_eq!(conditions::get(&victim, "DisruptionTarget").unwrap().reason(), "PreemptionByScheduler");
+
     fixture.remove(&victim);
     fixture.create("Pod", pod("low", "", 1, 1));
     fixture.create("Pod", pod("equal", "", 5, 1));
     fixture.new_leader();
     fixture.advance(20);
     assert_eq!(["new", "low", "equal"].map(|name| nodes_of(&fixture, name)), [["", "a"], ["", ""], ["", ""]]);
+
     fixture.converge();
     assert_eq!((nodes_of(&fixture, "new") == ["a", ""], fixture.event_count("Preempted")), (true, 2));
 }
@@ -98,8 +102,10 @@ fn a_nomination_ends_when_its_pod_is_deleted_or_its_node_dies() {
     fixture.delete("Pod", "new", None);
     fixture.settle();
     assert_eq!(nodes_of(&fixture, "low"), ["a", ""]);
+
     add(&mut fixture, pod("next", "", 5, 3));
     assert_eq!((nodes_of(&fixture, "next") == ["", "a"], fixture.event_count("Preempted")), (true, 1));
+
     fixture.kill_node("a");
     assert_eq!(add(&mut fixture, pod("last", "", 9, 4)), "", "an unreachable node has no victims");
     assert_eq!(nodes_of(&fixture, "next"), ["", ""]);
@@ -116,6 +122,7 @@ fn rebalancing_does_not_move_a_pod_into_held_room() {
         crate::scheduler::better_node(&cx, pod, &["a"]).map(String::from)
     };
     assert_eq!(target(&fixture).as_deref(), Some("a"));
+
     add(&mut fixture, pod("new", "", 5, 4));
     assert_eq!(target(&fixture), None);
 }
@@ -126,6 +133,7 @@ fn other_victims_are_chosen_only_when_the_first_are_stuck() {
     add(&mut fixture, pod("new", "", 5, 4));
     fixture.advance(59);
     assert_eq!(victims(&fixture), "x");
+
     fixture.advance(2);
     assert_eq!(nodes_of(&fixture, "new"), ["", "b"]);
 }
@@ -134,6 +142,7 @@ fn other_victims_are_chosen_only_when_the_first_are_stuck() {
 fn a_budget_is_violated_only_if_there_is_no_other_way() {
     let mut existing = [pod("w", "a", 1, 2), pod("x", "a", 2, 2), pod("y", "b", 1, 2), pod("z", "b", 9, 2)];
     existing[2]["metadata"]["labels"]["app"] = json!("w");
+
     let mut fixture = running(&["a", "b"], &existing);
     let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "w"}}});
     fixture.create("PodDisruptionBudget", json!({"metadata": {"name": "b"}, "spec": spec}));
@@ -151,6 +160,7 @@ fn host_ports_and_anti_affinity_are_resolved_and_affinity_is_kept() {
     };
     let x = pod("x", "a", 2, 1);
     let new = pod("new", "", 5, 1);
+
     for (x, new) in [
         (listening(x.clone()), listening(new.clone())),
         (x.clone(), with(new.clone(), "affinity", rule("podAntiAffinity", "x"))),
@@ -191,6 +201,7 @@ fn a_daemon_pod_preempts_on_its_own_node_and_is_spared_among_equals() {
     for value in [1, 5] {
         class(&mut fixture, value, "PreemptLowerPriority");
     }
+
     fixture.create("DaemonSet", workload("logs", 0, 1, "2"));
     fixture.create("Deployment", workload("batch", 2, 1, "2"));
     fixture.converge();
@@ -215,6 +226,7 @@ fn a_fenced_victim_is_replaced_only_after_it_has_stopped() {
 fn nominations_under_a_spread_constraint_are_stable() {
     let mut fixture = running(&["a", "b"], &[pod("x", "a", 1, 4), pod("y", "b", 1, 4)]);
     class(&mut fixture, 5, "PreemptLowerPriority");
+
     let mut web = workload("web", 5, 5, "1");
     web["spec"]["template"]["spec"]["topologySpreadConstraints"] = json!([{
         "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule",
@@ -223,6 +235,7 @@ fn nominations_under_a_spread_constraint_are_stable() {
     fixture.create("Deployment", web);
     fixture.advance(5);
     assert_eq!(fixture.event_count("Nominated"), 5);
+
     fixture.converge();
     assert_eq!(fixture.spread().into_values().max(), Some(3));
     assert_eq!(scheduled(&fixture, "web"), 5);

@@ -23,6 +23,7 @@ fn fit<'a>(pods: impl Iterator<Item = &'a Object>) -> bool {
     let avoids = |pod: &PodInfo| {
         pod.depends_on_pods && pods.iter().filter(|other| other.group == pod.group).count() > 1
     };
+
     pods.iter().map(|pod| pod.requests.cpu_millis).sum::<i64>() <= 4_000
         && pods.iter().filter(|pod| !pod.host_ports.is_empty()).count() <= 1
         && !pods.iter().any(avoids)
@@ -45,6 +46,7 @@ fn add_workload(fixture: &mut Fixture, name: &str, pick: &impl Fn(u64) -> i64) {
         }
         _ => {}
     }
+
     fixture.create("ReplicaSet", workload);
 }
 
@@ -52,18 +54,22 @@ fn add_workload(fixture: &mut Fixture, name: &str, pick: &impl Fn(u64) -> i64) {
 fn apply(fixture: &mut Fixture, batch: Batch, seed: u64) {
     let before = fixture.list("Pod");
     fixture.apply(batch);
+
     let after = fixture.list("Pod");
     for node in NODES {
         assert!(fit(on(&after, node)), "seed {seed}: {node} is overcommitted");
     }
+
     for victim in after.iter().filter(|pod| pod.is_deleting()) {
         if before.iter().any(|pod| pod.uid() == victim.uid() && pod.is_deleting()) {
             continue;
         }
+
         let message = conditions::get(victim, "DisruptionTarget").unwrap().message();
         let preemptor = after.iter().find(|pod| message.contains(pod.name())).unwrap();
         assert!(priority(victim) < priority(preemptor), "seed {seed}: {message}");
         assert_ne!(Pod::of(preemptor).spec().preemption_policy(), PreemptionPolicy::Never, "seed {seed}");
+
         let node = Pod::of(victim).spec().node_name();
         let staying = on(&after, node).filter(|pod| !pod.is_deleting() && pod.uid() != preemptor.uid());
         assert!(fit(staying.chain([preemptor])), "seed {seed}: no room although {message}");
@@ -74,10 +80,12 @@ fn apply(fixture: &mut Fixture, batch: Batch, seed: u64) {
 fn simulate(seed: u64) -> usize {
     let random = Random::new(seed);
     let pick = |bound: u64| (random.next() % bound) as i64;
+
     let mut fixture = Fixture::new(&NODES);
     for value in 0..5 {
         class(&mut fixture, value, if value == NEVER { "Never" } else { "PreemptLowerPriority" });
     }
+
     let mut in_flight: Vec<Batch> = Vec::new();
     let mut alive: &[&str] = &NODES;
     for turn in 0..40 {
@@ -99,21 +107,25 @@ fn simulate(seed: u64) -> usize {
             }
             _ => {}
         }
+
         in_flight.extend(fixture.plan());
         let count = if pick(3) == 0 { 0 } else { in_flight.len() };
         for batch in in_flight.drain(..count) {
             apply(&mut fixture, batch, seed);
         }
     }
+
     for batch in in_flight {
         apply(&mut fixture, batch, seed);
     }
 
     // While the victims terminate, neither time nor a new leader adds any.
     fixture.advance(2);
+
     let victims = fixture.event_count("Preempted");
     fixture.new_leader();
     assert_eq!(fixture.settle(), 0, "seed {seed}");
+
     fixture.advance(20);
     assert_eq!(fixture.event_count("Preempted"), victims, "seed {seed}");
 
@@ -127,6 +139,7 @@ fn simulate(seed: u64) -> usize {
             assert!(!fit(staying.chain([pod])), "seed {seed}: {} could run on {node}", pod.name());
         }
     }
+
     fixture.event_count("Preempted")
 }
 

@@ -42,12 +42,14 @@ fn a_pod_gets_the_priority_of_its_class_and_not_that_of_its_template() {
     let mut fixture = Fixture::new(&["a"]);
     class(&mut fixture, 7, "Never");
     fixture.create("Deployment", workload("named", 1, 7, "0"));
+
     for (name, class) in [("plain", ""), ("missing", "p9")] {
         let mut forged = deployment(name, 1);
         forged["spec"]["template"]["spec"]["priority"] = json!(2_000_000_000);
         forged["spec"]["template"]["spec"]["priorityClassName"] = json!(class);
         fixture.create("Deployment", forged);
     }
+
     fixture.converge();
     assert_eq!(Pod::of(&pods(&fixture, "named")[0]).spec().preemption_policy(), PreemptionPolicy::Never);
     assert_eq!(["named", "plain", "missing"].map(|app| priority(&fixture, app)), [Some(7), Some(0), None]);
@@ -68,18 +70,22 @@ fn pods_of_earlier_releases_get_their_priority_before_any_is_preempted() {
     for value in [5, 9] {
         class(&mut fixture, value, "PreemptLowerPriority");
     }
+
     fixture
         .create("PriorityClass", json!({"metadata": {"name": "usual"}, "value": 5, "globalDefault": true}));
     fixture.create("Deployment", workload("high", 1, 9, "1"));
     fixture.create("Deployment", workload("missing", 1, 1, "1"));
+
     let mut plain = workload("plain", 1, 0, "2");
     plain["spec"]["template"]["spec"]["priorityClassName"] = json!("");
     fixture.create("Deployment", plain);
     fixture.converge();
     fixture.create("Deployment", workload("waiting", 1, 5, "1"));
     fixture.converge();
+
     let apps = ["high", "missing", "plain", "waiting"];
     assert_eq!(apps.map(|app| priority(&fixture, app)), [None; 4]);
+
     fixture.propose(Command::SetVersion { version: features::HEALING, epoch: fixture.epoch() });
     fixture.converge();
     assert_eq!(apps.map(|app| priority(&fixture, app)), [Some(9), None, Some(5), Some(5)]);
@@ -92,9 +98,11 @@ fn the_important_pods_of_a_dead_node_get_the_remaining_room() {
     for (replicas, cpu) in [(4, "1"), (100, "40m")] {
         let mut fixture = Fixture::new(&["a"]);
         fixture.change("Node", "a", |node| node.set(&["status", "allocatable", "cpu"], json!("6")));
+
         for value in [1, 9] {
             class(&mut fixture, value, "Never");
         }
+
         fixture.create("Deployment", workload("batch", 2, 1, "1"));
         fixture.create("Deployment", workload("web", replicas, 9, cpu));
         fixture.converge();
@@ -111,6 +119,7 @@ fn less_important_pods_wait_for_a_controller_whose_write_is_in_flight() {
     for value in [1, 9] {
         class(&mut fixture, value, "Never");
     }
+
     fixture.create("Deployment", workload("batch", 2, 1, "1"));
     fixture.create("Deployment", workload("web", 1, 9, "2"));
     fixture.converge();
@@ -118,12 +127,15 @@ fn less_important_pods_wait_for_a_controller_whose_write_is_in_flight() {
     fixture.change("Node", "b", |node| node.set(&["status", "allocatable", "cpu"], json!("3")));
     fixture.settle();
     fixture.set_pod(&pods(&fixture, "web")[0], "Running", false);
+
     let mut batches = fixture.plan();
     fixture.kill_node("a");
     batches.extend(fixture.plan());
+
     for batch in batches {
         assert!(fixture.apply(batch));
     }
+
     fixture.converge();
     assert_eq!((scheduled(&fixture, "web"), scheduled(&fixture, "batch")), (1, 1));
 }

@@ -30,13 +30,16 @@ pub fn revive(fixture: &mut Fixture, node: &str) {
 fn after_failure(deployments: impl IntoIterator<Item = Value>) -> Fixture {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.kill_node("c");
+
     for one in deployments {
         drop(fixture.create("Deployment", one));
     }
+
     fixture.converge();
     fixture.advance(3);
     revive(&mut fixture, "c");
     fixture.settle();
+
     fixture
 }
 
@@ -49,6 +52,7 @@ fn run(fixture: &mut Fixture, seconds: u64) {
             assert!(one.int("/status/readyReplicas") >= one.int("/spec/replicas"), "{}", one.0);
             extra += one.int("/status/replicas") - one.int("/spec/replicas");
         }
+
         assert!(extra <= 1, "{extra} moves at once");
         fixture.run_nodes();
     }
@@ -82,11 +86,14 @@ fn replicas_spread_out_once_the_node_has_settled_and_then_nothing_happens() {
     let mut fixture = after_failure([deployment("web", 6)]);
     run(&mut fixture, 10);
     assert_eq!(counts(&fixture), [3, 3, 0], "off in an upgraded cluster");
+
     enable(&mut fixture, 60);
     run(&mut fixture, 48);
     assert_eq!(counts(&fixture), [3, 3, 0]);
+
     run(&mut fixture, 20);
     assert_eq!((counts(&fixture), fixture.event_count("Rebalanced")), (vec![2, 2, 2], 2));
+
     let revision = fixture.view().revision();
     fixture.advance(1_000);
     assert_eq!(fixture.view().revision(), revision);
@@ -97,12 +104,15 @@ fn small_deployments_share_the_load_and_the_plan_predicts_the_moves() {
     let mut fixture = after_failure((0..6).map(|index| deployment(&format!("app{index}"), 2)));
     let planned = plan(&fixture).moves;
     assert_eq!(counts(&fixture), [6, 6, 0]);
+
     put(&mut fixture, REQUEST, json!({}));
     run(&mut fixture, 30);
     assert_eq!(counts(&fixture), [4, 4, 4]);
     assert!(fixture.view().get(REQUEST.as_bytes()).is_none());
+
     let moved = fixture.events.iter().filter(|(reason, _)| reason == "Rebalanced").map(|(_, text)| text);
     assert_eq!(moved.clone().count(), planned.len());
+
     for (text, planned) in moved.zip(planned) {
         assert!(text.starts_with(&format!("Moved {} from {} to c", planned.pod, planned.from)), "{text}");
     }
@@ -114,6 +124,7 @@ fn deployments_that_must_stay_are_skipped_with_a_reason() {
     let empty_dir = volumes(json!({"name": "v", "emptyDir": {}}));
     let mut scratch = Object(pod_spec("scratch", "volumes", empty_dir.clone()));
     scratch.set_annotation("skein.dev/rebalance", "true");
+
     let mut fixture = after_failure([
         deployment("single", 1),
         deployment("budget", 4),
@@ -124,9 +135,11 @@ fn deployments_that_must_stay_are_skipped_with_a_reason() {
         pod_spec("host-network", "hostNetwork", json!(true)),
         scratch.0,
     ]);
+
     let spec = json!({"maxUnavailable": 0, "selector": {"matchLabels": {"app": "budget"}}});
     fixture.create("PodDisruptionBudget", json!({"metadata": {"name": "none"}, "spec": spec}));
     fixture.settle();
+
     let reasons: BTreeMap<_, _> =
         plan(&fixture).skipped.into_iter().map(|one| (one.deployment, one.reason)).collect();
     for (name, reason) in [
@@ -140,6 +153,7 @@ fn deployments_that_must_stay_are_skipped_with_a_reason() {
     ] {
         assert!(reasons[name].contains(reason), "{reasons:?}");
     }
+
     let moved = |fixture: &Fixture| -> std::collections::BTreeSet<String> {
         let pods = fixture.active().into_iter().filter(|pod| pod.text("/spec/nodeName") == "c");
         pods.map(|pod| pod.label("app").unwrap().to_string()).collect()
@@ -147,6 +161,7 @@ fn deployments_that_must_stay_are_skipped_with_a_reason() {
     enable(&mut fixture, 5);
     run(&mut fixture, 30);
     assert_eq!(moved(&fixture), ["scratch".into()].into());
+
     fixture.change("PodDisruptionBudget", "none", |budget| budget.set(&["spec", "maxUnavailable"], json!(1)));
     run(&mut fixture, 30);
     assert_eq!(moved(&fixture), ["budget".into(), "scratch".into()].into(), "tried again later");
@@ -156,6 +171,7 @@ fn deployments_that_must_stay_are_skipped_with_a_reason() {
 fn placement_rules_of_the_pod_and_of_its_neighbours_hold() {
     let term = |app: &str| json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": app}}}]);
     let required = "requiredDuringSchedulingIgnoredDuringExecution";
+
     let not_c = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "NotIn", "values": ["c"]}]});
     let preferred =
         json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": not_c}]});
@@ -169,6 +185,7 @@ fn placement_rules_of_the_pod_and_of_its_neighbours_hold() {
         ),
         pod_spec("preferring", "affinity", json!({"nodeAffinity": preferred})),
     ]);
+
     put(&mut fixture, REQUEST, json!({}));
     run(&mut fixture, 20);
     assert_eq!(counts(&fixture), [7, 7, 0]);
@@ -189,9 +206,11 @@ fn a_new_leader_finishes_a_move() {
     enable(&mut fixture, 100);
     fixture.advance(101);
     assert_eq!(fixture.active().len(), 4);
+
     fixture.new_leader();
     fixture.advance(20);
     assert_eq!(fixture.active().len(), 4, "the old pod stays until the new one is ready");
+
     run(&mut fixture, 5);
     assert_eq!(counts(&fixture), [1, 1, 1]);
 }
@@ -199,6 +218,7 @@ fn a_new_leader_finishes_a_move() {
 #[test]
 fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
     type Fate = fn(&mut Fixture, &Object);
+
     let fates: [(Fate, usize); 3] = [
         (|_, _| {}, 1),
         (|fixture, pod| fixture.set_pod(pod, "Failed", false), 5),
@@ -211,10 +231,12 @@ fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
             1,
         ),
     ];
+
     for (fate, attempts) in fates {
         let mut fixture = after_failure([deployment("web", 3)]);
         let before = fixture.active();
         enable(&mut fixture, 1);
+
         for _ in 0..8 {
             fixture.advance(2);
             if fixture.active().len() > 3 {
@@ -222,6 +244,7 @@ fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
                 fate(&mut fixture, &pod);
             }
         }
+
         fixture.advance(2_000);
         assert_eq!((fixture.active(), fixture.event_count("Rebalancing")), (before, attempts));
     }
@@ -230,6 +253,7 @@ fn a_new_pod_that_crashes_hangs_or_vanishes_is_given_up() {
 #[test]
 fn scaling_a_rollout_or_a_failure_during_a_move_leaves_the_right_number_of_pods() {
     type Event = fn(&mut Fixture);
+
     let events: [(Event, usize); 5] = [
         (|fixture| fixture.change("Deployment", "web", |one| one.set(&["spec", "replicas"], json!(2))), 2),
         (|fixture| fixture.change("Deployment", "web", |one| one.set(&["spec", "replicas"], json!(4))), 4),
@@ -244,16 +268,19 @@ fn scaling_a_rollout_or_a_failure_during_a_move_leaves_the_right_number_of_pods(
         (|fixture| fixture.kill_node("a"), 3),
         (|fixture| fixture.kill_node("c"), 3),
     ];
+
     for (event, replicas) in events {
         let mut fixture = after_failure([deployment("web", 3)]);
         enable(&mut fixture, 1);
         fixture.advance(2);
         assert_eq!(fixture.active().len(), 4);
+
         event(&mut fixture);
         for _ in 0..30 {
             fixture.advance(1);
             fixture.run_nodes();
         }
+
         let status = fixture.get("Deployment", "web").unwrap();
         assert_eq!(
             (fixture.active().len(), status.int("/status/updatedReplicas")),
@@ -266,6 +293,7 @@ fn scaling_a_rollout_or_a_failure_during_a_move_leaves_the_right_number_of_pods(
 #[test]
 fn a_flapping_node_causes_a_bounded_number_of_moves_and_is_used_once_it_stays_up() {
     const WAIT: u64 = 10;
+
     for seed in 0..8 {
         let random = Random::new(seed);
         let sizes: Vec<i64> = (0..3).map(|_| 2 + (random.next() % 4) as i64).collect();
@@ -273,6 +301,7 @@ fn a_flapping_node_causes_a_bounded_number_of_moves_and_is_used_once_it_stays_up
             sizes.iter().enumerate().map(|(index, size)| deployment(&format!("app{index}"), *size)),
         );
         enable(&mut fixture, WAIT);
+
         let longest = [WAIT - 1, 2 * WAIT, 5 * WAIT][seed as usize % 3];
         let mut cycles_with_moves = Vec::new();
         for cycle in 0..12 {
@@ -284,11 +313,13 @@ fn a_flapping_node_causes_a_bounded_number_of_moves_and_is_used_once_it_stays_up
             fixture.advance(1 + random.next() % 5);
             revive(&mut fixture, "c");
         }
+
         // The wait doubles with every death: 10, 10, 20 and 40 seconds are below the longest uptime.
         assert!(
             cycles_with_moves.iter().all(|cycle| *cycle < 4 && longest > WAIT),
             "seed {seed}: {cycles_with_moves:?}"
         );
+
         fixture.advance(256 * WAIT - 5);
         run(&mut fixture, 60);
         let counts = counts(&fixture);

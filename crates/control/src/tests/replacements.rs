@@ -103,6 +103,7 @@ fn a_lost_pod_is_kept_until_a_webhook_admits_its_replacement() {
 #[test]
 fn a_lost_pod_that_a_quota_or_pod_security_would_reject_stays_and_returns_with_its_node() {
     type Restriction = fn(&mut Fixture);
+
     let restrictions: [(Restriction, &str); 2] = [
         (|fixture| add_quota(fixture, json!({"requests.cpu": "1"})), "must specify requests.cpu"),
         (

@@ -15,6 +15,7 @@ fn running(replicas: i64) -> Fixture {
         json!({"metadata": {"name": "web"}, "spec": {"replicas": replicas, "template": template}}),
     );
     fixture.converge();
+
     fixture
 }
 
@@ -23,9 +24,11 @@ fn pods_are_created_counted_and_replaced_when_their_node_dies() {
     let mut fixture = running(3);
     assert_eq!(fixture.get(KIND, "web").unwrap().int("/status/readyReplicas"), 3);
     assert_eq!(fixture.settle(), 0);
+
     fixture.kill_node("a");
     fixture.converge();
     assert_eq!((fixture.active().len(), fixture.spread().get("a")), (3, None));
+
     fixture.delete(KIND, "web", None);
     fixture.converge();
     assert!(fixture.active().is_empty());
@@ -38,6 +41,7 @@ fn only_pods_that_match_the_selector_are_adopted_and_kept() {
     for app in ["web", "other"] {
         fixture.create("Pod", json!({"metadata": {"name": app, "labels": {"app": app}}, "spec": spec}));
     }
+
     fixture.change(KIND, "web", |set| set.set(&["spec", "replicas"], json!(1)));
     fixture.converge();
     let owned = |fixture: &Fixture| {
@@ -45,6 +49,7 @@ fn only_pods_that_match_the_selector_are_adopted_and_kept() {
         pods.map(|pod| pod.name().to_string()).collect::<Vec<_>>()
     };
     assert_eq!((owned(&fixture), fixture.active().len()), (vec!["web".into()], 2));
+
     fixture.change(KIND, "web", |set| {
         set.set(&["spec", "selector", "app"], json!("other"));
         set.set(&["spec", "template", "metadata", "labels", "app"], json!("other"));
@@ -61,6 +66,7 @@ fn disruption_budgets_and_autoscalers_read_its_scale() {
     fixture.converge();
     let budget = fixture.get("PodDisruptionBudget", "b").unwrap();
     assert_eq!((budget.int("/status/expectedPods"), budget.int("/status/disruptionsAllowed")), (3, 1));
+
     let autoscaler =
         Object(json!({"spec": {"scaleTargetRef": {"apiVersion": "v1", "kind": KIND, "name": "web"}}}));
     assert_eq!(

@@ -16,6 +16,7 @@ fn running(strategy: &str) -> Fixture {
     web["spec"]["revisionHistoryLimit"] = json!(0);
     fixture.create("Deployment", web);
     fixture.converge();
+
     fixture
 }
 
@@ -65,13 +66,16 @@ fn a_missed_deadline_is_reported_and_then_rolled_back_once() {
             conditions::get(&web(&fixture), "Progressing").unwrap().reason(),
             "ProgressDeadlineExceeded"
         );
+
         fixture.new_leader();
         fixture.advance(2);
         assert_eq!(image(&fixture), "nginx:1");
         assert_eq!(web(&fixture).annotation("kubernetes.io/change-cause"), None);
+
         // The rollback may miss its deadline too.
         fixture.advance(100);
         fixture.converge();
+
         assert_eq!((image(&fixture).as_str(), reasons(&fixture).len()), ("nginx:1", 1));
         assert!(
             reasons(&fixture)[0]
@@ -79,6 +83,7 @@ fn a_missed_deadline_is_reported_and_then_rolled_back_once() {
         );
         assert_eq!(web(&fixture).int("/status/availableReplicas"), 2);
         assert!(conditions::is_true(&web(&fixture), "RolledBack"));
+
         deploy(&mut fixture, "good", true);
         assert!(conditions::get(&web(&fixture), "RolledBack").is_none());
     }
@@ -89,13 +94,16 @@ fn a_crash_loop_counts_during_the_rollout_and_shortly_after_it() {
     for (seconds_after, expected) in [(None, "nginx:1"), (Some(100), "nginx:1"), (Some(125), "bad")] {
         let mut fixture = running("RollingUpdate");
         deploy(&mut fixture, "bad", true);
+
         if let Some(seconds) = seconds_after {
             fixture.converge();
             fixture.advance(seconds);
         }
+
         crash(&mut fixture, "bad", 2);
         fixture.advance(5);
         assert_eq!(image(&fixture), "bad", "a few crashes are no loop");
+
         crash(&mut fixture, "bad", 3);
         fixture.advance(3);
         assert_eq!(image(&fixture), expected, "{seconds_after:?}");
@@ -110,6 +118,7 @@ fn the_target_is_the_last_revision_that_succeeded() {
         deploy(&mut fixture, "good", opts_in_at_once);
         fixture.converge();
         deploy(&mut fixture, "bad", opts_in_at_once);
+
         fixture.advance(10);
         deploy(&mut fixture, "worse", true);
         fixture.advance(40);

@@ -32,6 +32,7 @@ fn random_event(fixture: &mut Fixture, random: &Random) {
     if pods.is_empty() {
         return;
     }
+
     let pod = &pods[(random.next() % pods.len() as u64) as usize];
     match pod.is_deleting() {
         true => fixture.remove(pod),
@@ -48,22 +49,27 @@ fn a_rolling_update_respects_its_bounds_in_any_readiness_order() {
         let surge = (seed % 3) as i64;
         let unavailable = ((seed / 3) % 3) as i64;
         let unavailable = if surge == 0 { unavailable.max(1) } else { unavailable };
+
         let mut fixture = Fixture::new(&["a", "b", "c"]);
         let mut body = deployment("web", replicas);
         body["spec"]["strategy"] = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
         fixture.create("Deployment", body);
         fixture.converge();
         set_image(&mut fixture, "nginx:2");
+
         for round in 0..120 {
             for batch in fixture.plan() {
                 fixture.apply(batch);
             }
+
             let all = fixture.active().len() as i64;
             let ready_count = ready(&fixture) as i64;
             assert!(all <= replicas + surge, "seed {seed} round {round}: {all} pods");
             assert!(ready_count >= replicas - unavailable, "seed {seed} round {round}: {ready_count} ready");
+
             random_event(&mut fixture, &random);
         }
+
         fixture.converge();
         assert_eq!(images(&fixture), vec!["nginx:2"; replicas as usize], "seed {seed}");
     }
@@ -74,13 +80,16 @@ fn a_rollback_reuses_the_old_replica_set() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();
+
     let first = fixture.list("ReplicaSet")[0].name().to_string();
     set_image(&mut fixture, "nginx:2");
     fixture.converge();
     assert_eq!(fixture.list("ReplicaSet").len(), 2);
+
     set_image(&mut fixture, "nginx:1");
     fixture.converge();
     assert_eq!(fixture.list("ReplicaSet").len(), 2);
+
     let set = fixture.get("ReplicaSet", &first).unwrap();
     assert_eq!(
         (set.int("/spec/replicas"), set.annotation("deployment.kubernetes.io/revision")),
@@ -99,11 +108,13 @@ fn another_spelling_of_a_template_does_not_roll_out() {
         let mut manifest = super::fixture::deployment("web", 1);
         manifest["spec"]["template"]["spec"]["containers"][0]["resources"] =
             json!({"requests": {"cpu": "0.1"}});
+
         let type_name = super::fixture::kind(kind).type_name;
         let mut stored = manifest.clone();
         api::defaults::apply_legacy(type_name, &mut stored);
         fixture.create(kind, stored);
         fixture.converge();
+
         let pods = fixture.active();
         api::canonical::apply(type_name, &mut manifest);
         fixture
@@ -119,10 +130,12 @@ fn replica_sets_beyond_the_history_limit_are_pruned() {
     let mut body = deployment("web", 1);
     body["spec"]["revisionHistoryLimit"] = json!(2);
     fixture.create("Deployment", body);
+
     for version in 2..7 {
         fixture.converge();
         set_image(&mut fixture, &format!("nginx:{version}"));
     }
+
     fixture.converge();
     assert_eq!(fixture.list("ReplicaSet").len(), 3);
 }
@@ -137,6 +150,7 @@ fn recreate_waits_until_the_old_pods_are_gone() {
     set_image(&mut fixture, "nginx:2");
     fixture.settle();
     assert_eq!((fixture.active().len(), fixture.list("Pod").len()), (0, 2));
+
     fixture.run_nodes();
     fixture.settle();
     assert_eq!(images(&fixture), ["nginx:2", "nginx:2"]);
@@ -152,6 +166,7 @@ fn a_paused_deployment_scales_but_does_not_roll_out() {
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(3)));
     fixture.converge();
     assert_eq!(images(&fixture), ["nginx:1"; 3]);
+
     fixture.change("Deployment", "web", |web| web.set(&["spec", "paused"], json!(false)));
     fixture.converge();
     assert_eq!(images(&fixture), ["nginx:2"; 3]);
@@ -167,14 +182,17 @@ fn a_stalled_rollout_reports_progress_deadline_exceeded_once() {
     let progressing =
         |fixture: &Fixture| fixture.get("Deployment", "web").unwrap().list("/status/conditions")[1].clone();
     assert_eq!(progressing(&fixture)["reason"], "ReplicaSetUpdated");
+
     fixture.advance(20);
     assert_eq!(
         (progressing(&fixture)["reason"].clone(), progressing(&fixture)["status"].clone()),
         (json!("ProgressDeadlineExceeded"), json!("False"))
     );
+
     let revision = fixture.view().revision();
     fixture.advance(3_000);
     assert_eq!(fixture.view().revision(), revision);
+
     fixture.converge();
     assert_eq!(progressing(&fixture)["reason"], "NewReplicaSetAvailable");
 }
@@ -187,6 +205,7 @@ fn min_ready_seconds_delay_availability() {
     fixture.create("Deployment", body);
     fixture.converge();
     assert_eq!(fixture.get("Deployment", "web").unwrap().int("/status/availableReplicas"), 0);
+
     fixture.advance(11);
     assert_eq!(fixture.get("Deployment", "web").unwrap().int("/status/availableReplicas"), 1);
 }
@@ -198,16 +217,19 @@ fn a_recreate_deployment_is_available_only_when_all_replicas_are() {
     body["spec"]["strategy"] = json!({"type": "Recreate"});
     fixture.create("Deployment", body);
     fixture.settle();
+
     let available = |fixture: &Fixture| {
         let web = fixture.get("Deployment", "web").unwrap();
         let found = web.list("/status/conditions").iter().find(|condition| condition["type"] == "Available");
         found.unwrap()["status"] == "True"
     };
     assert!(!available(&fixture));
+
     let first = fixture.active()[0].clone();
     fixture.set_pod(&first, "Running", true);
     fixture.settle();
     assert!(!available(&fixture));
+
     fixture.converge();
     assert!(available(&fixture));
 }
@@ -226,12 +248,15 @@ fn a_paused_partial_rollout_is_scaled_proportionally() {
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}});
     fixture.create("Deployment", body);
     fixture.converge();
+
     set_image(&mut fixture, "nginx:2");
     fixture.settle();
     assert_eq!(sizes(&fixture), [8, 5]);
+
     fixture.change("Deployment", "web", |web| web.set(&["spec", "paused"], json!(true)));
     fixture.settle();
     assert_eq!(sizes(&fixture), [8, 5]);
+
     for (replicas, expected) in [(15, [11, 7]), (5, [5, 3]), (0, [0, 0])] {
         fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(replicas)));
         fixture.converge();
@@ -257,6 +282,7 @@ fn a_briefly_ready_pod_does_not_advance_the_rollout() {
     fixture.create("Deployment", deployment("web", 4));
     fixture.converge();
     set_image(&mut fixture, "ends-at-once:1");
+
     for _ in 0..20 {
         fixture.settle();
         let of_image = |pod: &api::Object| pod.list("/spec/containers")[0]["image"] == "ends-at-once:1";
@@ -265,13 +291,16 @@ fn a_briefly_ready_pod_does_not_advance_the_rollout() {
         for pod in new.iter() {
             fixture.set_pod(pod, "Running", true);
         }
+
         fixture.settle();
         for pod in new.iter() {
             fixture.set_pod(pod, "Running", false);
         }
+
         for pod in fixture.list("Pod").iter().filter(|pod| pod.is_deleting()) {
             fixture.remove(pod);
         }
+
         fixture.advance(10);
         assert!(ready(&fixture) >= 3, "at most one of four pods is unavailable");
     }
@@ -284,6 +313,7 @@ fn rolling(replicas: i64, surge: i64, unavailable: i64) -> Fixture {
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
     fixture.create("Deployment", body);
     fixture.converge();
+
     fixture
 }
 
@@ -296,9 +326,11 @@ fn raising_min_ready_seconds_does_not_delete_serving_pods() {
     for (replicas, is_one_edit) in [(1, true), (1, false), (3, true), (3, false)] {
         let mut fixture = rolling(replicas, 1, 0);
         edit(&mut fixture, "minReadySeconds", json!(600));
+
         if !is_one_edit {
             fixture.settle();
         }
+
         for version in 1..5 {
             let image = format!("broken:{version}");
             set_image(&mut fixture, &image);
@@ -309,6 +341,7 @@ fn raising_min_ready_seconds_does_not_delete_serving_pods() {
                 [&image]
             );
         }
+
         let available = fixture.get("Deployment", "web").unwrap().int("/status/availableReplicas");
         assert_eq!(
             available,
@@ -324,6 +357,7 @@ fn a_stuck_rollout_is_scaled_proportionally() {
     set_image(&mut fixture, "broken:1");
     fixture.settle();
     assert_eq!(sizes(&fixture), [8, 5]);
+
     edit(&mut fixture, "replicas", json!(30));
     fixture.settle();
     assert_eq!(sizes(&fixture), [20, 13]);
@@ -358,6 +392,7 @@ fn min_available(fixture: &Fixture) -> usize {
         let percent = value.as_str().map(|text| text.trim_end_matches('%').parse::<i64>().unwrap());
         percent.map_or_else(|| value.as_i64().unwrap(), |percent| (percent * replicas + rounding) / 100)
     };
+
     let unavailable = of("maxUnavailable", 0).max(i64::from(of("maxSurge", 99) == 0));
     (replicas - unavailable).max(0) as usize
 }
@@ -365,6 +400,7 @@ fn min_available(fixture: &Fixture) -> usize {
 /// Names of the active pods that have been ready for the `minReadySeconds` of their set, or of the Deployment for the current set.
 fn available(fixture: &Fixture) -> Vec<String> {
     const IMAGE: &str = "/spec/template/spec/containers/0/image";
+
     let web = fixture.get("Deployment", "web").unwrap();
     let sets = fixture.list("ReplicaSet");
     let is_available = |pod: &api::Object| {
@@ -375,6 +411,7 @@ fn available(fixture: &Fixture) -> Vec<String> {
             .available_from(seconds, fixture.now().wall)
             .is_some_and(|at| at <= fixture.now().wall)
     };
+
     fixture.active().into_iter().filter(is_available).map(|pod| pod.name().to_string()).collect()
 }
 
@@ -388,6 +425,7 @@ fn no_sequence_of_edits_violates_max_unavailable() {
             for _ in 0..random.next() % 3 {
                 random_edit(&mut fixture, &random, may_scale);
             }
+
             let was_ready = ready(&fixture);
             let was_available = available(&fixture);
             for batch in fixture.plan() {
@@ -398,6 +436,7 @@ fn no_sequence_of_edits_violates_max_unavailable() {
                     now >= min_available.min(was_ready),
                     "seed {seed} round {round}: {now} ready, {min_available} needed"
                 );
+
                 let kept = fixture
                     .active()
                     .iter()
@@ -405,6 +444,7 @@ fn no_sequence_of_edits_violates_max_unavailable() {
                     .count();
                 assert!(kept >= min_available.min(was_available.len()), "seed {seed} round {round}");
             }
+
             for pod in fixture.list("Pod").iter().filter(|_| random.next().is_multiple_of(2)) {
                 let starts = pod.text("/status/phase") == "Pending" && !pod.text("/spec/nodeName").is_empty();
                 if pod.is_deleting() {
@@ -417,16 +457,20 @@ fn no_sequence_of_edits_violates_max_unavailable() {
                     );
                 }
             }
+
             fixture.millis += [1_000, 3_000, 10_000, 400_000][random.next() as usize % 4];
             if random.next().is_multiple_of(10) {
                 fixture.new_leader();
             }
         }
+
         for (field, value) in [("paused", json!(false)), ("minReadySeconds", json!(0))] {
             edit(&mut fixture, field, value);
         }
+
         set_image(&mut fixture, "nginx:last");
         fixture.converge();
+
         // Old sets keep their own `minReadySeconds`.
         fixture.advance(600);
         fixture.converge();

@@ -45,10 +45,12 @@ fn many_orphans_are_adopted_in_steps() {
     large_deployment(&mut fixture, 120);
     fixture.delete("Deployment", "fat", Some("orphan"));
     fixture.settle();
+
     let set = fixture.list("ReplicaSet").pop().unwrap();
     fixture.delete("ReplicaSet", set.name(), Some("orphan"));
     fixture.settle();
     assert!(fixture.active().iter().all(|pod| pod.controller_uid().is_none()));
+
     let set = fixture.create("ReplicaSet", json!({"metadata": {"name": "new"}, "spec": set.0["spec"]}));
     fixture.settle();
     assert_eq!(fixture.active().len(), 120);
@@ -60,13 +62,16 @@ fn many_pods_of_a_job_are_stopped_in_steps() {
     let mut fixture = Fixture::new(&["a", "b"]);
     let mut template = large_template(&json!({"app": "fat"}));
     template["spec"]["restartPolicy"] = json!("Never");
+
     let spec = json!({"parallelism": 120, "completions": 120, "template": template});
     fixture.create("Job", json!({"metadata": {"name": "fat"}, "spec": spec}));
     fixture.converge();
     assert_eq!(fixture.get("Job", "fat").unwrap().int("/status/active"), 120);
+
     fixture.change("Job", "fat", |job| job.set(&["spec", "parallelism"], json!(90)));
     fixture.settle();
     assert_eq!(fixture.active().len(), 90);
+
     fixture.change("Job", "fat", |job| job.set(&["spec", "suspend"], json!(true)));
     fixture.settle();
     assert_eq!((fixture.active().len(), fixture.get("Job", "fat").unwrap().int("/status/active")), (0, 0));
@@ -81,6 +86,7 @@ fn a_large_namespace_is_emptied_in_steps() {
     });
     fixture.settle();
     assert!(fixture.active().is_empty());
+
     fixture.converge();
     assert!(fixture.list("ReplicaSet").is_empty());
 }
@@ -89,6 +95,7 @@ fn a_large_namespace_is_emptied_in_steps() {
 fn a_deployment_with_many_large_replica_sets_is_written_in_steps() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("Deployment", deployment("web", 40));
+
     for round in 0..12 {
         // No pod becomes ready, so all ReplicaSets keep their pods.
         fixture.change("Deployment", "web", |web| {
@@ -97,6 +104,7 @@ fn a_deployment_with_many_large_replica_sets_is_written_in_steps() {
         });
         fixture.settle();
     }
+
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(0)));
     fixture.settle();
     assert!(fixture.active().is_empty());
@@ -123,10 +131,12 @@ fn large_deployments_do_not_starve_a_small_one() {
     for name in ["a", "b", "c", "d", "e"] {
         fixture.create("Deployment", oversized_deployment(name));
     }
+
     rounds(&mut fixture, 3);
     fixture.deployment("web", 3);
     rounds(&mut fixture, 4);
     assert_eq!(fixture.active().iter().filter(|pod| !pod.text("/spec/nodeName").is_empty()).count(), 3);
+
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(1)));
     rounds(&mut fixture, 4);
     assert_eq!(fixture.active().iter().filter(|pod| !pod.text("/spec/nodeName").is_empty()).count(), 1);
@@ -139,9 +149,11 @@ fn the_replica_set_of_a_deleted_deployment_creates_no_more_pods() {
     rounds(&mut fixture, 3);
     let created = fixture.list("Pod").len();
     assert!(created > 0);
+
     fixture.delete("Deployment", "a", None);
     rounds(&mut fixture, 1);
     assert!(fixture.list("Pod").len() < created, "{} after {created}", fixture.list("Pod").len());
+
     fixture.settle();
     assert!(fixture.list("Pod").is_empty() && fixture.list("ReplicaSet").is_empty());
 }
@@ -152,6 +164,7 @@ fn a_job_reports_reaching_the_unscheduled_pod_limit() {
     let spec = json!({"containers": [{"name": "c", "image": "nginx:1"}], "restartPolicy": "Never", "nodeSelector": {"disk": "none"}});
     let job = json!({"parallelism": MAX_UNSCHEDULED + 100, "completions": MAX_UNSCHEDULED + 100, "template": {"metadata": {}, "spec": spec}});
     fixture.create("Job", json!({"metadata": {"name": "many"}, "spec": job}));
+
     fixture.settle();
     assert_eq!(
         (fixture.list("Pod").len(), fixture.event_count("FailedCreate")),

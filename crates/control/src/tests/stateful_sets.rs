@@ -13,9 +13,11 @@ fn set(replicas: i64, extra: Value) -> Value {
             "replicas": replicas, "serviceName": "names", "selector": {"matchLabels": {"app": "web"}}, "template": template,
         },
     });
+
     for (field, value) in extra.as_object().unwrap() {
         set["spec"][field] = value.clone();
     }
+
     set
 }
 
@@ -61,8 +63,10 @@ fn pods_are_created_in_order_with_stable_dns_names() {
     fixture.create("StatefulSet", set(3, json!({})));
     fixture.settle();
     assert_eq!(pods(&fixture), "web-0:1");
+
     let pod = fixture.active().remove(0);
     assert!(api::validate::create(kind("Pod"), &pod).is_ok());
+
     let revision = fixture.list("ControllerRevision").remove(0);
     let labels = json!({
         "app": "web", "apps.kubernetes.io/pod-index": "0", "statefulset.kubernetes.io/pod-name": "web-0",
@@ -70,19 +74,25 @@ fn pods_are_created_in_order_with_stable_dns_names() {
     });
     assert_eq!(json!(pod.labels()), labels);
     assert_eq!((pod.text("/spec/hostname"), pod.text("/spec/subdomain")), ("web-0", "names"));
+
     set_ready(&mut fixture, "web-0", true);
     assert_eq!(pods(&fixture), "web-0:1 web-1:1");
+
     fixture.converge();
     assert_eq!(pods(&fixture), "web-0:1 web-1:1 web-2:1");
+
     for field in ["replicas", "readyReplicas", "availableReplicas", "currentReplicas", "updatedReplicas"] {
         assert_eq!(status(&fixture, field), 3, "{field}");
     }
+
     let web = fixture.get("StatefulSet", "web").unwrap();
     assert_eq!(web.text("/status/currentRevision"), revision.name());
     assert_eq!(web.text("/status/updateRevision"), revision.name());
+
     fixture.change("StatefulSet", "web", |web| web.set(&["spec", "replicas"], json!(1)));
     fixture.settle();
     assert_eq!(pods(&fixture), "web-0:1 web-1:1", "the highest ordinal is deleted first");
+
     fixture.converge();
     assert_eq!(pods(&fixture), "web-0:1");
     assert_eq!(fixture.settle(), 0);
@@ -94,6 +104,7 @@ fn parallel_pods_are_created_together_from_the_start_ordinal() {
     fixture
         .create("StatefulSet", set(3, json!({"podManagementPolicy": "Parallel", "ordinals": {"start": 5}})));
     assert_eq!((fixture.settle(), pods(&fixture).as_str()), (1, "web-5:1 web-6:1 web-7:1"));
+
     fixture.change("StatefulSet", "web", |web| web.set(&["spec", "ordinals", "start"], json!(6)));
     fixture.settle();
     assert_eq!(pods(&fixture), "web-6:1 web-7:1 web-8:1");
@@ -107,17 +118,23 @@ fn a_rolling_update_replaces_pods_one_by_one_from_the_highest_ordinal() {
     set_image(&mut fixture, "2");
     fixture.settle();
     assert_eq!(pods(&fixture), "web-0:1 web-1:1");
+
     finish_deletions(&mut fixture);
     assert_eq!(pods(&fixture), "web-0:1 web-1:1 web-2:2");
+
     fixture.advance(1_000);
     assert_eq!(pods(&fixture), "web-0:1 web-1:1 web-2:2", "the update waits for the new pod to become ready");
     assert_eq!((status(&fixture, "updatedReplicas"), status(&fixture, "currentReplicas")), (1, 2));
+
     set_ready(&mut fixture, "web-2", true);
     assert_eq!(pods(&fixture), "web-0:1 web-1:1 web-2:2", "a pod that just became ready may still crash");
+
     fixture.advance(3);
     assert_eq!(pods(&fixture), "web-0:1 web-2:2");
+
     fixture.converge();
     assert_eq!(pods(&fixture), "web-0:2 web-1:2 web-2:2");
+
     let web = fixture.get("StatefulSet", "web").unwrap();
     assert_eq!(web.text("/status/currentRevision"), web.text("/status/updateRevision"));
 }
@@ -129,11 +146,13 @@ fn a_failed_update_recovers_after_a_rollback() {
     fixture.converge();
     set_image(&mut fixture, "bad");
     fixture.settle();
+
     finish_deletions(&mut fixture);
     set_ready(&mut fixture, "web-2", false);
     set_image(&mut fixture, "1");
     fixture.converge();
     assert_eq!(pods(&fixture), "web-0:1 web-1:1 web-2:1");
+
     let numbers: Vec<i64> =
         fixture.list("ControllerRevision").iter().map(|revision| revision.int("/revision")).collect();
     assert!(numbers.len() == 2 && numbers.contains(&2) && numbers.contains(&3), "{numbers:?}");
@@ -148,12 +167,15 @@ fn pods_below_the_partition_keep_their_revision_when_recreated() {
     set_image(&mut fixture, "2");
     fixture.converge();
     assert_eq!(pods(&fixture), "web-0:1 web-1:1 web-2:2");
+
     for name in ["web-0", "web-1"] {
         let pod = fixture.get("Pod", name).unwrap();
         fixture.remove(&pod);
     }
+
     fixture.converge();
     assert_eq!(pods(&fixture), "web-0:1 web-1:1 web-2:2");
+
     let partition = ["spec", "updateStrategy", "rollingUpdate", "partition"];
     fixture.change("StatefulSet", "web", |web| web.set(&partition, json!(0)));
     fixture.converge();
@@ -168,6 +190,7 @@ fn on_delete_updates_only_deleted_pods() {
     set_image(&mut fixture, "2");
     fixture.converge();
     assert_eq!(pods(&fixture), "web-0:1 web-1:1");
+
     let pod = fixture.get("Pod", "web-0").unwrap();
     fixture.remove(&pod);
     fixture.converge();
@@ -180,6 +203,7 @@ fn min_ready_seconds_delay_the_next_pod() {
     fixture.create("StatefulSet", set(2, json!({"minReadySeconds": 10})));
     fixture.converge();
     assert_eq!((pods(&fixture).as_str(), status(&fixture, "availableReplicas")), ("web-0:1", 0));
+
     fixture.advance(11);
     assert_eq!((pods(&fixture).as_str(), status(&fixture, "availableReplicas")), ("web-0:1 web-1:1", 1));
 }
@@ -189,18 +213,22 @@ fn claims_are_created_with_the_pod_and_reused_by_its_replacement() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(1, json!({"volumeClaimTemplates": claims()})));
     assert_eq!(fixture.settle(), 1);
+
     let claim = fixture.get("PersistentVolumeClaim", "data-web-0").unwrap();
     let pod = fixture.active().remove(0);
     assert!(api::validate::create(kind("PersistentVolumeClaim"), &claim).is_ok());
     assert_eq!((claim.label("app"), claim.text("/status/phase")), (Some("web"), "Bound"));
     assert!(claim.list("/metadata/ownerReferences").is_empty());
+
     let [data, token] = pod.list("/spec/volumes") else { panic!("{pod:?}") };
     assert_eq!(*data, json!({"name": "data", "persistentVolumeClaim": {"claimName": "data-web-0"}}));
     assert!(api::service_accounts::is_automounted(api::typed::Volume::new(token)));
+
     fixture.remove(&pod);
     fixture.converge();
     let reused = fixture.get("PersistentVolumeClaim", "data-web-0").unwrap();
     assert_eq!((reused.uid(), pods(&fixture).as_str()), (claim.uid(), "web-0:1"));
+
     let web = fixture.get("StatefulSet", "web").unwrap();
     fixture.remove(&web);
     fixture.converge();
@@ -218,11 +246,14 @@ fn claims_are_deleted_according_to_the_retention_policy() {
         fixture.create("StatefulSet", set(2, extra));
         fixture.converge();
         assert_eq!(fixture.list("PersistentVolumeClaim").len(), 2);
+
         fixture.change("StatefulSet", "web", |web| web.set(&["spec", "replicas"], json!(1)));
         fixture.settle();
         assert_eq!(fixture.list("PersistentVolumeClaim").len(), 2, "the claim is still in use by its pod");
+
         fixture.converge();
         assert_eq!(fixture.list("PersistentVolumeClaim").len(), after_scaling, "{scaled} {deleted}");
+
         let web = fixture.get("StatefulSet", "web").unwrap();
         fixture.remove(&web);
         fixture.converge();
@@ -236,10 +267,12 @@ fn a_pod_waits_for_a_terminating_claim() {
     fixture.create("StatefulSet", set(1, json!({"volumeClaimTemplates": claims()})));
     fixture.converge();
     fixture.delete("PersistentVolumeClaim", "data-web-0", Some("example.com/wait"));
+
     let pod = fixture.get("Pod", "web-0").unwrap();
     fixture.remove(&pod);
     fixture.converge();
     assert_eq!(pods(&fixture), "");
+
     let claim = fixture.get("PersistentVolumeClaim", "data-web-0").unwrap();
     fixture.remove(&claim);
     fixture.converge();
@@ -252,16 +285,19 @@ fn a_pod_on_a_dead_node_is_deleted_before_it_is_recreated() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.create("StatefulSet", set(2, json!({})));
     fixture.converge();
+
     let lost = fixture.active().remove(0);
     fixture.eviction_paused = true;
     fixture.kill_node(lost.text("/spec/nodeName"));
     fixture.advance(60);
     assert_eq!(fixture.get("Pod", "web-0").unwrap().uid(), lost.uid());
     assert_eq!(status(&fixture, "readyReplicas"), 1);
+
     fixture.eviction_paused = false;
     for batch in fixture.plan() {
         fixture.apply(batch);
     }
+
     assert!(fixture.get("Pod", "web-0").is_none());
     fixture.converge();
     let new = fixture.get("Pod", "web-0").unwrap();
@@ -273,12 +309,15 @@ fn a_failed_pod_is_recreated_even_if_its_node_is_dead() {
     let mut fixture = Fixture::new(&["a", "b"]);
     fixture.create("StatefulSet", set(1, json!({})));
     fixture.converge();
+
     for dies in [false, true] {
         let failed = fixture.active().remove(0);
         fixture.set_pod(&failed, "Failed", false);
+
         if dies {
             fixture.kill_node(failed.text("/spec/nodeName"));
         }
+
         fixture.converge();
         assert_eq!(pods(&fixture), "web-0:1");
     }
@@ -289,10 +328,12 @@ fn a_recreated_set_adopts_its_pods_and_revisions() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(2, json!({})));
     fixture.converge();
+
     let before: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
     fixture.delete("StatefulSet", "web", Some("orphan"));
     fixture.converge();
     assert!(fixture.get("StatefulSet", "web").is_none() && fixture.active().len() == 2);
+
     fixture.create("StatefulSet", set(2, json!({})));
     fixture.converge();
     let after: Vec<String> = fixture.active().iter().map(|pod| pod.uid().to_string()).collect();
@@ -308,6 +349,7 @@ fn a_pod_name_conflict_is_reported_and_retried() {
     fixture.create("StatefulSet", set(1, json!({})));
     fixture.advance(100);
     assert_eq!((pods(&fixture).as_str(), fixture.event_count("FailedCreate")), ("web-0:9", 1));
+
     fixture.remove(&other);
     fixture.converge();
     assert_eq!(pods(&fixture), "web-0:1");
@@ -318,16 +360,19 @@ fn a_pod_name_conflict_is_reported_and_retried() {
 fn revisions_beyond_the_history_limit_are_pruned_unless_in_use() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(1, json!({"revisionHistoryLimit": 1})));
+
     for tag in 2..6 {
         fixture.converge();
         set_image(&mut fixture, &tag.to_string());
     }
+
     fixture.settle();
     assert_eq!(
         fixture.list("ControllerRevision").len(),
         3,
         "the current revision, the pod's, and one old one"
     );
+
     fixture.converge();
     assert_eq!(fixture.list("ControllerRevision").len(), 2);
 }
@@ -337,16 +382,20 @@ fn an_ordered_set_does_not_scale_down_while_its_pods_are_unready() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.create("StatefulSet", set(3, json!({})));
     fixture.converge();
+
     let names = ["web-0", "web-1", "web-2"];
     for name in names.iter() {
         set_ready(&mut fixture, name, false);
     }
+
     fixture.change("StatefulSet", "web", |web| web.set(&["spec", "replicas"], json!(0)));
     fixture.advance(60);
     assert_eq!(fixture.active().len(), 3);
+
     for name in names.iter() {
         set_ready(&mut fixture, name, true);
     }
+
     assert_eq!(pods(&fixture), "web-0:1 web-1:1");
     fixture.converge();
     assert!(fixture.list("Pod").is_empty());

@@ -24,10 +24,12 @@ fn pods_without_a_toleration_are_evicted() {
     fixture.create("Deployment", deployment("web", 4));
     fixture.converge();
     assert_eq!(fixture.spread().len(), 2);
+
     taint(&mut fixture, "b", json!([{"key": "broken", "effect": "NoExecute"}]));
     fixture.settle();
     assert_eq!(fixture.spread(), [("a".to_string(), 4)].into());
     assert_eq!((fixture.list("Pod").len(), fixture.event_count("TaintManagerEviction")), (6, 2));
+
     let terminating = fixture.list("Pod").into_iter().find(|pod| pod.is_deleting()).unwrap();
     assert!(
         terminating
@@ -35,6 +37,7 @@ fn pods_without_a_toleration_are_evicted() {
             .iter()
             .any(|condition| condition["type"] == "DisruptionTarget")
     );
+
     fixture.converge();
     assert_eq!((fixture.list("Pod").len(), fixture.settle()), (4, 0));
 }
@@ -47,6 +50,7 @@ fn toleration_seconds_delay_eviction() {
         toleration.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         json!([toleration])
     };
+
     pod(&mut fixture, "ever", tolerations(json!({})));
     pod(&mut fixture, "long", tolerations(json!({"tolerationSeconds": 60})));
     pod(&mut fixture, "other", json!([{"key": "else", "operator": "Exists"}]));
@@ -54,10 +58,12 @@ fn toleration_seconds_delay_eviction() {
     taint(&mut fixture, "b", json!([{"key": "broken", "effect": "NoExecute"}]));
     fixture.settle();
     assert_eq!(names(&fixture), ["ever", "long"]);
+
     fixture.advance(30);
     pod(&mut fixture, "late", tolerations(json!({"tolerationSeconds": 60})));
     fixture.advance(31);
     assert_eq!(names(&fixture), ["ever", "late"]);
+
     fixture.advance(30);
     assert_eq!(names(&fixture), ["ever"]);
 }

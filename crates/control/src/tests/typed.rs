@@ -16,6 +16,7 @@ fn unknown_fields_survive_the_writes_of_controllers() {
     let unknown = json!({"empty": {}, "list": [], "null": null, "zero": 0});
     let pod =
         json!({"future": unknown, "restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+
     for (kind, name) in [
         ("Deployment", "deployment"),
         ("ReplicaSet", "replicas"),
@@ -26,19 +27,23 @@ fn unknown_fields_survive_the_writes_of_controllers() {
     ] {
         let mut object = Object(deployment(name, 1));
         object.set(if kind == "Pod" { &["spec"] } else { &["spec", "template", "spec"] }, pod.clone());
+
         let paths: [&[&str]; 4] =
             [&["future"], &["metadata", "future"], &["spec", "future"], &["status", "future"]];
         for path in paths.iter() {
             object.set(path, unknown.clone());
         }
+
         let created = fixture.create(kind, object.0);
         fixture.settle();
         let written = fixture.get(kind, name).unwrap();
         assert_ne!(written, created, "a controller writes the {kind}");
+
         for path in paths {
             assert_eq!(written.0.pointer(&format!("/{}", path.join("/"))), Some(&unknown), "{kind} {path:?}");
         }
     }
+
     let pods = fixture.list("Pod");
     assert_eq!(pods.len(), 6);
     assert!(pods.iter().all(|pod| pod.0["spec"]["future"] == unknown), "templates are copied whole");
@@ -47,6 +52,7 @@ fn unknown_fields_survive_the_writes_of_controllers() {
 #[test]
 fn a_custom_kind_is_not_mistaken_for_the_built_in_kind_of_the_same_name() {
     static CUSTOM: Kind = Kind { group: "serving.example.com", ..*Service::KIND };
+
     for (kind, is_core) in [(Service::KIND, true), (&CUSTOM, false)] {
         let mut cache = Cache::default();
         let mut queue = Queue::new();

@@ -110,8 +110,10 @@ fn the_lease_wait_restarts_after_a_leader_change_or_a_brief_recovery() {
     let mut case = Case::new("StatefulSet", stateful_set("db", 1), true);
     case.set_health(Health::Dead);
     assert!(case.stays_for(12));
+
     case.fixture.new_leader();
     assert!(case.stays_for(12));
+
     case.set_health(Health::Healthy);
     case.set_health(Health::Dead);
     assert!(case.stays_for(12) && !case.stays_for(1));
@@ -122,6 +124,7 @@ fn a_replacement_is_rejected_if_the_node_recovers_before_the_commit() {
     let mut case = Case::new("StatefulSet", stateful_set("db", 1), true);
     case.set_health(Health::Dead);
     assert!(case.stays_for(12));
+
     case.fixture.millis += 1_000;
     let batches = case.fixture.plan();
     case.set_health(Health::Healthy);
@@ -148,10 +151,13 @@ fn a_pod_of_a_disarmed_node_waits_for_an_operator() {
     let mut case = Case::new("StatefulSet", stateful_set("db", 1), false);
     case.set_health(Health::Dead);
     assert!(case.stays_for(10_000));
+
     let advice = format!("skein node confirm-dead {}", case.node);
     assert!(case.fixture.events.iter().any(|(_, message)| message.contains(&advice)));
+
     case.confirm_dead();
     assert!(!case.stays_for(0));
+
     case.set_health(Health::Healthy);
     assert!(!health::is_out_of_service(&case.fixture.get("Node", &case.node).unwrap()));
 }
@@ -163,6 +169,7 @@ fn an_annotation_on_the_pod_or_its_owner_restores_immediate_replacement() {
         set.pointer_mut(pointer).unwrap()["annotations"] = json!({api::FENCING: "false"});
         let mut case = Case::new("StatefulSet", set, true);
         assert_eq!(case.lease(), None);
+
         case.set_health(Health::Dead);
         assert!(!case.stays_for(0));
     }
@@ -204,6 +211,7 @@ fn a_pod_that_cannot_run_elsewhere_is_neither_frozen_nor_replaced() {
         ("/spec/template/spec", "nodeName", json!("b")),
         ("/spec/template/spec", "nodeSelector", json!({"kubernetes.io/hostname": "b"})),
     ];
+
     for (pointer, field, value) in pins {
         for (kind, mut workload) in
             [("StatefulSet", stateful_set("db", 1)), ("Deployment", deployment("web", 1))]
@@ -211,9 +219,11 @@ fn a_pod_that_cannot_run_elsewhere_is_neither_frozen_nor_replaced() {
             if kind == "Deployment" && field == "volumeClaimTemplates" {
                 continue;
             }
+
             workload.pointer_mut(pointer).unwrap()[field] = value.clone();
             let mut case = Case::new(kind, workload, true);
             assert_eq!(case.lease(), None, "{kind} with {field}");
+
             for health in [Health::AgentDown, Health::Dead] {
                 case.set_health(health);
                 assert!(case.stays_for(1_000) && case.fixture.active().len() == 1, "{kind} with {field}");
@@ -226,9 +236,11 @@ fn a_pod_that_cannot_run_elsewhere_is_neither_frozen_nor_replaced() {
 fn a_pinned_pod_is_replaced_once_another_node_matches() {
     let mut web = deployment("web", 1);
     web["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "b"});
+
     let mut case = Case::new("Deployment", web, true);
     case.set_health(Health::Dead);
     assert!(case.stays_for(60));
+
     case.fixture.change("Node", "c", |node| node.set_label("kubernetes.io/hostname", "b"));
     assert!(!case.stays_for(0));
 }
@@ -237,6 +249,7 @@ fn a_pinned_pod_is_replaced_once_another_node_matches() {
 fn the_last_attempt_of_a_job_outlives_a_short_partition_and_then_counts_as_failed() {
     let mut case = Case::new("Job", job("once", 0), true);
     assert_eq!(case.lease(), None);
+
     case.set_health(Health::Dead);
     assert!(case.stays_for(44) && !case.stays_for(2));
     assert_eq!(case.fixture.get("Job", "once").unwrap().int("/status/failed"), 1);
@@ -251,6 +264,7 @@ fn pods_that_would_together_fail_their_job_outlive_a_short_partition() {
     work["spec"]["completions"] = json!(6);
     let mut case = Case::new("Job", work, true);
     assert_eq!(case.fixture.spread()[&case.node], 2);
+
     case.set_health(Health::Dead);
     assert!(case.stays_for(44) && !case.stays_for(2));
 }
@@ -262,6 +276,7 @@ fn deleting_the_node_object_of_a_member_does_not_bypass_fencing() {
     case.fixture.set_member(&node, true);
     case.fixture.delete("Node", &node, None);
     assert!(case.stays_for(1_000));
+
     case.fixture.set_member(&node, false);
     assert!(case.stays_for(12) && !case.stays_for(1));
 }

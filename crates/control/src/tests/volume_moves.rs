@@ -15,12 +15,15 @@ fn volumes(claims: &[&str]) -> Value {
 fn fixture() -> Fixture {
     let mut fixture = Fixture::new(&[]);
     fixture.add_node("a", json!({"disk": "ssd"}));
+
     let class = json!({"metadata": {"name": "ssd"}, "provisioner": "skein.dev/local-path", "parameters": {"path": "/ssd/"}});
     fixture.create("StorageClass", class);
+
     for (name, class) in [("data", "local-path"), ("log", "ssd")] {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "storageClassName": class});
         fixture.create("PersistentVolumeClaim", json!({"metadata": {"name": name}, "spec": spec}));
     }
+
     let mut db = deployment("db", 1);
     db["spec"]["template"]["spec"]["volumes"] = volumes(&["data", "log"]);
     db["spec"]["template"]["spec"]["nodeSelector"] = json!({"disk": "ssd"});
@@ -29,6 +32,7 @@ fn fixture() -> Fixture {
     fixture.add_node("b", json!({"disk": "ssd"}));
     fixture.add_node("aa", json!({}));
     fixture.converge();
+
     fixture
 }
 
@@ -47,6 +51,7 @@ fn enter(fixture: &mut Fixture, record: &VolumeMove, phase: MovePhase) {
             *volume = moves::apply(&record, moved, volume)
         });
     }
+
     fixture.settle();
 }
 
@@ -55,9 +60,11 @@ fn the_volumes_of_one_pod_move_together_to_a_node_on_which_it_fits() {
     let mut fixture = fixture();
     let record = plan(&fixture, None, None).unwrap();
     assert_eq!((&*record.from, &*record.to), ("a", "b"));
+
     let [data, log] = record.volumes.as_slice() else { panic!("{record:?}") };
     assert_eq!(data.to_path, format!("/var/lib/skein/volumes/{}_id_default_data", data.volume));
     assert_eq!(log.to_path, format!("/ssd/skein-volumes/{}_id_default_log", log.volume));
+
     fixture.change("Deployment", "db", |db| db.set(&["spec", "replicas"], json!(0)));
     fixture.converge();
     assert_eq!(plan(&fixture, Some("b"), None).unwrap().volumes, record.volumes, "also without a pod");
@@ -73,14 +80,17 @@ fn a_move_that_cannot_succeed_is_refused_with_the_reason() {
     refused(&fixture, Some("a"), "is on node a already");
     refused(&fixture, Some("z"), "z is not a node");
     refused(&fixture, Some("aa"), "didn't match Pod's node affinity/selector");
+
     fixture.change("Node", "b", |node| node.set(&["spec", "unschedulable"], json!(true)));
     refused(&fixture, None, "b: it is cordoned");
+
     let spec =
         json!({"nodeName": "a", "containers": [{"name": "c", "image": "x:1"}], "volumes": volumes(&["log"])});
     fixture.create("Pod", json!({"metadata": {"name": "bare"}, "spec": spec}));
     refused(&fixture, None, "pod bare mounts the volume, and has no controller");
     fixture.change("Pod", "bare", |pod| pod.set_annotation(api::containers::CONTAINER, "true"));
     refused(&fixture, Some("b"), "'--node b'");
+
     let name = fixture.get("PersistentVolumeClaim", "log").unwrap().text("/spec/volumeName").to_string();
     fixture.change("PersistentVolume", &name, |volume| volume.set(&["spec", "local", "path"], json!("/own")));
     refused(&fixture, Some("b"), "skein did not create");
@@ -105,15 +115,18 @@ fn a_replacement_waits_for_the_end_of_the_move_and_starts_where_the_data_is() {
         enter(&mut fixture, &record, MovePhase::Stopping);
         assert_eq!(moves::obstacle(&fixture.view(), &record), None);
         assert!(plan(&fixture, Some("b"), None).unwrap_err().contains("being moved already"));
+
         let [pod] = moves::to_stop(&fixture.view(), &record).try_into().unwrap();
         fixture.remove(&pod);
         fixture.settle();
         let waiting = fixture.active()[0].text("/status/conditions/0/message").to_string();
         assert!(waiting.contains("is being moved to node b"), "{waiting}");
         assert!(moves::to_stop(&fixture.view(), &record).is_empty());
+
         enter(&mut fixture, &record, end);
         assert_eq!(fixture.active()[0].text("/spec/nodeName"), node);
         assert!(moves::obstacle(&fixture.view(), &record).is_some(), "it cannot end twice");
+
         let moved = &record.volumes[0];
         let volume = fixture.get("PersistentVolume", &moved.volume).unwrap();
         let path = if node == "b" { &moved.to_path } else { &moved.from_path };
@@ -136,6 +149,7 @@ fn actions(record: &VolumeMove, facts: Facts) -> [Action; 3] {
 #[test]
 fn one_node_acts_in_each_phase_and_only_the_discarded_directory_is_removed() {
     use Action::{Fill, Finish, Remove, StopUsers, Wait};
+
     for (phase, wanted) in [
         (MovePhase::Copying, [Wait, Fill, Wait]),
         (MovePhase::Stopping, [StopUsers, Wait, Wait]),
@@ -145,6 +159,7 @@ fn one_node_acts_in_each_phase_and_only_the_discarded_directory_is_removed() {
     ] {
         assert_eq!(actions(&record(phase), Facts::default()), wanted, "{phase:?}");
     }
+
     let closed = VolumeMove { is_closed: true, ..record(MovePhase::Moved) };
     assert_eq!(actions(&closed, Facts::default()), [Wait, Wait, Wait]);
 }
@@ -155,6 +170,7 @@ fn any_node_fails_a_move_whose_node_is_gone_and_sooner_while_the_pods_are_stoppe
         let facts = Facts { source_absent_ms, target_absent_ms, ..Facts::default() };
         actions(record, facts).iter().all(|action| matches!(action, Action::Fail(_)))
     };
+
     for (phase, limit) in [
         (MovePhase::Copying, PATIENCE_MS),
         (MovePhase::Stopping, STOPPED_PATIENCE_MS),
@@ -165,12 +181,14 @@ fn any_node_fails_a_move_whose_node_is_gone_and_sooner_while_the_pods_are_stoppe
             !fails(&record, limit, limit) && fails(&record, limit + 1, 0) && fails(&record, 0, limit + 1)
         );
     }
+
     assert!(!fails(&record(MovePhase::Moved), u64::MAX, u64::MAX));
     let restore = VolumeMove { origin: Some(json!(1)), abandons_source: true, ..record(MovePhase::Stopping) };
     assert_eq!(
         actions(&restore, Facts { source_absent_ms: u64::MAX, ..Facts::default() })[1],
         Action::StopUsers
     );
+
     let restored = VolumeMove { phase: MovePhase::Moved, ..restore };
     assert!(actions(&restored, Facts::default()).iter().all(|action| matches!(action, Action::Close(_))));
 }

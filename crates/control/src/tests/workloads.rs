@@ -11,9 +11,11 @@ fn a_deployment_creates_and_schedules_its_pods_in_one_transaction() {
     let batches = fixture.plan();
     assert_eq!(batches.len(), 1);
     assert!(compares_all(&batches[0].transaction));
+
     for batch in batches {
         assert!(fixture.apply(batch));
     }
+
     assert_eq!(fixture.spread().into_values().collect::<Vec<_>>(), [1, 1, 1]);
     assert_eq!(fixture.settle(), 0);
 }
@@ -23,8 +25,10 @@ fn created_pods_have_the_metadata_and_defaults_of_the_api_server() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 1);
     fixture.settle();
+
     let pod = &fixture.active()[0];
     let set = &fixture.list("ReplicaSet")[0];
+
     assert_eq!(
         (pod.generation(), pod.text("/status/phase"), pod.text("/status/qosClass")),
         (1, "Pending", "BestEffort")
@@ -34,6 +38,7 @@ fn created_pods_have_the_metadata_and_defaults_of_the_api_server() {
     assert_eq!(pod.label("pod-template-hash"), set.label("pod-template-hash"));
     assert!(pod.label("pod-template-hash").is_some() && pod.uid().len() == 36);
     assert!(pod.name().starts_with(&format!("{}-", set.name())));
+
     let owner = &pod.list("/metadata/ownerReferences")[0];
     assert_eq!(
         (&owner["controller"], &owner["blockOwnerDeletion"], &owner["kind"]),
@@ -50,6 +55,7 @@ fn scaling_up_and_down_keeps_pods_evenly_spread() {
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(30)));
     assert_eq!(fixture.settle(), 1);
     assert_eq!(fixture.spread().into_values().collect::<Vec<_>>(), [10, 10, 10]);
+
     fixture.converge();
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(6)));
     fixture.converge();
@@ -62,6 +68,7 @@ fn unready_pods_are_deleted_first() {
     let mut fixture = Fixture::new(&["a", "b", "c"]);
     fixture.deployment("web", 3);
     fixture.converge();
+
     let sick = fixture.active()[1].clone();
     fixture.set_pod(&sick, "Running", false);
     fixture.change("Deployment", "web", |web| web.set(&["spec", "replicas"], json!(2)));
@@ -74,6 +81,7 @@ fn a_deleted_pod_is_replaced() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();
+
     let pod = fixture.active()[0].clone();
     fixture.remove(&pod);
     fixture.converge();
@@ -85,6 +93,7 @@ fn an_orphan_that_matches_is_adopted() {
     let mut fixture = Fixture::new(&["a"]);
     let web = fixture.deployment("web", 2);
     fixture.settle();
+
     let hash = fixture.list("ReplicaSet")[0].label("pod-template-hash").unwrap().to_string();
     fixture.create("Pod", json!({"metadata": {"name": "stray", "labels": {"app": "web", "pod-template-hash": hash}}, "spec": web.0["spec"]["template"]["spec"]}));
     fixture.converge();
@@ -101,11 +110,14 @@ fn a_converged_cluster_plans_nothing() {
         json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}),
     );
     fixture.converge();
+
     // The last write is delayed by a second.
     fixture.advance(1);
+
     let revision = fixture.view().revision();
     fixture.advance(3_000);
     assert_eq!(fixture.view().revision(), revision);
+
     let mut fresh =
         crate::Control::new(&fixture.view(), 5, super::fixture::CA_CERTIFICATE, Default::default());
     assert!(fresh.plan(&fixture.view(), fixture.now(), false).is_empty());
@@ -116,6 +128,7 @@ fn the_status_has_the_fields_that_kubectl_rollout_status_reads() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.settle();
+
     let web = fixture.get("Deployment", "web").unwrap();
     assert_eq!(
         (
@@ -125,8 +138,10 @@ fn the_status_has_the_fields_that_kubectl_rollout_status_reads() {
         ),
         (2, 0, 1)
     );
+
     assert_eq!(web.annotation("deployment.kubernetes.io/revision"), Some("1"));
     fixture.converge();
+
     let web = fixture.get("Deployment", "web").unwrap();
     assert_eq!(
         (
@@ -136,11 +151,13 @@ fn the_status_has_the_fields_that_kubectl_rollout_status_reads() {
         ),
         (2, 2, 0)
     );
+
     let reasons: Vec<_> = web
         .list("/status/conditions")
         .iter()
         .map(|c| (c["type"].clone(), c["status"].clone(), c["reason"].clone()))
         .collect();
+
     assert_eq!(
         json!(reasons),
         json!([
@@ -148,6 +165,7 @@ fn the_status_has_the_fields_that_kubectl_rollout_status_reads() {
             ["Progressing", "True", "NewReplicaSetAvailable"]
         ])
     );
+
     assert!(
         fixture.event_count("ScalingReplicaSet") == 1
             && fixture.event_count("SuccessfulCreate") == 2
@@ -160,12 +178,14 @@ fn a_relabeled_pod_is_released_and_replaced() {
     let mut fixture = Fixture::new(&["a"]);
     fixture.deployment("web", 2);
     fixture.converge();
+
     let name = fixture.active()[0].name().to_string();
     fixture.change("Pod", &name, |pod| pod.set_label("app", "suspect"));
     fixture.converge();
     let suspect = fixture.get("Pod", &name).unwrap();
     assert!(suspect.controller_uid().is_none() && !suspect.is_deleting());
     assert_eq!(fixture.active().len(), 3);
+
     fixture.change("Pod", &name, |pod| pod.set_label("app", "web"));
     fixture.converge();
     assert_eq!(fixture.active().len(), 2, "the pod is adopted again, and the surplus pod is deleted");

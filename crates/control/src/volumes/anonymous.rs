@@ -18,10 +18,12 @@ pub fn with_new_claims(cx: &Context<'_>, mut pod: Object, step: &mut Step) -> Ob
         let name = containers::anonymous_name(|| cx.random.next());
         let mut claim = containers::claim(&name, containers::ANONYMOUS);
         claim.edit_meta().labels().set_if_present(old.map(|old| old.object.meta().labels()));
+
         let new = template::complete(cx, PersistentVolumeClaim::KIND, &namespace, claim);
         step.read_namespace(&namespace);
         step.put(new.key, new.kind, new.object);
         volume.persistent_volume_claim().claim_name().set(&name);
     }
+
     pod
 }

@@ -32,10 +32,12 @@ impl Binding {
     pub fn write(&self, step: &mut Step) {
         let claim = PersistentVolumeClaim::KIND;
         let volume = PersistentVolume::KIND;
+
         if self.is_provisioned {
             let text = format!("Successfully provisioned volume {}", self.volume.1.name());
             step.record_event((claim, &self.claim.1), "ProvisioningSucceeded", text);
         }
+
         step.put(self.claim.0.clone(), claim, self.claim.1.clone());
         step.put(self.volume.0.clone(), volume, self.volume.1.clone());
     }
@@ -70,6 +72,7 @@ pub fn provision(
             "nodeAffinity": affinity(node),
         },
     });
+
     let new = template::complete(cx, PersistentVolume::KIND, "", Object(volume));
     Binding { is_provisioned: true, ..bind(cx, claim, new.key, new.object) }
 }
@@ -86,9 +89,11 @@ pub(super) fn bind(
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claimed.namespace(),
         "name": claimed.name(), "uid": claimed.uid(),
     }));
+
     add_finalizer(&mut volume, VOLUME_PROTECTION);
     set_phase(&mut volume, VolumePhase::Bound, &rfc3339(cx.now.wall));
     PersistentVolumeClaim::edit(&mut claimed).status().set_json(status(&volume));
+
     Binding { claim: (claim.0.clone(), claimed), volume: (key, volume), is_provisioned: false }
 }
 

@@ -116,8 +116,10 @@ pub fn reconcile(cx: &Context<'_>) -> Step {
             "provisioner": PROVISIONERS[0], "reclaimPolicy": "Delete",
             "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
         });
+
         let new = template::complete(cx, StorageClass::KIND, "", Object(class));
         step.put(new.key, new.kind, new.object);
     }
+
     step
 }

@@ -21,23 +21,29 @@ pub fn create(cx: &Context<'_>, key: &ObjectKey) -> Step {
         let (volume, name) = claims.find(|(_, name)| {
             ObjectKey::new(PersistentVolumeClaim::KIND, pod.object.namespace(), name) == *key
         })?;
+
         Some((pod_key, pod, volume, name))
     });
+
     let Some((pod_key, pod, volume, name)) =
         found.filter(|(_, pod, ..)| cx.is_namespace_active(pod.object.namespace()))
     else {
         return step;
     };
+
     let template = volume.ephemeral().volume_claim_template();
     let mut claim = template::instantiate(&name, template.metadata(), template.spec().json());
     claim.edit_meta().owner_references().push(controller_reference(pod));
+
     let new = template::complete(cx, PersistentVolumeClaim::KIND, pod.object.namespace(), claim);
     let Some(new) = admission::admit(cx, pod, new, &mut step) else {
         admission::report(pod, "FailedBinding", &mut step);
         return step;
     };
+
     step.read(pod_key.clone());
     step.read_namespace(pod.object.namespace());
     step.put(new.key, new.kind, new.object);
+
     step
 }

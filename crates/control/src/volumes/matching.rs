@@ -33,6 +33,7 @@ fn is_reserved_for(volume: &Object, claim: &Object) -> bool {
 pub fn fits(claim: &Object, volume: &Object) -> bool {
     let claim_spec = PersistentVolumeClaim::of(claim).spec();
     let spec = PersistentVolume::of(volume).spec();
+
     let names_other_volume = ![volume.name(), ""].contains(&claim_spec.volume_name());
     let requested = claim_spec.resources().requests().quantity("storage").unwrap_or_default();
     let is_same_mode =
@@ -40,10 +41,12 @@ pub fn fits(claim: &Object, volume: &Object) -> bool {
     if names_other_volume || volume.is_deleting() || size(volume) < requested || !is_same_mode {
         return false;
     }
+
     // A reservation overrides the class, the access modes and the selector.
     if is_reserved_for(volume, claim) {
         return true;
     }
+
     !spec.claim_ref().exists()
         && name_of(volume).unwrap_or("") == name_of(claim).unwrap_or("")
         && claim_spec.access_modes().all(|mode| spec.access_modes().any(|offered| offered == mode))

@@ -91,6 +91,7 @@ pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
     let close = |record: VolumeMove| Action::Close(Box::new(VolumeMove { is_closed: true, ..record }));
     let unreachable = |node: &str| Action::Fail(format!("node {node} is unreachable"));
     let stopper = if record.abandons_source { &record.to } else { &record.from };
+
     // After the source's confirmation, only a copy from it still needs that node.
     let needs_source =
         !record.abandons_source && (record.origin.is_none() || record.phase != MovePhase::Finishing);
@@ -98,6 +99,7 @@ pub fn next(record: &VolumeMove, facts: &Facts) -> Action {
         MovePhase::Moved => volume.from_path.clone(),
         _ => volume.to_path.clone(),
     };
+
     match record.phase {
         _ if record.is_closed => Action::Wait,
         // The node may come back with data that is newer than the backup.
@@ -187,6 +189,7 @@ pub fn obstacle(view: &View, record: &VolumeMove) -> Option<String> {
             !volume.is_deleting() && directory::is_moving(&volume) && is_at_source(record, moved, &volume)
         })
     });
+
     let changed = changed.map(|moved| format!("volume {} was deleted or changed", moved.claim));
     changed.or_else(|| users(view, record).iter().find_map(|pod| request::refusal(view, record, pod)))
 }
@@ -204,12 +207,14 @@ pub fn apply(record: &VolumeMove, moved: &MovedVolume, volume: &Object) -> Objec
         volume.set_annotation(MOVE_PHASE, &format!("{:?}", record.phase));
         return volume;
     }
+
     directory::clear_move(&mut volume);
     if record.phase == MovePhase::Moved {
         PersistentVolume::edit(&mut volume).spec().local().path().set(&moved.to_path);
         PersistentVolume::edit(&mut volume).spec().node_affinity().set_json(binding::affinity(&record.to));
         binding::add_finalizer(&mut volume, DIRECTORY_FINALIZER);
     }
+
     volume
 }
 

@@ -15,6 +15,7 @@ use crate::template;
 pub fn provision(cx: &Context<'_>, key: &ObjectKey, claim: &Object) -> Option<Binding> {
     let options = api::nfs::options_of(&claim.0).filter(|_| cx.version >= crate::features::NFS)?;
     let mut spec = api::nfs::volume_spec(&options).ok()?;
+
     let asked = PersistentVolumeClaim::of(claim).spec();
     let mut fields = PersistentVolumeSpec::edit_json(&mut spec);
     fields
@@ -22,9 +23,11 @@ pub fn provision(cx: &Context<'_>, key: &ObjectKey, claim: &Object) -> Option<Bi
         .set_json(json!({"storage": asked.resources().requests().get("storage").map(Amount::json)}));
     fields.access_modes().set_json(asked.access_modes().json().clone());
     fields.persistent_volume_reclaim_policy().set(ReclaimPolicy::Delete);
+
     let name = format!("pvc-{}", claim.uid());
     let volume = json!({"metadata": {"name": name, "annotations": {PROVISIONED_BY: api::nfs::ANNOTATION}}, "spec": spec});
     let new = template::complete(cx, PersistentVolume::KIND, "", Object(volume));
+
     Some(Binding { is_provisioned: true, ..binding::bind(cx, (key, claim), new.key, new.object) })
 }
 

@@ -27,10 +27,12 @@ pub fn choose<'a>(cache: &'a Cache, node: Option<&str>) -> Option<(&'a str, &'a 
         node.map_or(candidate.rejection_reason(&empty_pod).is_none(), |name| name == candidate.name)
     };
     let locations = nodes.filter(is_eligible).filter_map(|node| Some((node.name, node.volumes()?)));
+
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for name in cache.of_kind(PersistentVolume::KIND).filter_map(|(_, volume)| volume_node(&volume.object)) {
         *counts.entry(name).or_default() += 1;
     }
+
     // A nearly full node has no capacity for the pod that will use the volume.
     let utilization = |name: &str| {
         let load = cache.loads().get(name).map_or(0, |load| load.cpu_millis);
@@ -39,5 +41,6 @@ pub fn choose<'a>(cache: &'a Cache, node: Option<&str>) -> Option<(&'a str, &'a 
             .and_then(|node| Node::of(&node.object).status().allocatable().quantity("cpu"));
         load * 4 / allocatable.map_or(1, |allocatable| allocatable.millis()).max(1)
     };
+
     locations.min_by_key(|(name, _)| (utilization(name), counts.get(name).copied().unwrap_or(0), *name))
 }

@@ -23,15 +23,18 @@ fn schema(version: Version<'_>) -> &Value {
 pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
     let versions: Vec<Version<'_>> = CustomResourceDefinition::of(new).spec().versions().collect();
     let names: Vec<&str> = versions.iter().map(|version| version.name()).collect();
+
     if versions.len() > MAX_VERSIONS {
         let why = format!("must have at most {MAX_VERSIONS} versions: remove unused ones");
         return causes.push(Cause::invalid("spec.versions", &json!(versions.len()), &why));
     }
+
     let is_stored = |wanted: &Value| {
         old.is_some_and(|old| {
             CustomResourceDefinition::of(old).spec().versions().any(|one| schema(one) == wanted)
         })
     };
+
     for (index, &version) in versions.iter().enumerate() {
         let at = format!("spec.versions[{index}]");
         // As in Kubernetes, what all versions share is checked once and reported directly under `spec`.
@@ -42,7 +45,9 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
                 Some(format!("{at}.{field}"))
             }
         };
+
         check_label(&format!("{at}.name"), version.name(), causes);
+
         if version.deprecation_warning().is_some_and(|text| {
             !version.deprecated() || text.is_empty() || text.len() > 256 || text.contains(char::is_control)
         }) {
@@ -53,25 +58,30 @@ pub fn check(old: Option<&Object>, new: &Object, causes: &mut Vec<Cause>) {
                 why,
             ));
         }
+
         if schema(version).is_null() {
             causes.push(Cause::required(&format!("{at}.schema.openAPIV3Schema"), ""));
         } else if let Some(at) = place("schema", "validation").filter(|_| !is_stored(schema(version))) {
             causes.extend(Schema::check(schema(version), &format!("{at}.openAPIV3Schema")));
         }
+
         let parts: [(&str, Check); 3] = [
             ("subresources", check_scale),
             ("additionalPrinterColumns", check_columns),
             ("selectableFields", check_fields),
         ];
+
         for (field, check) in parts {
             for at in place(field, field) {
                 check(version, &at, causes);
             }
         }
     }
+
     if names.iter().enumerate().any(|(index, name)| names[..index].contains(name)) {
         causes.push(Cause::invalid("spec.versions", &json!(names), "must contain unique version names"));
     }
+
     if versions.iter().filter(|version| version.storage()).count() != 1 {
         causes.push(Cause::invalid(
             "spec.versions",
@@ -92,6 +102,7 @@ fn check_scale(version: Version<'_>, at: &str, causes: &mut Vec<Cause>) {
             &[".spec.", ".status."],
         ),
     ];
+
     for (field, path, roots) in paths.into_iter().filter(|_| scale.exists()) {
         if path.is_some_and(|path| !roots.iter().any(|root| path.starts_with(root))) {
             let why = format!("must start with {}", roots.join(" or "));
@@ -125,6 +136,7 @@ fn check_fields(version: Version<'_>, at: &str, causes: &mut Vec<Cause>) {
             node["properties"].get(name).unwrap_or(&node["additionalProperties"])
         });
         let is_scalar = matches!(found["type"].as_str(), Some("string" | "boolean" | "integer"));
+
         if !path.starts_with('.') || path.starts_with(".metadata.") || !is_scalar {
             let why = "must be the path of a declared string, boolean or integer outside metadata, such as .spec.color";
             causes.push(Cause::invalid(&field, &json!(path), why));
@@ -132,6 +144,7 @@ fn check_fields(version: Version<'_>, at: &str, causes: &mut Vec<Cause>) {
             causes.push(Cause::duplicate(&field, path));
         }
     }
+
     if paths.len() > MAX_SELECTABLE_FIELDS {
         let message = format!("Too many: {}: must have at most {MAX_SELECTABLE_FIELDS} items", paths.len());
         causes.push(Cause { reason: "FieldValueTooMany", message, field: at.into() });

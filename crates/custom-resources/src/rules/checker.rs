@@ -25,6 +25,7 @@ pub fn check(
     if ty.to_string() != result.to_string() {
         return Err(format!("it must evaluate to {result}, not {ty}"));
     }
+
     Ok(cost)
 }
 
@@ -125,6 +126,7 @@ impl<'a> Checker<'a, '_> {
             common = Some(common.map_or(Some(ty.clone()), |common| common.join(&ty)).unwrap_or(Ty::DYN));
             total = sum([total, cost]);
         }
+
         Ok((common.unwrap_or(Ty::DYN), total))
     }
 
@@ -140,6 +142,7 @@ impl<'a> Checker<'a, '_> {
             Ty::Dyn(_) => Ty::DYN,
             other => return Err(format!("a value of type {other} has no field '{}'", shorten(&select.key))),
         };
+
         let own = u64::from(!operand.is_dyn() && !was_optional);
         Ok(match select.access {
             Access::Presence => (Ty::Bool, cost),
@@ -153,6 +156,7 @@ impl<'a> Checker<'a, '_> {
         if overloads.peek().is_none() {
             return Err(format!("the function '{}' is not supported", shorten(name)));
         }
+
         match (name, args) {
             ("duration", [Expr::String(text)]) if formats::go_duration(text).is_none() => {
                 return Err(format!("invalid duration '{}'", shorten(text)));
@@ -162,10 +166,12 @@ impl<'a> Checker<'a, '_> {
             }
             _ => {}
         }
+
         let checked = args.iter().map(|arg| self.check(arg)).collect::<Result<Vec<_>, _>>()?;
         let (types, costs): (Vec<Ty>, Vec<u64>) = checked.into_iter().unzip();
         let found = overloads.find_map(|function| Some((function.result(is_method, &types)?, function.cost)));
         let (ty, cost) = found.ok_or_else(|| no_overload(name, &types))?;
+
         let size = |index: usize| types.get(index).map_or(0, Ty::size);
         let (ty, own) = match cost {
             Cost::Fixed | Cost::Reads => (ty, 1),
@@ -181,6 +187,7 @@ impl<'a> Checker<'a, '_> {
             }
             Cost::Pairs => (ty, size(0).saturating_mul(size(types.len().saturating_sub(1)))),
         };
+
         Ok((ty, costs.into_iter().fold(own, u64::saturating_add)))
     }
 
@@ -195,14 +202,17 @@ impl<'a> Checker<'a, '_> {
             (Ty::Map(key, value, _), false) => ((**key).clone(), (**value).clone(), (**key).clone()),
             _ => return Err(format!("this macro cannot be applied to a value of type {range}")),
         };
+
         let outer = self.variables.len();
         self.variables.extend(if looped.has_two_variables { vec![key.clone(), value] } else { vec![only] });
+
         let filter = looped.filter.as_ref().map_or(Ok(0), |filter| self.condition(filter))?;
         let (body, body_cost) = match looped.fold {
             Fold::All | Fold::Exists | Fold::ExistsOne => (Ty::Bool, self.condition(&looped.body)?),
             _ => self.check(&looped.body)?,
         };
         self.variables.truncate(outer);
+
         let size = range.size();
         // The overhead is what the macro's expansion costs for each item.
         let (ty, overhead) = match looped.fold {
@@ -216,6 +226,7 @@ impl<'a> Checker<'a, '_> {
             Fold::OptMap => return Ok((body.optional(), sum([range_cost, body_cost]))),
             Fold::OptFlatMap => return Ok((body, sum([range_cost, body_cost]))),
         };
+
         Ok((ty, sum([range_cost, size.saturating_mul(sum([filter, body_cost, overhead])), 1])))
     }
 }
@@ -246,6 +257,7 @@ fn binary<'a>(operator: Operator, left: &Ty<'a>, right: &Ty<'a>) -> Option<(Ty<'
                 Ty::Map(key, value, _) if right.fits(&key) => (*value).clone(),
                 other => other.is_dyn().then_some(Ty::DYN)?,
             };
+
             Some((
                 if was_optional || operator == Operator::OptionalIndex { item.optional() } else { item },
                 1,
@@ -273,5 +285,6 @@ fn arithmetic<'a>(operator: Operator, left: &Ty<'a>, right: &Ty<'a>) -> Option<(
         }
         _ => return None,
     };
+
     Some((ty, 1))
 }

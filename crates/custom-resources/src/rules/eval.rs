@@ -43,6 +43,7 @@ fn explain(error: Error, name: &str, operands: &[Val]) -> Error {
     if error != no_overload() {
         return error;
     }
+
     let types: Vec<&str> = operands.iter().map(Val::type_name).collect();
     failed(format!("no such overload: '{name}' applied to ({})", types.join(", ")))
 }
@@ -50,6 +51,7 @@ fn explain(error: Error, name: &str, operands: &[Val]) -> Error {
 impl<'a> Evaluator<'a, '_> {
     fn eval(&mut self, expr: &'a Expr) -> Evaluated<'a> {
         self.meter.charge(1)?;
+
         Ok(match expr {
             Expr::Null => Val::Null,
             Expr::Bool(value) => Val::Bool(*value),
@@ -76,6 +78,7 @@ impl<'a> Evaluator<'a, '_> {
                         insert(&mut entries, key, value, self.meter)?;
                     }
                 }
+
                 Val::Map(Rc::new(entries))
             }
             Expr::Not(operand) => Val::Bool(!self.test(operand)?),
@@ -132,6 +135,7 @@ impl<'a> Evaluator<'a, '_> {
                 present => Ok(present),
             };
         }
+
         let args = args.iter().map(|arg| self.eval(arg)).collect::<Result<Vec<_>, _>>()?;
         for function in library::named(name) {
             let read = args
@@ -139,7 +143,9 @@ impl<'a> Evaluator<'a, '_> {
                 .skip(usize::from(function.cost == Cost::Affix))
                 .map(Val::bytes_len)
                 .sum::<usize>();
+
             self.meter.bytes(if function.cost == Cost::Fixed { read / 100 } else { read })?;
+
             // Implementations index their arguments.
             if function.takes(args.len()) {
                 match (function.run)(&args, self.meter) {
@@ -148,6 +154,7 @@ impl<'a> Evaluator<'a, '_> {
                 }
             }
         }
+
         Err(explain(no_overload(), name, &args))
     }
 
@@ -164,6 +171,7 @@ impl<'a> Evaluator<'a, '_> {
     fn repeat(&mut self, looped: &'a Loop) -> Evaluated<'a> {
         let range = self.eval(&looped.range)?;
         let meter = self.meter;
+
         if let Val::Optional(value) = &range {
             let Some(value) = value else { return Ok(range) };
             let mapped = self.step(looped, std::slice::from_ref(value))?;
@@ -173,6 +181,7 @@ impl<'a> Evaluator<'a, '_> {
                 mapped.unwrap_or(Val::Null)
             });
         }
+
         let only = usize::from(range.list_len().is_some());
         let entries =
             range.entries(meter).map_err(|error| explain(error, "a macro", std::slice::from_ref(&range)))?;
@@ -182,6 +191,7 @@ impl<'a> Evaluator<'a, '_> {
                 self.step(looped, if looped.has_two_variables { &entry } else { &entry[only..=only] })?;
             Ok(result.map(|result| (entry, result)))
         });
+
         fold(looped.fold, results.filter_map(Result::transpose), meter)
     }
 }
@@ -211,10 +221,12 @@ fn fold<'a>(
                     insert(&mut entries, key, value, meter)?;
                     continue;
                 }
+
                 for entry in value.entries(meter)? {
                     entry.and_then(|(key, value)| insert(&mut entries, key, value, meter))?;
                 }
             }
+
             Ok(Val::Map(Rc::new(entries)))
         }
         Fold::OptMap | Fold::OptFlatMap => Err(failed("expected an optional value")),
@@ -232,6 +244,7 @@ fn decide<'a>(decisive: bool, tests: impl Iterator<Item = Result<bool, Error>>) 
             _ => {}
         }
     }
+
     outcome
 }
 

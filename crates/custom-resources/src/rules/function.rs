@@ -50,8 +50,10 @@ pub const fn function(name: &'static str, signatures: &'static str, cost: Cost, 
             }
             _ => {}
         }
+
         at += 1;
     }
+
     Function { name, signatures, arities, cost, run }
 }
 
@@ -68,10 +70,12 @@ impl Function {
             let receiver = receiver.strip_suffix('.');
             let parameters =
                 receiver.into_iter().chain(parameters.split(", ").filter(|name| !name.is_empty()));
+
             let mut generic = None;
             let fits = receiver.is_some() == is_method
                 && parameters.clone().count() == args.len()
                 && parameters.zip(args).all(|(parameter, arg)| accepts(parameter, arg, &mut generic));
+
             fits.then(|| instantiate(result, &generic.unwrap_or(Ty::DYN)))
         })
     }
@@ -105,6 +109,7 @@ fn instantiate<'a>(written: &'static str, generic: &Ty<'a>) -> Ty<'a> {
     } else if let Some(value) = inner("optional", written) {
         return instantiate(value, generic).optional();
     }
+
     match written {
         "T" => generic.clone(),
         "dyn" => Ty::DYN,

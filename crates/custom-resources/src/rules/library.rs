@@ -25,11 +25,14 @@ pub fn named(name: &str) -> &'static [&'static Function] {
             network::FUNCTIONS,
             ordered::FUNCTIONS,
         ];
+
         let mut by_name = BTreeMap::<_, Vec<_>>::new();
         for function in libraries.into_iter().flatten() {
             by_name.entry(function.name).or_default().push(function);
         }
+
         by_name
     });
+
     BY_NAME.get(name).map_or(&[], Vec::as_slice)
 }

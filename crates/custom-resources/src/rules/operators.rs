@@ -38,6 +38,7 @@ pub fn index<'a>(container: &Val<'a>, key: &Val, optional: bool, meter: &Meter) 
         }
         _ => container.get(key, meter)?,
     };
+
     match (found, key) {
         (found, _) if optional => Ok(Val::optional(found)),
         (Some(value), _) => Ok(value),
@@ -59,11 +60,13 @@ fn concatenate<'a>(left: &Val<'a>, right: &Val<'a>, meter: &Meter) -> Evaluated<
                 break;
             }
         }
+
         match same {
             Some(position) => items[position] = added,
             None => items.push(added),
         }
     }
+
     Val::list(items.into_iter().map(Ok), meter)
 }
 
@@ -89,8 +92,10 @@ pub fn arithmetic<'a>(operator: Operator, left: &Val<'a>, right: &Val<'a>, meter
         Operator::Divide => Ok(a / b),
         _ => Ok(a % b),
     };
+
     let signed = |a: i64, b: i64| i64::try_from(whole(a.into(), b.into())?).map_err(|_| overflow());
     meter.bytes(left.bytes_len() + right.bytes_len())?;
+
     match (operator, left, right) {
         (_, Val::Int(a), Val::Int(b)) => signed(*a, *b).map(Val::Int),
         (_, Val::Uint(a), Val::Uint(b)) => {

@@ -213,15 +213,18 @@ pub fn parse_with(source: &str, variables: &[&'static str]) -> Result<Program, S
     if tokens.filter(|kind| *kind != TokenKind::TokWhitespace).take(MAX_TOKENS + 1).count() > MAX_TOKENS {
         return Err(format!("it has more than {MAX_TOKENS} tokens; split it into several rules"));
     }
+
     let parsed = PrattParser::new().enable_optional_syntax(true).parse(source).map_err(|failure| {
         let first = failure.errors.first();
         first
             .map(|error| format!("{}:{}: {}", error.pos.0, error.pos.1, shorten(&error.msg)))
             .unwrap_or_default()
     })?;
+
     let mut lowering =
         Lowering { scope: variables.to_vec(), depth: 0, uses_old_self: false, patterns: vec![] };
     let root = lowering.lower(&parsed)?;
+
     Ok(Program { root, uses_old_self: lowering.uses_old_self, patterns: lowering.patterns })
 }
 
@@ -242,6 +245,7 @@ impl<'a> Lowering<'a> {
                 "it is nested more than {MAX_DEPTH} levels deep; split it into several rules"
             ));
         }
+
         let lowered = match &parsed.expr {
             ast::Expr::Literal(literal) => Ok(lower_literal(literal)),
             ast::Expr::Ident(name) => self.name(name),
@@ -268,6 +272,7 @@ impl<'a> Lowering<'a> {
                     }
                     EntryExpr::StructField(_) => Err("invalid map entry".into()),
                 });
+
                 entries.collect::<Result<_, String>>().map(Expr::Map)
             }
             ast::Expr::Call(call) => self.call(call),
@@ -276,6 +281,7 @@ impl<'a> Lowering<'a> {
                 Err("objects cannot be constructed in a rule".into())
             }
         };
+
         self.depth -= 1;
         lowered
     }
@@ -285,6 +291,7 @@ impl<'a> Lowering<'a> {
             self.uses_old_self |= slot == OLD_SELF;
             return Ok(Expr::Variable(slot));
         }
+
         let known = TYPES.into_iter().find(|known| *known == name);
         known.map(Expr::Type).ok_or_else(|| format!("undeclared reference to '{}'", shorten(name)))
     }
@@ -302,6 +309,7 @@ impl<'a> Lowering<'a> {
     fn call(&mut self, call: &'a CallExpr) -> Lowered {
         let name = call.func_name.as_str();
         let Some(target) = call.target.as_deref() else { return self.global_call(name, &call.args) };
+
         if let Some(namespace) = self.free_name(target) {
             let name = format!("{}.{}", shorten(namespace), shorten(name));
             if !NAMESPACES.contains(&namespace) {
@@ -309,6 +317,7 @@ impl<'a> Lowering<'a> {
             }
             return Ok(Expr::Call { name: name.into(), is_method: false, args: self.all(&call.args)? });
         }
+
         let (fold, variables, filters) = match name {
             "all" => (Fold::All, 2, false),
             "exists" => (Fold::Exists, 2, false),
@@ -326,11 +335,13 @@ impl<'a> Lowering<'a> {
                 return Ok(Expr::Call { name: name.into(), is_method: true, args });
             }
         };
+
         let (names, filter, body) = match call.args.split_at_checked(variables) {
             Some((names, [body])) => (names, None, body),
             Some((names, [filter, body])) if filters => (names, Some(filter), body),
             _ => return Err(format!("wrong number of arguments for '{name}'")),
         };
+
         let names = names.iter().map(identifier).collect::<Result<Vec<_>, _>>()?;
         self.bind(fold, target, &names, filter, body)
     }
@@ -380,6 +391,7 @@ impl<'a> Lowering<'a> {
             ast::Expr::List(list) => ("", list.elements.as_slice()),
             _ => ("", &[][..]),
         };
+
         let appended = |step| operands(step).1.get(1).and_then(|list| operands(list).1.first());
         let counts = matches!(expanded.accu_init.expr, ast::Expr::Literal(LiteralValue::Int(_)));
         let (fold, filter, body) = match operands(&expanded.loop_step) {
@@ -389,6 +401,7 @@ impl<'a> Lowering<'a> {
             (operators::CONDITIONAL, [test, step, _]) => (Fold::List, Some(test), appended(step)),
             _ => (Fold::List, None, appended(&expanded.loop_step)),
         };
+
         self.bind(fold, &expanded.iter_range, &[&expanded.iter_var], filter, body.ok_or("unsupported macro")?)
     }
 
@@ -434,6 +447,7 @@ fn unescape(identifier: &str) -> String {
     if let Some(word) = inner.filter(|word| RESERVED.contains(word)) {
         return word.into();
     }
+
     let escapes = [("__dash__", "-"), ("__dot__", "."), ("__slash__", "/"), ("__underscores__", "__")];
     let mut rest = identifier;
     let mut name = String::new();
@@ -443,5 +457,6 @@ fn unescape(identifier: &str) -> String {
         name.push_str(meant);
         rest = &rest[written.len()..];
     }
+
     name
 }

@@ -10,6 +10,7 @@ fn schema(rule: &str) -> Value {
     let list = |items: Value| json!({"type": "array", "maxItems": 10, "items": items});
     let mut set = list(text.clone());
     set["x-kubernetes-list-type"] = "set".into();
+
     json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}], "properties": {
         "count": {"type": "integer"}, "ratio": {"type": "number"}, "text": text, "absent": text,
         "a-b.c/d__e": text, "namespace": text, "port": {"x-kubernetes-int-or-string": true},

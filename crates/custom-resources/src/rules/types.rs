@@ -172,6 +172,7 @@ impl Sizes {
         if let Some(bytes) = self.least_bytes.borrow().get(&std::ptr::from_ref(node)) {
             return *bytes;
         }
+
         let bytes = match (node.of_type, node.format) {
             (Type::Boolean, _) => 4,
             (Type::String, Some(Format::Duration)) => 3,
@@ -185,6 +186,7 @@ impl Sizes {
             }
             _ => 1,
         };
+
         let bytes = bytes.min(REQUEST_BYTES);
         self.least_bytes.borrow_mut().insert(node, bytes);
         bytes

@@ -141,6 +141,7 @@ impl<'a> Val<'a> {
                     .format
                     .filter(|format| node.of_type == Type::String && !matches!(format, Format::Plain(_)));
                 let Some(format) = format else { return Ok(Val::String(Text::Borrowed(text))) };
+
                 meter.bytes(text.len())?;
                 let typed = match format {
                     Format::Byte => formats::bytes(text).map(|bytes| Val::Bytes(bytes.into())),
@@ -148,6 +149,7 @@ impl<'a> Val<'a> {
                     Format::Duration => formats::duration(text).map(Val::Duration),
                     _ => formats::date_time(text).map(Val::Timestamp),
                 };
+
                 typed.ok_or_else(|| failed(format!("invalid {} '{}'", format.name(), shorten(text))))?
             }
         })
@@ -224,6 +226,7 @@ impl<'a> Val<'a> {
             }
             _ => return Err(no_overload()),
         };
+
         item.unwrap_or_else(|| Err(failed(format!("index out of bounds: {index}"))))
     }
 
@@ -251,6 +254,7 @@ impl<'a> Val<'a> {
 
     pub fn key(&self, meter: &Meter) -> Result<Key, Error> {
         meter.bytes(self.bytes_len())?;
+
         Ok(match self {
             Val::Bool(value) => Key::Bool(*value),
             Val::Int(number) => Key::Integer((*number).into()),
@@ -309,6 +313,7 @@ impl<'a> Val<'a> {
             Val::Uint(number) => Some(i128::from(*number)),
             _ => None,
         };
+
         Ok(match (self, other, whole(self), whole(other)) {
             (.., Some(a), Some(b)) => Some(a.cmp(&b)),
             (Val::Double(a), Val::Double(b), ..) => a.partial_cmp(b),
@@ -328,6 +333,7 @@ impl<'a> Val<'a> {
             Err(Error::Failed(_)) => {}
             ordering => return Ok(ordering? == Some(Ordering::Equal)),
         }
+
         Ok(match (self, other) {
             (Val::Null, Val::Null) => true,
             (Val::Optional(Some(a)), Val::Optional(Some(b))) => a.equals(b, meter)?,
@@ -360,6 +366,7 @@ impl<'a> Val<'a> {
         } else if unordered.is_some() {
             return every(self.items(meter)?, |item| other.contains(&item?, meter));
         }
+
         every(self.items(meter)?.zip(other.items(meter)?), |(a, b)| a?.equals(&b?, meter))
     }
 
@@ -380,6 +387,7 @@ impl<'a> Val<'a> {
         });
         let mut identified = identified.collect::<Result<Vec<_>, _>>()?;
         identified.sort();
+
         Ok(identified)
     }
 
@@ -426,6 +434,7 @@ pub fn sort<'a>(mut keyed: Vec<(Val<'a>, Val<'a>)>, meter: &Meter) -> Evaluated<
             return Err(failed("the values to sort must have one type and be comparable"));
         }
     }
+
     let prepaid = Meter::new(u64::MAX);
     keyed.sort_by(|a, b| a.0.compare(&b.0, &prepaid).ok().flatten().unwrap_or(Ordering::Equal));
     Val::list(keyed.into_iter().map(|(_, value)| Ok(value)), meter)

@@ -52,6 +52,7 @@ impl Causes {
         if self.is_full() {
             return;
         }
+
         let (name, start) = reason.texts();
         let message = if detail.is_empty() { start.into() } else { format!("{start}: {detail}") };
         let field = if path.is_empty() { NO_FIELD.into() } else { path.to_string() };

@@ -20,28 +20,34 @@ const MAX_PATTERN_BYTES: usize = 48 << 20;
 pub fn check(open_api: &Value, path: &Path) -> Vec<Cause> {
     let mut causes = Causes::default();
     check_shape(open_api, path, 0, &mut 0, &mut causes);
+
     if !causes.is_empty() {
         return causes.into_vec();
     }
+
     let root = Node::root(open_api);
     let mut patterns = Patterns::default();
     if keywords::check(open_api, path, &mut causes) {
         structure::check(open_api, path, &mut causes);
         check_patterns(&root, path, &mut patterns, &mut causes);
     }
+
     if causes.is_empty() {
         rule_check::check(&root, path, &mut |pattern| patterns.compile(pattern), &mut causes);
     }
+
     if causes.is_empty() {
         let mut defaults = Defaults { validator: Validator::default(), runner: Runner::new(false) };
         defaults.check(&root, false, path, &mut causes);
     }
+
     causes.into_vec()
 }
 
 /// Checks the size of the schema, and the JSON types of its keywords.
 fn check_shape(schema: &Value, path: &Path, depth: usize, count: &mut usize, causes: &mut Causes) {
     *count += 1;
+
     if *count == MAX_SCHEMAS + 1 {
         let why = format!("the schema has more than {MAX_SCHEMAS} fields; {PRESERVE}");
         causes.add(Reason::TooMany, path, &why);
@@ -71,12 +77,14 @@ impl Patterns {
         if self.bytes > MAX_PATTERN_BYTES {
             return Err("the schema's patterns need too much memory; use fewer or simpler ones".into());
         }
+
         let matcher = pattern.matcher();
         if is_new {
             // A failure may have taken as much work as the largest pattern.
             self.bytes +=
                 matcher.map_or(MAX_PATTERN_BYTES / 8, |matcher| matcher.regex.memory_usage() + 4096);
         }
+
         matcher.map(drop).map_err(|why| format!("invalid regular expression: {why}"))
     }
 }
@@ -85,6 +93,7 @@ fn check_patterns(node: &Node, path: &Path, patterns: &mut Patterns, causes: &mu
     for (name, child) in &node.properties {
         check_patterns(child, &path.field("properties").key(name), patterns, causes);
     }
+
     for keyword in &node.keywords {
         let (name, branches) = match keyword {
             Keyword::AllOf(branches) => ("allOf", branches),
@@ -104,9 +113,11 @@ fn check_patterns(node: &Node, path: &Path, patterns: &mut Patterns, causes: &mu
                     }
                     _ => {}
                 }
+
                 continue;
             }
         };
+
         for (index, branch) in branches.iter().enumerate() {
             check_patterns(branch, &path.field(name).index(index), patterns, causes);
         }
@@ -124,6 +135,7 @@ impl Defaults {
         if let Some((default, _)) = node.default_value() {
             let path = path.field("default");
             let mut found = Causes::default();
+
             let mut pruned = default.clone();
             let removed = prune::prune(node, &mut pruned);
             if let Some(field) = removed.unknown.first().filter(|_| !in_metadata) {
@@ -132,19 +144,24 @@ impl Defaults {
             if let Some(why) = removed.mistyped.first() {
                 found.invalid(&path, default, why);
             }
+
             validate::embedded_resources(node, default, &path, &mut found);
             self.validator.validate(node, None, default, &path, &mut found);
+
             for old in [Some(default), None] {
                 if found.is_empty() {
                     self.runner.run(node, old, default, &path, &mut found);
                 }
             }
+
             causes.extend(found);
         }
+
         for (name, child) in node.properties.iter().filter(|(_, child)| child.has_defaults) {
             let in_metadata = in_metadata || node.is_resource && RESOURCE_FIELDS.contains(&&**name);
             self.check(child, in_metadata, &path.field("properties").key(name), causes);
         }
+
         if let Some(child) = node.items() {
             self.check(child, in_metadata, &path.field("items"), causes);
         }

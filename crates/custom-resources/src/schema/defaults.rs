@@ -15,6 +15,7 @@ fn walk(node: &Node, value: &mut Value, added_bytes: &mut usize) {
     if !node.has_defaults || *added_bytes > MAX_ADDED_BYTES {
         return;
     }
+
     if value.is_null()
         && !node.nullable
         && let Some((default, bytes)) = node.default_value()
@@ -22,6 +23,7 @@ fn walk(node: &Node, value: &mut Value, added_bytes: &mut usize) {
         *value = default.clone();
         *added_bytes += bytes;
     }
+
     match value {
         Value::Object(fields) => {
             for (name, child) in node.defaulted() {
@@ -32,6 +34,7 @@ fn walk(node: &Node, value: &mut Value, added_bytes: &mut usize) {
                     *added_bytes += name.len() + bytes + 3;
                 }
             }
+
             for (name, value) in fields {
                 for child in node.child(name) {
                     walk(child, value, added_bytes);

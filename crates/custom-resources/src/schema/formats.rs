@@ -92,6 +92,7 @@ pub fn date(text: &str) -> Option<Timestamp> {
 fn is_date_time(text: &str) -> bool {
     let Some((day, rest)) = text.split_once(['T', 't']) else { return false };
     let Some((time, rest)) = rest.split_at_checked(8) else { return false };
+
     let fraction = rest.strip_prefix('.').filter(|digits| digits.starts_with(|c: char| c.is_ascii_digit()));
     let zone = fraction.map_or(rest, |digits| digits.trim_start_matches(|c: char| c.is_ascii_digit()));
     has_shape(day, "0000-00-00")
@@ -114,12 +115,14 @@ pub fn go_duration(text: &str) -> Option<i64> {
     if rest == "0" || rest.is_empty() {
         return (rest == "0").then_some(0);
     }
+
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut total = 0_i64;
     while !rest.is_empty() {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let unit;
         (unit, rest) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+
         let scale = match unit {
             "ns" => 1,
             "us" | "µs" | "μs" => 1000,
@@ -129,12 +132,14 @@ pub fn go_duration(text: &str) -> Option<i64> {
             "h" => 3600 * SECOND,
             _ => return None,
         };
+
         number.parse::<f64>().ok()?;
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         let whole = format!("0{whole}").parse::<i64>().ok()?.checked_mul(scale)?;
         let fraction = format!("0.{fraction}").parse::<f64>().ok()? * scale as f64;
         total = total.checked_add(whole)?.checked_add(fraction.round() as i64)?;
     }
+
     Some(if text.starts_with('-') { -total } else { total })
 }
 
@@ -150,9 +155,11 @@ pub fn duration(text: &str) -> Option<i64> {
         (&["d"], "day", 86_400 * SECOND),
         (&["w", "wk"], "week", 604_800 * SECOND),
     ];
+
     if let Some(nanoseconds) = go_duration(text) {
         return Some(nanoseconds);
     }
+
     let mut rest = text;
     let mut total = None::<i64>;
     while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
@@ -160,12 +167,14 @@ pub fn duration(text: &str) -> Option<i64> {
         let count: i64 = rest[start..rest.len() - after.len()].parse().ok()?;
         let after = after.trim_start();
         rest = after.trim_start_matches(char::is_alphabetic);
+
         let unit = after[..after.len() - rest.len()].to_lowercase();
         let known = UNITS.iter().find(|(short, long, _)| short.contains(&&*unit) || unit.starts_with(long));
         if let Some((.., scale)) = known {
             total = Some(total.unwrap_or(0).checked_add(count.checked_mul(*scale)?)?);
         }
     }
+
     total
 }
 
@@ -186,9 +195,11 @@ impl Url {
                 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
         };
         let (scheme, rest) = text.split_once(':').filter(|(name, _)| is_scheme(name)).unwrap_or(("", text));
+
         if text.bytes().any(|byte| byte.is_ascii_control()) || scheme.is_empty() && !rest.starts_with('/') {
             return None;
         }
+
         let rest = rest.split('#').next()?;
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = match rest.strip_prefix("//") {
@@ -198,11 +209,13 @@ impl Url {
         let host = authority.rsplit('@').next()?;
         let url =
             Url { scheme: scheme.to_lowercase(), host: host.into(), path: path.into(), query: query.into() };
+
         let is_escape = |after: &str| after.get(..2).is_some_and(|digits| is_hex(digits, 2));
         let is_valid = !authority.contains([' ', '\\', '^', '`', '{', '|', '}'])
             && host.starts_with('[') == host.contains(']')
             && url.host_and_port().1.bytes().all(|byte| byte.is_ascii_digit())
             && rest.split('%').skip(1).all(is_escape);
+
         is_valid.then_some(url)
     }
 
@@ -223,6 +236,7 @@ fn is_email(text: &str) -> bool {
     let Some((user, host)) = bracketed.map_or(text.trim(), |(_, address)| address).rsplit_once('@') else {
         return false;
     };
+
     let is_plain = |c: char| !c.is_control() && !" ()<>[]:;@\\,\"".contains(c);
     let is_atoms = |part: &str| part.split('.').all(|atom| !atom.is_empty() && atom.chars().all(is_plain));
     (is_atoms(user) || user.len() > 2 && user.starts_with('"') && user.ends_with('"')) && is_atoms(host)
@@ -234,6 +248,7 @@ fn is_hostname(text: &str) -> bool {
             && label.trim_matches('-') == label
             && label.chars().all(|c| c.is_alphanumeric() || c == '-')
     };
+
     let is_top_level = |label: &str| label.len() >= 2 && label.chars().all(char::is_alphabetic);
     text.len() <= 255
         && text.split('.').all(is_label)
@@ -270,6 +285,7 @@ fn uuid_digits(text: &str) -> Option<Vec<u8>> {
         (group, rest) = after_dash.split_at_checked(length).filter(|(group, _)| is_hex(group, length))?;
         digits.extend(group.to_ascii_lowercase().bytes());
     }
+
     rest.is_empty().then_some(digits)
 }
 
@@ -345,6 +361,7 @@ mod tests {
             let format = Format::named(name).unwrap();
             assert!(format.accepts(good) && !format.accepts(bad), "{name}");
         }
+
         assert_eq!(Format::named("password"), None);
     }
 }

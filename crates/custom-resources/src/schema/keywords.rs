@@ -35,11 +35,13 @@ pub fn each_child<'a>(schema: &'a Value, path: &Path, mut visit: impl FnMut(Edge
     for (name, child) in schema["properties"].as_object().into_iter().flatten() {
         visit(Edge::Property(name), child, &path.field("properties").key(name));
     }
+
     let single =
         [("additionalProperties", Edge::Additional), ("items", Edge::Items), ("not", Edge::Branch("not", 0))];
     for (keyword, edge) in single.into_iter().filter(|(keyword, _)| schema[keyword].is_object()) {
         visit(edge, &schema[keyword], &path.field(keyword));
     }
+
     for keyword in ["allOf", "anyOf", "oneOf"] {
         for (index, child) in list(&schema[keyword]).iter().enumerate() {
             visit(Edge::Branch(keyword, index), child, &path.field(keyword).index(index));
@@ -62,11 +64,13 @@ pub fn check_types(schema: &Value, path: &Path, causes: &mut Causes) {
     if !schema.is_object() && !schema.is_null() {
         return causes.with_value(Reason::TypeInvalid, path, schema, "a schema must be an object");
     }
+
     let is_rule = |rule: &Value| {
         let texts = ["rule", "message", "messageExpression", "reason", "fieldPath"];
         texts.iter().all(|name| rule[name].is_string() || rule[name].is_null())
             && matches!(rule["optionalOldSelf"], Value::Null | Value::Bool(_))
     };
+
     for (keyword, value) in schema.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
         let (fits, expected) = match keyword.as_str() {
             "type" | "format" | "title" | "description" | "pattern" | LIST_TYPE | MAP_TYPE => {
@@ -87,6 +91,7 @@ pub fn check_types(schema: &Value, path: &Path, causes: &mut Causes) {
             RULES => (value.is_array() && list(value).iter().all(is_rule), "a list of rules"),
             _ => continue,
         };
+
         if !fits {
             causes.with_value(
                 Reason::TypeInvalid,
@@ -120,9 +125,11 @@ fn walk(schema: &Value, place: Place, path: &Path, causes: &mut Causes) -> bool 
     check_general(schema, place, path, causes);
     check_list_type(schema, path, causes);
     check_map_keys(schema, path, causes);
+
     for (index, rule) in list(&schema[RULES]).iter().enumerate() {
         check_rule(rule, &path.field(RULES).index(index), causes);
     }
+
     each_child(schema, path, |edge, child, path| {
         let mut below = Place { is_root: false, ..place };
         match edge {
@@ -139,8 +146,10 @@ fn walk(schema: &Value, place: Place, path: &Path, causes: &mut Causes) -> bool 
             }
             _ => {}
         }
+
         supported &= walk(child, below, path, causes);
     });
+
     supported
 }
 
@@ -151,12 +160,14 @@ fn check_supported(schema: &Value, path: &Path, causes: &mut Causes) -> bool {
             causes.forbidden(&path.field(keyword), "this keyword is not supported; remove it");
         }
     }
+
     if !list(&schema["items"]).is_empty() {
         causes.forbidden(&path.field("items"), "must be one schema, not a list");
     }
     if schema[PRESERVE_UNKNOWN] == false {
         causes.invalid(&path.field(PRESERVE_UNKNOWN), &false.into(), "must be true or absent");
     }
+
     causes.len() == before
 }
 
@@ -172,6 +183,7 @@ pub fn demand(schema: &Value, keyword: &str, wanted: &str, by: &str, path: &Path
     if schema[keyword] == wanted {
         return;
     }
+
     let why = format!("must be {wanted} {by}");
     if is_set(&schema[keyword]) {
         causes.invalid(&path.field(keyword), &schema[keyword], &why)
@@ -184,27 +196,33 @@ fn check_general(schema: &Value, place: Place, path: &Path, causes: &mut Causes)
     if is_set(&schema["type"]) {
         check_choice(schema, "type", &TYPES, path, causes);
     }
+
     let mut forbid = |keyword: &str, applies: bool, why: &str| {
         if applies {
             causes.forbidden(&path.field(keyword), why);
         }
     };
+
     forbid("type", schema["type"] == "null", "use nullable: true instead");
     forbid("uniqueItems", schema["uniqueItems"] == true, "use x-kubernetes-list-type: set instead");
+
     let is_restricted = !matches!(schema["additionalProperties"], Value::Null | Value::Bool(true));
     forbid(
         "additionalProperties",
         is_restricted && is_set(&schema["properties"]),
         "cannot be combined with properties",
     );
+
     forbid(
         EMBEDDED,
         place.in_metadata && schema[EMBEDDED] == true,
         "cannot be used in a resource's metadata",
     );
+
     if let Some(why) = place.no_defaults {
         forbid("default", !schema["default"].is_null(), why);
     }
+
     if !schema[MAP_TYPE].is_null() {
         demand(schema, "type", "object", "with x-kubernetes-map-type", path, causes);
         check_choice(schema, MAP_TYPE, &["atomic", "granular"], path, causes);
@@ -217,11 +235,13 @@ fn check_list_type(schema: &Value, path: &Path, causes: &mut Causes) {
     let items_path = path.field("items");
     demand(schema, "type", "array", "with x-kubernetes-list-type", path, causes);
     check_choice(schema, LIST_TYPE, &["atomic", "set", "map"], path, causes);
+
     let granular = match text(&items["type"]) {
         "array" if !items[LIST_TYPE].is_null() => Some(LIST_TYPE),
         "object" => Some(MAP_TYPE),
         _ => None,
     };
+
     if let Some(keyword) = granular.filter(|keyword| list_type == "set" && items[keyword] != "atomic") {
         causes.invalid(&items_path.field(keyword), &items[keyword], "must be atomic for the items of a set");
     }
@@ -233,19 +253,23 @@ fn check_list_type(schema: &Value, path: &Path, causes: &mut Causes) {
 fn check_map_keys(schema: &Value, path: &Path, causes: &mut Causes) {
     let keys = list(&schema[MAP_KEYS]);
     let keys_path = path.field(MAP_KEYS);
+
     if !keys.is_empty() {
         demand(schema, LIST_TYPE, "map", "with x-kubernetes-list-map-keys", path, causes);
     }
     if schema[LIST_TYPE] != "map" {
         return;
     }
+
     if keys.is_empty() {
         causes.required(&keys_path, "a list of type map needs keys");
     } else if keys.len() > MAX_MAP_KEYS {
         return causes.add(Reason::TooMany, &keys_path, &format!("may have at most {MAX_MAP_KEYS} keys"));
     }
+
     let items = &schema["items"];
     let items_path = path.field("items");
+
     if items.is_null() {
         return causes.required(&items_path, "a list of type map needs a schema for its items");
     } else if items["type"] != "object" {
@@ -255,6 +279,7 @@ fn check_map_keys(schema: &Value, path: &Path, causes: &mut Causes) {
             "must be object in a list of type map",
         );
     }
+
     let mut seen = BTreeSet::new();
     let properties = items_path.field("properties");
     for key in keys {
@@ -262,10 +287,12 @@ fn check_map_keys(schema: &Value, path: &Path, causes: &mut Causes) {
             causes.invalid(&keys_path, key, "is listed twice");
             continue;
         }
+
         let Some(field) = items["properties"].get(text(key)) else {
             causes.invalid(&keys_path, key, "is not a property of the items");
             continue;
         };
+
         let path = properties.key(text(key));
         if matches!(text(&field["type"]), "array" | "object") {
             causes.invalid(&path.field("type"), &field["type"], "a list's key must be a scalar");
@@ -282,6 +309,7 @@ fn check_map_keys(schema: &Value, path: &Path, causes: &mut Causes) {
 fn check_rule(rule: &Value, path: &Path, causes: &mut Causes) {
     let trimmed = |name: &str| text(&rule[name]).trim();
     let is_blank = |name: &str| is_set(&rule[name]) && trimmed(name).is_empty();
+
     let has_lines = |name: &str| trimmed(name).contains(['\n', '\r']);
     if trimmed("rule").is_empty() {
         causes.required(&path.field("rule"), "");
@@ -290,9 +318,11 @@ fn check_rule(rule: &Value, path: &Path, causes: &mut Causes) {
     } else if has_lines("rule") && trimmed("message").is_empty() {
         causes.required(&path.field("message"), "a rule of several lines needs a message");
     }
+
     if is_blank("messageExpression") {
         causes.required(&path.field("messageExpression"), "must not be blank");
     }
+
     let reasons = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
     check_choice(rule, "reason", &reasons, path, causes);
 }

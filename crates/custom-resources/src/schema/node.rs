@@ -121,17 +121,21 @@ impl Node {
         if depth > MAX_DEPTH {
             return Node { preserves_unknown: true, ..Node::unconstrained() };
         }
+
         let declared = schema["properties"].as_object().into_iter().flatten();
         let mut properties = Vec::with_capacity(declared.size_hint().0);
         properties
             .extend(declared.map(|(name, child)| (Box::from(&**name), Node::compile(child, depth + 1))));
         properties.sort_by(|a: &(Box<str>, Node), b| a.0.cmp(&b.0));
+
         let mut keywords = value_keywords(schema);
         keywords.extend(nested_keywords(schema, depth + 1));
+
         let defaulted =
             properties.iter().enumerate().filter(|(_, (_, child))| child.default_value().is_some());
         let defaulted: Box<[usize]> = defaulted.map(|(index, _)| index).collect();
         keywords.extend((!defaulted.is_empty()).then_some(Keyword::Defaulted(defaulted)));
+
         let mut node = Node {
             of_type: type_of(schema),
             format: schema["format"].as_str().and_then(Format::named),
@@ -142,6 +146,7 @@ impl Node {
             keywords: keywords.into(),
             ..Node::default()
         };
+
         node.has_defaults = node.default_value().is_some() || node.children().any(|child| child.has_defaults);
         node.has_rules = !node.rules().is_empty() || node.children().any(|child| child.has_rules);
         node
@@ -181,10 +186,12 @@ impl Node {
             let metadata = json!({"type": "object", "properties": {"name": text, "generateName": text}});
             Node::compile(&json!({"properties": {"apiVersion": text, "kind": text, "metadata": metadata}}), 0)
         });
+
         let declared = self.property(name);
         if !self.is_resource {
             return declared;
         }
+
         let has_names =
             |node: &&Node| ["name", "generateName"].iter().all(|name| node.property(name).is_some());
         declared.filter(|node| name != "metadata" || has_names(node)).or_else(|| RESOURCE.property(name))
@@ -269,6 +276,7 @@ pub fn integer(value: &Value) -> Option<i64> {
 fn value_keywords(schema: &Value) -> Vec<Keyword> {
     let names = |keyword: &str| list(&schema[keyword]).iter().map(|name| text(name).into()).collect();
     let present = |keyword: &str| !list(&schema[keyword]).is_empty();
+
     let count = |keyword: &str| integer(&schema[keyword]).map(|limit| limit.max(0) as u64);
     let mut keywords = Vec::new();
     for (counted, most, least) in [
@@ -279,6 +287,7 @@ fn value_keywords(schema: &Value) -> Vec<Keyword> {
         keywords.extend(count(most).map(|limit| Keyword::AtMost(counted, limit)));
         keywords.extend(count(least).map(|limit| Keyword::AtLeast(counted, limit)));
     }
+
     let default = &schema["default"];
     let rules = "x-kubernetes-validations";
     let above = schema["exclusiveMinimum"] == true;
@@ -299,6 +308,7 @@ fn value_keywords(schema: &Value) -> Vec<Keyword> {
             _ => None,
         },
     ];
+
     keywords.extend(optional.into_iter().flatten());
     keywords
 }
@@ -311,6 +321,7 @@ fn nested_keywords(schema: &Value, depth: usize) -> impl Iterator<Item = Keyword
         (!branches.is_empty()).then(|| branches.iter().map(|branch| Node::compile(branch, depth)).collect())
     };
     let untyped = || schema["additionalProperties"].is_boolean().then(|| Box::new(Node::unconstrained()));
+
     let keywords = [
         one("items").map(Keyword::Items),
         one("additionalProperties").or_else(untyped).map(Keyword::Additional),
@@ -319,6 +330,7 @@ fn nested_keywords(schema: &Value, depth: usize) -> impl Iterator<Item = Keyword
         several("allOf").map(Keyword::AllOf),
         one("not").map(Keyword::Not),
     ];
+
     keywords.into_iter().flatten()
 }
 

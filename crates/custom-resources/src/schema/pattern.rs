@@ -41,18 +41,21 @@ impl Matcher {
         if source.len() > MAX_SOURCE_BYTES {
             return Err(format!("it is longer than {MAX_SOURCE_BYTES} bytes; shorten it"));
         }
+
         let mut parser = regex_syntax::ParserBuilder::new().octal(true).nest_limit(100).build();
         let hir = parser.parse(&translate(source)?).map_err(|error| match error {
             regex_syntax::Error::Parse(error) => error.kind().to_string(),
             regex_syntax::Error::Translate(error) => error.kind().to_string(),
             _ => "invalid syntax".into(),
         })?;
+
         let config = Regex::config()
             .nfa_size_limit(Some(MAX_COMPILED_BYTES))
             .hybrid_cache_capacity(256 << 10)
             .which_captures(regex_automata::nfa::thompson::WhichCaptures::Implicit)
             .onepass(false)
             .backtrack(false);
+
         let regex = Regex::builder().configure(config).build_from_hir(&hir);
         let regex = regex.map_err(|_| "it is too large; use maxLength instead of counted repetitions")?;
         Ok(Matcher { regex, steps_per_byte: positions(&hir) })
@@ -108,6 +111,7 @@ fn translate(source: &str) -> Result<String, String> {
             other => out.push(other),
         }
     }
+
     Ok(out)
 }
 
@@ -124,10 +128,12 @@ fn repetition(rest: &str) -> Result<Option<usize>, String> {
     if least.is_empty() || most.contains(',') || !rest[length..].starts_with('}') {
         return Ok(None);
     }
+
     let allowed = |count: &str| count.is_empty() || count.parse().is_ok_and(|count: u32| count <= MAX_REPEAT);
     if allowed(least) && allowed(most) {
         return Ok(Some(length + 1));
     }
+
     Err(format!("a repetition count exceeds {MAX_REPEAT}"))
 }
 
@@ -151,6 +157,7 @@ fn escape(rest: &mut &str) -> Result<(String, bool), String> {
             } else {
                 Some(if letter == 'x' { 2 } else { 1 })
             };
+
             let (name, after) = length.and_then(|at| rest.split_at_checked(at)).ok_or("incomplete escape")?;
             *rest = after;
             return Ok(match name.strip_prefix("{^") {
@@ -168,6 +175,7 @@ fn escape(rest: &mut &str) -> Result<(String, bool), String> {
         _ if letter.is_ascii() && !letter.is_ascii_alphanumeric() => return Ok((literal(letter), true)),
         _ => return Err(format!("invalid escape \\{letter}")),
     };
+
     Ok((class.into(), false))
 }
 
@@ -181,11 +189,13 @@ fn class(rest: &mut &str, out: &mut String) -> Result<(), String> {
         Some('\\') => escape(rest),
         Some(letter) => Ok((literal(letter), true)),
     };
+
     out.push('[');
     if let Some(after) = rest.strip_prefix('^') {
         *rest = after;
         out.push('^');
     }
+
     loop {
         let named = rest.strip_prefix("[:").and_then(|after| after.split_once(":]"));
         if let Some((name, after)) = named.filter(|(name, _)| name.len() <= 7) {
@@ -194,11 +204,13 @@ fn class(rest: &mut &str, out: &mut String) -> Result<(), String> {
         } else {
             let (first, is_single) = member(rest)?;
             out.push_str(&first);
+
             if is_single && rest.starts_with('-') && !rest.starts_with("-]") {
                 *rest = &rest[1..];
                 out.extend(["-", &member(rest)?.0]);
             }
         }
+
         if let Some(after) = rest.strip_prefix(']') {
             *rest = after;
             out.push(']');
@@ -227,6 +239,7 @@ mod tests {
             let matcher = Matcher::compile(pattern).unwrap();
             assert!(matcher.regex.is_match(good) && !matcher.regex.is_match(bad), "{pattern}");
         }
+
         for pattern in ["(?=a)", "(?<!a)b>", r"(a)\1", "a{1001}", "[a", "\\", r"\u0041", r"\xé", r"\p{", "("]
         {
             assert!(Matcher::compile(pattern).is_err(), "{pattern}");

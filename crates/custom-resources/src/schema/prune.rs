@@ -39,12 +39,14 @@ fn walk(node: &Node, value: &mut Value, preserve: bool, path: &Path, pruned: &mu
                 }
                 return !value.is_null();
             }
+
             let Some(child) = node.child(name) else {
                 if !preserve && pruned.unknown.len() < MAX_REPORTED {
                     pruned.unknown.push(path.to_string());
                 }
                 return preserve;
             };
+
             walk(child, value, false, &path, pruned);
             !value.is_null() || child.nullable || child.default_value().is_some()
         }),
@@ -62,6 +64,7 @@ fn decode_metadata(metadata: &mut Value, path: &Path, pruned: &mut Pruned) {
         }
         return;
     };
+
     for (found, reported) in [(unknown, &mut pruned.unknown), (mistyped, &mut pruned.mistyped)] {
         let room = MAX_REPORTED.saturating_sub(reported.len());
         reported.extend(found.iter().take(room).map(|entry| format!("{path}.{entry}")));

@@ -35,6 +35,7 @@ pub fn check(root: &Node, path: &Path, compile_pattern: CompilePattern, causes: 
         total_cost: 0,
         expensive: Vec::new(),
     };
+
     check.walk(root, Place { repeats: Some(1), has_old: true }, path);
     let Check { mut expensive, total_cost, source_bytes, .. } = check;
     if source_bytes > MAX_SOURCE_BYTES {
@@ -47,6 +48,7 @@ pub fn check(root: &Node, path: &Path, compile_pattern: CompilePattern, causes: 
         for (_, field) in expensive.iter().take(4) {
             causes.forbidden(&Path::Root(field), "this is one of the schema's most expensive rules");
         }
+
         let why =
             format!("the estimated cost of all rules is {total_cost}, and the limit is {MAX_TOTAL_COST}");
         causes.forbidden(path, &format!("{why}; for each expensive rule, {REMEDY}"));
@@ -76,17 +78,21 @@ impl<'a> Check<'a, '_> {
         if !node.has_rules {
             return;
         }
+
         for (index, rule) in node.rules().iter().enumerate() {
             self.check_rule(node, rule, place, &path.field(RULES).index(index));
         }
+
         for (name, child) in &node.properties {
             self.walk(child, place, &path.field("properties").key(name));
         }
+
         let repeats = |count| Some(place.repeats?.saturating_mul(node.at_most(count)?));
         if let Some(child) = node.additional() {
             let place = Place { repeats: repeats(Count::Properties), ..place };
             self.walk(child, place, &path.field("additionalProperties"));
         }
+
         if let Some(child) = node.items() {
             let has_old = place.has_old && node.map_keys().is_some();
             self.walk(child, Place { repeats: repeats(Count::Items), has_old }, &path.field("items"));
@@ -98,16 +104,20 @@ impl<'a> Check<'a, '_> {
             let why = "must name a declared field below the rule, such as .a.b or .a['b.c']";
             self.causes.invalid(&path.field("fieldPath"), &shorten(&rule.field_path).into(), why);
         }
+
         let rule_path = path.field("rule");
         let Some(cost) = self.compile(node, rule, &rule.expression, &Ty::Bool, &rule_path) else { return };
+
         let repeats = place.repeats.unwrap_or_else(|| REQUEST_BYTES / (self.sizes.least_bytes(node) + 1));
         self.add_cost(cost.saturating_mul(repeats), &rule_path);
+
         if let Some(message) = &rule.message_expression {
             let path = path.field("messageExpression");
             if let Some(cost) = self.compile(node, rule, message, &Ty::String(0), &path) {
                 self.add_cost(cost, &path);
             }
         }
+
         let uses_old = rule.expression.program().is_ok_and(|program| program.uses_old_self);
         if uses_old && !place.has_old {
             let why = "oldSelf cannot be used inside a list, unless its x-kubernetes-list-type is map";
@@ -136,10 +146,12 @@ impl<'a> Check<'a, '_> {
         if self.source_bytes > MAX_SOURCE_BYTES || self.causes.len() >= MAX_FAILURES {
             return None;
         }
+
         let checked = expression.program().map_err(String::from).and_then(|program| {
             program.patterns.iter().try_for_each(&mut *self.compile_pattern)?;
             checker::check(program, node, rule.optional_old_self == Some(true), result, &self.sizes)
         });
+
         let report = |why| {
             self.causes.invalid(
                 path,
@@ -147,6 +159,7 @@ impl<'a> Check<'a, '_> {
                 &format!("compilation failed: {why}"),
             )
         };
+
         checked.map_err(report).ok()
     }
 
@@ -157,9 +170,11 @@ impl<'a> Check<'a, '_> {
                 &format!("the estimated cost is {cost}, and the limit is {MAX_COST}; {REMEDY}"),
             );
         }
+
         if cost >= MAX_TOTAL_COST / 100 && self.expensive.len() < 1000 {
             self.expensive.push((cost, path.to_string()));
         }
+
         self.total_cost = self.total_cost.saturating_add(cost);
     }
 }

@@ -47,6 +47,7 @@ impl Runner {
         if !node.has_rules || new.is_null() {
             return;
         }
+
         let is_unchanged = change.is_unchanged || self.ratchets && old == Some(new);
         for rule in node.rules() {
             if self.budget.is_none() || causes.is_full() {
@@ -54,6 +55,7 @@ impl Runner {
             }
             self.run_rule(node, rule, Change { old, new, is_unchanged }, path, causes);
         }
+
         for (name, new) in new.as_object().into_iter().flatten() {
             let change = Change { old: old.and_then(|old| old.get(name)), new, is_unchanged };
             match (node.property(name), node.additional()) {
@@ -62,6 +64,7 @@ impl Runner {
                 _ => {}
             }
         }
+
         if let Some(child) = node.items().filter(|child| child.has_rules) {
             let old = OldItems::new(node, old);
             for (index, new) in list(new).iter().enumerate() {
@@ -81,6 +84,7 @@ impl Runner {
                 return;
             }
         }
+
         let bindings = Bindings { node, new: change.new, old: change.old, optional_old };
         let name =
             if rule.message.is_empty() { shorten(rule.expression.source().trim()) } else { &rule.message };
@@ -94,6 +98,7 @@ impl Runner {
                 format!("validation stopped at its cost limit; {remedy}: {}", shorten(name))
             }
         };
+
         causes.invalid(path, change.new, &why);
     }
 
@@ -118,6 +123,7 @@ impl Runner {
             }
             None => rule.message[..rule.message.floor_char_boundary(MAX_MESSAGE_BYTES)].to_string(),
         };
+
         let below = resolve_field_path(bindings.node, &rule.field_path).unwrap_or_default();
         let path = if below.is_empty() { *path } else { path.field(&below) };
         match Reason::of_rule(&rule.reason).unwrap_or(Reason::Invalid) {
@@ -147,12 +153,15 @@ pub fn resolve_field_path(mut node: &Node, field_path: &str) -> Option<String> {
                 (Some(name).filter(|name| !name.is_empty())?.to_string(), after)
             }
         };
+
         match node.property(&name) {
             Some(_) if resolved.is_empty() => resolved.push_str(&name),
             Some(_) => resolved.extend([".", &name]),
             None => resolved.extend(["[", &name, "]"]),
         }
+
         node = node.child(&name)?;
     }
+
     Some(resolved)
 }

@@ -35,11 +35,13 @@ impl<T> Pool<T> {
         if let Some(shared) = entries.by_source.get(source).and_then(Weak::upgrade) {
             return shared;
         }
+
         entries.added_bytes += source.len() + 128;
         if entries.added_bytes > 256 << 10 {
             entries.by_source.retain(|_, entry| entry.strong_count() > 0);
             entries.added_bytes = 0;
         }
+
         let shared = Arc::new(Lazy { source: source.into(), compiled: OnceLock::new() });
         entries.by_source.insert(shared.source.clone(), Arc::downgrade(&shared));
         shared

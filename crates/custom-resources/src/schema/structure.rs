@@ -28,6 +28,7 @@ pub fn check(schema: &Value, path: &Path, causes: &mut Causes) {
     if is_set(&schema["type"]) && schema["type"] != "object" {
         causes.invalid(&path.field("type"), &schema["type"], "must be object at the root");
     }
+
     let metadata = &schema["properties"]["metadata"];
     let is_allowed = |(keyword, value): (&String, &Value)| match keyword.as_str() {
         "type" | "default" | "example" | "externalDocs" => true,
@@ -36,11 +37,13 @@ pub fn check(schema: &Value, path: &Path, causes: &mut Causes) {
         }
         _ => !is_set(value),
     };
+
     if !metadata.as_object().into_iter().flatten().all(is_allowed) {
         let why =
             "may only restrict name and generateName, because the rest of metadata is the same for all kinds";
         causes.forbidden(&path.field("properties").key("metadata"), why);
     }
+
     walk(schema, true, path, causes);
     each_child(schema, path, |edge, branch, branch_path| {
         if matches!(edge, Edge::Branch(..)) {
@@ -54,6 +57,7 @@ fn walk(schema: &Value, is_root: bool, path: &Path, causes: &mut Causes) {
     if schema["type"] == "array" && !schema["items"].is_object() {
         causes.required(&path.field("items"), "an array needs a schema for its items");
     }
+
     if is(EMBEDDED) {
         demand(schema, "type", "object", "for an embedded resource", path, causes);
         if !is(PRESERVE_UNKNOWN) && !is_set(&schema["properties"]) {
@@ -66,6 +70,7 @@ fn walk(schema: &Value, is_root: bool, path: &Path, causes: &mut Causes) {
             "set a type, or x-kubernetes-preserve-unknown-fields for any value",
         );
     }
+
     for keyword in [PRESERVE_UNKNOWN, EMBEDDED].into_iter().filter(|keyword| is(keyword) && is(INT_OR_STRING))
     {
         causes.invalid(
@@ -74,9 +79,11 @@ fn walk(schema: &Value, is_root: bool, path: &Path, causes: &mut Causes) {
             "cannot be combined with x-kubernetes-int-or-string",
         );
     }
+
     if is_root || is(EMBEDDED) {
         check_resource(schema, path, causes);
     }
+
     each_child(schema, path, |edge, child, path| match edge {
         Edge::Branch("anyOf", _) if is_int_or_string(&schema["anyOf"]) => {}
         Edge::Branch(keyword, index) => {
@@ -96,6 +103,7 @@ fn check_resource(schema: &Value, path: &Path, causes: &mut Causes) {
     if !schema["additionalProperties"].is_null() {
         causes.forbidden(&path.field("additionalProperties"), "cannot be used at the root of a resource");
     }
+
     for (name, wanted) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
         if let Some(field) = schema["properties"].get(name).filter(|field| field["type"] != wanted) {
             let why = format!("must be {wanted}");
@@ -109,9 +117,11 @@ fn check_branch(branch: &Value, skip_any_of: bool, path: &Path, causes: &mut Cau
     let present =
         ["default", "additionalProperties"].into_iter().filter(|keyword| !branch[keyword].is_null());
     let why = "cannot be used inside allOf, anyOf, oneOf or not; move it outside";
+
     for keyword in set.chain(present) {
         causes.forbidden(&path.field(keyword), why);
     }
+
     each_child(branch, path, |edge, child, path| {
         if edge == Edge::Property("metadata") {
             causes.forbidden(path, why);
@@ -127,6 +137,7 @@ fn check_declared(branch: &Value, schema: &Value, branch_path: &Path, path: &Pat
     if schema.is_null() {
         return causes.required(path, &format!("must be declared, because {branch_path} restricts it"));
     }
+
     each_child(branch, branch_path, |edge, child, child_path| match edge {
         Edge::Branch(..) => check_declared(child, schema, child_path, path, causes),
         Edge::Items => check_declared(child, &schema["items"], child_path, &path.field("items"), causes),

@@ -90,6 +90,7 @@ fn invalid_schemas_are_refused_by_field() {
     ] {
         assert_eq!(summary(Schema::check(&with_spec(spec.clone()), "s")), expected, "{spec}");
     }
+
     let labels =
         json!({"type": "object", "properties": {"metadata": {"type": "object", "required": ["labels"]}}});
     assert_eq!(summary(Schema::check(&labels, "s")), "Forbidden s.properties[metadata]");
@@ -114,6 +115,7 @@ fn pruning_keeps_only_what_is_declared_or_preserved() {
         "plain": {"type": "string"}, "nullable": {"type": "string", "nullable": true, "default": "d"},
         "defaulted": {"type": "object", "default": {}, "properties": {"inner": {"type": "integer", "default": 1}}},
     }}));
+
     let mut object = json!({"kind": "A", "metadata": {"name": "a", "typo": 1}, "status": {}, "spec": {
         "open": {"any": {"a": null}, "closed": {"a": 1}}, "pod": {"metadata": {"name": 1}, "spec": 1}, "list": [{"a": 1}],
         "plain": null, "nullable": null, "defaulted": null,
@@ -121,6 +123,7 @@ fn pruning_keeps_only_what_is_declared_or_preserved() {
     let pruned = schema.prune(&mut object);
     assert_eq!(pruned.unknown, ["metadata.typo", "spec.list[0].a", "spec.open.closed.a", "status"]);
     assert_eq!(pruned.mistyped, ["spec.pod.metadata.name: expected a string, got the number 1"]);
+
     schema.default(&mut object);
     let spec = json!({
         "open": {"any": {"a": null}, "closed": {}}, "pod": {"metadata": {"name": 1}, "spec": 1}, "list": [{}],
@@ -211,6 +214,7 @@ fn transition_rules_see_the_item_with_the_same_key() {
     let new = json!([{"name": "b", "value": 1}, {"name": "a", "value": 2}]);
     assert_eq!(validated(&grows, None, new.clone()), "");
     assert_eq!(validated(&grows, Some(old), new), "Invalid spec[1].value");
+
     let rule = json!({"rule": "oldSelf.hasValue() || self == 0", "optionalOldSelf": true});
     let starts = compiled(ruled(json!({"type": "integer"}), rule));
     assert_eq!(
@@ -227,6 +231,7 @@ fn a_rule_chooses_its_field_reason_and_message() {
     });
     let limits = json!({"type": "object", "additionalProperties": {"type": "integer"}});
     let schema = compiled(ruled(json!({"type": "object", "properties": {"limits": limits}}), rule));
+
     let cause = |limits: Value| schema.validate(None, &json!({"spec": {"limits": limits}})).remove(0);
     assert_eq!(cause(json!({"max": 3})), api::Cause::forbidden("spec.limits[a.b]", "over 3"));
     assert_eq!(cause(json!({})).message, "Forbidden: fixed");

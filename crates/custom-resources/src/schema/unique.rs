@@ -15,6 +15,7 @@ pub fn check(node: &Node, old: Option<&Value>, new: &Value, causes: &mut Causes)
         walk(node, value, &Path::Root(""), &mut found);
         found
     };
+
     let found = duplicates(new);
     if !found.is_empty() && old.is_none_or(|old| duplicates(old).is_empty()) {
         causes.extend(found);
@@ -29,12 +30,14 @@ fn walk(node: &Node, value: &Value, path: &Path, causes: &mut Causes) {
             _ => {}
         }
     }
+
     let Some(child) = node.items() else { return };
     let mut counts = BTreeMap::new();
     for (index, item) in list(value).iter().enumerate() {
         if causes.is_full() {
             return;
         }
+
         if let Some(identity) = node.identity(item) {
             let count = counts.entry(identity.clone()).or_insert(0);
             *count += 1;
@@ -44,6 +47,7 @@ fn walk(node: &Node, value: &Value, path: &Path, causes: &mut Causes) {
         } else if node.map_keys().is_some() && !item.is_null() {
             return causes.invalid(&path.index(index), item, "items of a list of type map must be objects");
         }
+
         walk(child, item, &path.index(index), causes);
     }
 }

@@ -44,6 +44,7 @@ impl Validator {
         if causes.is_full() || !self.spend(STEPS_PER_VALUE + length) || old == Some(new) {
             return;
         }
+
         self.check_type(node, new, path, causes);
         let mut text_failed = false;
         for keyword in &node.keywords {
@@ -53,10 +54,12 @@ impl Validator {
             if (is_for_text && text_failed) || (new.is_null() && !matches!(keyword, Keyword::Enum(_))) {
                 continue;
             }
+
             let before = causes.len();
             self.check_keyword(node, keyword, new, path, causes);
             text_failed |= is_for_text && new.is_string() && causes.len() > before;
         }
+
         for (name, value) in new.as_object().into_iter().flatten() {
             if !self.spend(STEPS_PER_VALUE) {
                 return;
@@ -65,6 +68,7 @@ impl Validator {
                 self.walk(child, old.and_then(|old| old.get(name)), value, &path.field(name), causes);
             }
         }
+
         if let Some(child) = node.items() {
             let old = OldItems::new(node, old);
             for (index, item) in list(new).iter().enumerate() {
@@ -87,9 +91,11 @@ impl Validator {
             Type::Boolean => (value.is_boolean(), "boolean"),
             Type::IntOrString => (value.is_string() || integer(value).is_some(), "integer or string"),
         };
+
         if !(fits || value.is_null() && node.nullable) {
             causes.with_value(Reason::TypeInvalid, path, value, &format!("must be of type {expected}"));
         }
+
         if let (Some(format), Value::String(text)) = (node.format, value)
             && self.spend(10 * text.len() as u64)
             && !format.accepts(text)
@@ -160,15 +166,18 @@ impl Validator {
             Keyword::Not(not) => (std::slice::from_ref(&**not), 0..=0, "must not match the schema of not"),
             _ => return,
         };
+
         // Every failure of allOf is reported, and comes first. Otherwise, only those of the closest branch are.
         let mut matched = 0;
         let mut reported = Causes::default();
         for branch in branches {
             let mut found = Causes::default();
             self.walk(branch, None, value, path, &mut found);
+
             if !self.spend(STEPS_PER_CAUSE * found.len() as u64) {
                 return;
             }
+
             match keyword {
                 Keyword::AnyOf(_) if found.is_empty() => return,
                 _ if found.is_empty() => matched += 1,
@@ -177,12 +186,14 @@ impl Validator {
                 _ => {}
             }
         }
+
         if !allowed.contains(&matched) {
             causes.unplaced(&if path.is_empty() {
                 format!("the object {demand}")
             } else {
                 format!("{path} {demand}")
             });
+
             if matched < *allowed.start() {
                 causes.extend(reported);
             }
@@ -207,6 +218,7 @@ fn check_count(keyword: &Keyword, value: &Value, path: &Path, causes: &mut Cause
         (Count::Properties, Value::Object(fields)) => (fields.len(), "properties", Reason::TooMany),
         _ => return,
     };
+
     match keyword {
         Keyword::AtMost(..) if count as u64 > *limit => {
             causes.add(excess, path, &format!("has {count} {unit}, and may have at most {limit}"));
@@ -244,6 +256,7 @@ pub fn embedded_resources(node: &Node, value: &Value, path: &Path, causes: &mut 
         embedded_type(value, path, causes);
         embedded_metadata(&value["metadata"], &path.field("metadata"), causes);
     }
+
     for (name, value) in value.as_object().into_iter().flatten() {
         match (node.property(name), node.additional()) {
             (Some(child), _) => embedded_resources(child, value, &path.field(name), causes),
@@ -251,6 +264,7 @@ pub fn embedded_resources(node: &Node, value: &Value, path: &Path, causes: &mut 
             _ => {}
         }
     }
+
     if let Some(child) = node.items() {
         for (index, item) in list(value).iter().enumerate() {
             embedded_resources(child, item, &path.index(index), causes);
@@ -288,6 +302,7 @@ fn embedded_metadata(metadata: &Value, path: &Path, causes: &mut Causes) {
             causes.invalid(&path.field(name), &metadata[name], why);
         }
     }
+
     for name in ["labels", "annotations"] {
         for (key, value) in metadata[name].as_object().into_iter().flatten() {
             let is_label = name == "labels";
@@ -295,6 +310,7 @@ fn embedded_metadata(metadata: &Value, path: &Path, causes: &mut Causes) {
                 let why = "a key must be PREFIX/NAME or NAME, with a name of at most 63 characters";
                 causes.invalid(&path.field(name), &shorten(key).into(), why);
             }
+
             if is_label && !names::is_label_value(text(value)) {
                 let why = "a label must have at most 63 letters, digits, '-', '_' or '.'";
                 causes.invalid(&path.field(name), value, why);

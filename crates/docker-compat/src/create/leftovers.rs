@@ -70,12 +70,14 @@ pub(super) fn parse(mut request: Value) -> Result<(ContainerCreateBody, Vec<Stri
             *words.1 = json!([words.1]);
         }
     }
+
     let mac = fields
         .remove("MacAddress")
         .and_then(|mac| mac.as_str().map(String::from))
         .filter(|mac| !mac.is_empty());
     let mut body: ContainerCreateBody = serde_json::from_value(request.clone())
         .map_err(|error| format!("invalid create request: {error}"))?;
+
     let known = json!(body);
     let unknown = ["", "/HostConfig"].into_iter().flat_map(|place| {
         let fields = request.pointer(place).and_then(Value::as_object);
@@ -85,8 +87,10 @@ pub(super) fn parse(mut request: Value) -> Result<(ContainerCreateBody, Vec<Stri
             .flatten()
             .filter(move |(name, value)| is_set(value) && known.is_none_or(|known| known.get(name).is_none()))
     });
+
     let warnings =
         unknown.map(|(name, _)| format!("the field {name:?} is unknown and has no effect")).collect();
+
     // Before API 1.44, the address of the first network was a field of the container.
     if let Some(mac) = mac {
         let mode = body.host_config.as_ref().and_then(|host| host.network_mode.clone()).unwrap_or_default();
@@ -94,6 +98,7 @@ pub(super) fn parse(mut request: Value) -> Result<(ContainerCreateBody, Vec<Stri
             body.networking_config.get_or_insert_default().endpoints_config.get_or_insert_default();
         endpoints.entry(mode).or_default().mac_address = Some(mac);
     }
+
     Ok((body, warnings))
 }
 
@@ -111,6 +116,7 @@ pub(super) fn judge(rest: &Value) -> Result<Vec<String>, String> {
         if IRRELEVANT.contains(&name.as_str()) || DEFAULTS.contains(&(name, &value.to_string())) {
             continue;
         }
+
         let is_this = |path: &str| match path.split_once('.') {
             Some((outer, inner)) => outer == name && is_set(&value[inner]),
             None => path == name,
@@ -118,9 +124,11 @@ pub(super) fn judge(rest: &Value) -> Result<Vec<String>, String> {
         if let Some((_, flag, remedy)) = REFUSED.iter().find(|(path, ..)| is_this(path)) {
             return Err(format!("{flag} is not supported: {remedy}"));
         }
+
         let flag = FLAGS.iter().find(|(field, _)| field == name).map_or(name.as_str(), |(_, flag)| flag);
         warnings.push(format!("{flag} is not supported and has no effect"));
     }
+
     Ok(warnings)
 }
 

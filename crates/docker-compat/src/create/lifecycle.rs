@@ -26,22 +26,27 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
             "Always"
         }
     };
+
     draft.spec()["restartPolicy"] = json!(policy);
     for count in retries {
         draft.annotate(RETRIES, count);
     }
+
     if switch(&mut draft.host.auto_remove) {
         if policy != "Never" {
             return Err("--rm and --restart cannot be used together: omit one".into());
         }
         draft.annotate(REMOVE, true);
     }
+
     if draft.context.reschedule {
         draft.annotate(RESCHEDULE, true);
     }
+
     let seconds = draft.config.stop_timeout.take().unwrap_or(DEFAULT_STOP_SECONDS);
     draft.spec()["terminationGracePeriodSeconds"] =
         json!(if seconds < 0 { LONGEST_STOP_SECONDS } else { seconds });
+
     health_check(draft)
 }
 
@@ -49,6 +54,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
 fn health_check(draft: &mut Draft<'_>) -> Result<(), String> {
     let own = set(&mut draft.config.healthcheck);
     let is_requested = own.is_some();
+
     let mut own = own.unwrap_or_default();
     let mut image: HealthConfig =
         serde_json::from_value(draft.context.image["Healthcheck"].clone()).unwrap_or_default();
@@ -57,6 +63,7 @@ fn health_check(draft: &mut Draft<'_>) -> Result<(), String> {
         own => Ok(own.or(image.and_then(|value| value.try_into().ok())).unwrap_or(0)),
     };
     let retries = positive(&mut own.retries, "--health-retries")?.and_then(|count| count.try_into().ok());
+
     let check = HealthCheck {
         test: set(&mut own.test).unwrap_or_else(|| list(&mut image.test)),
         interval: nanos(&mut own.interval, image.interval, "--health-interval")?,
@@ -65,6 +72,7 @@ fn health_check(draft: &mut Draft<'_>) -> Result<(), String> {
         start_interval: nanos(&mut own.start_interval, image.start_interval, "--health-start-interval")?,
         retries: retries.or(image.retries.and_then(|count| count.try_into().ok())).unwrap_or(0),
     };
+
     match check.test.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         ["CMD" | "CMD-SHELL", _, ..] => {
             draft.result.needs_new_nodes |= is_requested;
@@ -80,5 +88,6 @@ fn health_check(draft: &mut Draft<'_>) -> Result<(), String> {
             );
         }
     }
+
     Ok(())
 }

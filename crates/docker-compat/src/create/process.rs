@@ -15,23 +15,28 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     command(draft);
     environment(draft)?;
     security(draft)?;
+
     let mut process = Process {
         ulimits: list(&mut draft.host.ulimits).into_iter().map(ulimit).collect(),
         groups: list(&mut draft.host.group_add),
         stop_signal: set(&mut draft.config.stop_signal),
         ..Process::default()
     };
+
     for mapping in list(&mut draft.host.devices) {
         process.devices.push(device(draft, mapping, process.devices.len())?);
     }
+
     limits(draft, &mut process)?;
     logs(draft, &mut process)?;
     process.check()?;
+
     if process.cpu_shares.is_some_and(|shares| (3..1024).contains(&shares)) {
         draft.warn(
             "--cpu-shares raises this container's priority: containers without it have the lowest weight, 2",
         );
     }
+
     draft.result.needs_new_nodes |= process != Process::default();
     process.store(&mut draft.result.pod);
     Ok(())
@@ -53,14 +58,17 @@ fn command(draft: &mut Draft<'_>) {
         Some(entry) if entry.iter().all(String::is_empty) => (arguments, Vec::new()),
         entry => (entry.unwrap_or_default(), arguments),
     };
+
     for (field, words) in [("command", command), ("args", arguments)] {
         if !words.is_empty() {
             draft.container()[field] = escaped(&words);
         }
     }
+
     if let Some(directory) = set(&mut draft.config.working_dir) {
         draft.container()["workingDir"] = json!(directory);
     }
+
     let stdin = switch(&mut draft.config.open_stdin);
     let once = switch(&mut draft.config.stdin_once) && stdin;
     for (field, is) in [("tty", switch(&mut draft.config.tty)), ("stdin", stdin), ("stdinOnce", once)] {
@@ -79,9 +87,11 @@ fn environment(draft: &mut Draft<'_>) -> Result<(), String> {
         if name.is_empty() {
             return Err(format!("{line:?} has no name before its '='"));
         }
+
         variables.retain(|known| known["name"] != name);
         variables.extend(value.map(|value| json!({"name": name, "value": literal(value)})));
     }
+
     draft.container()["env"] = json!(variables);
     Ok(())
 }
@@ -102,6 +112,7 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
             for group in group {
                 context["runAsGroup"] = json!(group);
             }
+
             if user > 0 {
                 context["runAsNonRoot"] = json!(true);
             }
@@ -109,6 +120,7 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
         Some(Err(name)) => draft.annotate(USER, name),
         None => {}
     }
+
     for (field, is) in [
         ("privileged", &mut draft.host.privileged),
         ("readOnlyRootFilesystem", &mut draft.host.readonly_rootfs),
@@ -117,15 +129,18 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
             context[field] = json!(true);
         }
     }
+
     let [add, drop] = [&mut draft.host.cap_add, &mut draft.host.cap_drop].map(|names| {
         list(names)
             .iter()
             .map(|name| name.to_uppercase().trim_start_matches("CAP_").to_string())
             .collect::<Vec<_>>()
     });
+
     if !add.is_empty() || !drop.is_empty() {
         context["capabilities"] = json!({"add": add, "drop": drop});
     }
+
     for option in list(&mut draft.host.security_opt) {
         match option.split_once(['=', ':']).unwrap_or((&option, "true")) {
             ("no-new-privileges", "true") => context["allowPrivilegeEscalation"] = json!(false),
@@ -146,6 +161,7 @@ fn security(draft: &mut Draft<'_>) -> Result<(), String> {
             }
         }
     }
+
     draft.container()["securityContext"] = context;
     Ok(())
 }
@@ -166,6 +182,7 @@ fn ulimit(ResourcesUlimits { name, soft, hard }: ResourcesUlimits) -> Ulimit {
 fn device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> Result<Device, String> {
     let path = mapping.path_on_host.unwrap_or_default();
     let target = set(&mut mapping.path_in_container).unwrap_or_else(|| path.clone());
+
     let permissions = set(&mut mapping.cgroup_permissions).unwrap_or_else(|| "rwm".into());
     if !path.starts_with('/')
         || !target.starts_with('/')
@@ -173,23 +190,28 @@ fn device(draft: &mut Draft<'_>, mut mapping: DeviceMapping, number: usize) -> R
     {
         return Err(format!("invalid --device {path:?}: use /dev/NAME, or /dev/NAME:/PATH:rwm"));
     }
+
     if (draft.context.is_missing)(&path) {
         return Err(format!("--device {path}: the node has no such device; check that its driver is loaded"));
     }
+
     let volume = format!("device-{number}");
     let mounts = draft.result.pod.list("/spec/containers/0/volumeMounts");
     if mounts.iter().any(|mount| mount["mountPath"] == target) {
         return Err(format!("duplicate mount point {target}: remove the --device or the other mount"));
     }
+
     let push = |list: &mut Value, item| {
         for list in list.as_array_mut() {
             list.push(Value::clone(item));
         }
     };
+
     let source = json!({"name": volume, "hostPath": {"path": path}});
     let mount = json!({"name": volume, "mountPath": target});
     push(&mut draft.spec()["volumes"], &source);
     push(&mut draft.container()["volumeMounts"], &mount);
+
     Ok(Device { volume, permissions })
 }
 
@@ -197,6 +219,7 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
     let host = &mut draft.host;
     let mut limits = json!({});
     let period = positive(&mut host.cpu_period, "--cpu-period")?.unwrap_or(CPU_PERIOD);
+
     // -1 is no quota.
     let quota = set(&mut host.cpu_quota).and_then(|quota| u64::try_from(quota).ok());
     let millis = match (positive(&mut host.nano_cpus, "--cpus")?, quota) {
@@ -205,14 +228,18 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
             nanos.map(|nanos| nanos / 1_000_000).or(quota.map(|quota| quota.saturating_mul(1000) / period))
         }
     };
+
     if let Some(millis) = millis {
         limits["cpu"] = json!(format!("{}m", millis.max(1)));
     }
+
     let memory = positive(&mut host.memory, "--memory")?;
     for bytes in memory {
         limits["memory"] = json!(bytes.to_string());
     }
+
     process.memory_swap = set(&mut host.memory_swap);
+
     if process
         .memory_swap
         .is_some_and(|total| total != -1 && memory.is_none_or(|memory| total < memory.cast_signed()))
@@ -221,17 +248,21 @@ fn limits(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
             "--memory-swap limits memory and swap together: set --memory to at most the same size".into()
         );
     }
+
     process.memory_reservation = positive(&mut host.memory_reservation, "--memory-reservation")?;
     if process.memory_reservation.zip(memory).is_some_and(|(soft, hard)| soft > hard) {
         return Err("--memory-reservation must not exceed --memory".into());
     }
+
     process.cpu_shares = positive(&mut host.cpu_shares, "--cpu-shares")?;
     process.cpuset_cpus = set(&mut host.cpuset_cpus);
     process.oom_score_adj =
         set(&mut host.oom_score_adj).map(|score| i32::try_from(score).unwrap_or(i32::MAX));
+
     for limit in set(&mut host.pids_limit) {
         draft.annotate(PIDS_LIMIT, limit);
     }
+
     // Zero requests: a limit reserves nothing, so unused capacity stays available to other pods.
     draft.container()["resources"] = json!({"limits": limits, "requests": {"cpu": "0", "memory": "0"}});
     Ok(())
@@ -244,6 +275,7 @@ fn logs(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
             "--log-driver {driver} has no effect: logs are kept on the node, for 'skein logs'"
         ));
     }
+
     for (option, value) in
         config.config.unwrap_or_default().into_iter().collect::<std::collections::BTreeMap<_, _>>()
     {
@@ -261,5 +293,6 @@ fn logs(draft: &mut Draft<'_>, process: &mut Process) -> Result<(), String> {
                 .warn(format!("--log-opt {option} has no effect: only max-size and max-file are supported")),
         }
     }
+
     Ok(())
 }

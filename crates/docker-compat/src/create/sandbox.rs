@@ -18,6 +18,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         Sandbox { shm_size: positive(&mut draft.host.shm_size, "--shm-size")?, ..Sandbox::default() };
     let mode = draft.host.network_mode.take().unwrap_or_default();
     let mode = if switch(&mut draft.config.network_disabled) { "none".into() } else { mode };
+
     let mut requested: BTreeMap<String, EndpointSettings> = draft
         .config
         .networking_config
@@ -26,32 +27,38 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
         .into_iter()
         .flatten()
         .collect();
+
     let is_special = matches!(mode.as_str(), "host" | "none") || mode.starts_with("container:");
     let endpoints = if is_special {
         requested.retain(|name, settings| {
             ![&mode, "", "default"].contains(&name.as_str()) || leftovers::is_set(&json!(settings))
         });
+
         if requested.keys().any(|name| ![&mode, "", "default"].contains(&name.as_str())) {
             return Err(format!("--network {mode} cannot be combined with other networks"));
         }
         if !requested.is_empty() || !list(&mut draft.host.links).is_empty() {
             draft.warn(format!("aliases, addresses and links have no effect with --network {mode}"));
         }
+
         (mode == "none").then(Vec::new)
     } else {
         endpoints(draft, &mode, requested, &mut sandbox.links)?
     };
+
     if mode == "host" {
         draft.spec()["hostNetwork"] = json!(true);
     }
     if let Some(word) = mode.strip_prefix("container:") {
         sandbox.network_of = Some(draft.neighbour("--network", word)?.uid().into());
     }
+
     publish(draft, is_special.then_some(&mode))?;
     resolver(draft, &mut sandbox)?;
     namespaces(draft, &mut sandbox)?;
     sandbox.store_with(&mut draft.result.pod, endpoints);
     draft.result.needs_new_nodes |= Sandbox::of(&draft.result.pod)? != Sandbox::default();
+
     Ok(())
 }
 
@@ -70,11 +77,13 @@ fn endpoints(
             .then(|| (mode.into(), EndpointSettings::default()))
     });
     let mut all: Vec<Endpoint> = Vec::new();
+
     for (word, mut settings) in first.into_iter().chain(requested) {
         texts.extend(list(&mut settings.links));
         let network = (draft.context.network)(if word == "bridge" { network::DEFAULT } else { &word })?;
         let (endpoint, warnings) = endpoint(network, settings)?;
         draft.result.warnings.extend(warnings);
+
         match all.iter_mut().find(|known| known.network == endpoint.network) {
             // The mode may name a network by its ID, and the settings by its name.
             Some(known)
@@ -86,6 +95,7 @@ fn endpoints(
             None => all.push(endpoint),
         }
     }
+
     for text in texts {
         let (word, alias) = text.split_once(':').unwrap_or((&text, &text));
         let other = (draft.context.container)(word).map_err(|why| format!("--link: {why}"))?;
@@ -93,6 +103,7 @@ fn endpoints(
             container: names::shown(&other.0).into(),
             alias: alias.rsplit('/').next().unwrap_or(alias).into(),
         };
+
         if !network::is_name(&link.alias) {
             return Err(format!("the alias of --link {text:?} {}", network::NAME));
         }
@@ -100,6 +111,7 @@ fn endpoints(
             links.push(link);
         }
     }
+
     Ok(Some(all).filter(|all| !all.is_empty()))
 }
 
@@ -110,9 +122,11 @@ pub(crate) fn endpoint(
 ) -> Result<(Endpoint, Vec<String>), String> {
     let mut aliases = list(&mut settings.aliases);
     aliases.dedup();
+
     if let Some(wrong) = aliases.iter().find(|alias| !network::is_name(alias)) {
         return Err(format!("--network-alias {wrong:?} {}", network::NAME));
     }
+
     let address = settings.ipam_config.as_mut().and_then(|config| set(&mut config.ipv4_address));
     let repeated = set(&mut settings.ip_address);
     let address = address
@@ -120,6 +134,7 @@ pub(crate) fn endpoint(
         .map(|text| text.parse().map_err(|_| format!("--ip {text:?} is not an IPv4 address")));
     let mac = set(&mut settings.mac_address).map(|text| text.to_lowercase().replace('-', ":"));
     settings.network_id = None;
+
     let warnings = leftovers::judge(&json!(settings))?;
     let endpoint = Endpoint { network, aliases, address: address.transpose()?, mac };
     endpoint.mac_bytes().map(|_| (endpoint, warnings))
@@ -130,6 +145,7 @@ fn publish(draft: &mut Draft<'_>, special: Option<&String>) -> Result<(), String
     let mut bindings = draft.host.port_bindings.take().unwrap_or_default();
     let mut exposed = list(&mut draft.config.exposed_ports);
     let publish_all = switch(&mut draft.host.publish_all_ports);
+
     match special {
         Some(_) if bindings.is_empty() && !publish_all => return Ok(()),
         Some(mode) if mode.starts_with("container:") => {
@@ -147,18 +163,22 @@ fn publish(draft: &mut Draft<'_>, special: Option<&String>) -> Result<(), String
         }
         None => {}
     }
+
     for all in bindings.values_mut().flatten() {
         move_to_ipv4(draft, all);
     }
+
     let mut addresses = bindings.values().flatten().flatten().filter_map(|one| one.host_ip.as_deref());
     if let Some(address) = addresses.find(|address| address.parse::<Ipv6Addr>().is_ok()) {
         return Err(format!(
             "cannot publish a port on [{address}]: IPv6 is not supported; use an IPv4 address"
         ));
     }
+
     let (ports, open) = ports::translate(bindings, &exposed, publish_all)?;
     draft.container()["ports"] = ports;
     draft.result.open_ports = open;
+
     Ok(())
 }
 
@@ -184,6 +204,7 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
     let hostname = set(&mut draft.config.hostname);
     let mut aliases = Vec::new();
     let mut dns = json!({});
+
     for text in list(&mut draft.host.extra_hosts) {
         match text.split_once(['=', ':']).map(|(name, address)| (name, address.trim_matches(['[', ']']))) {
             Some((name, "host-gateway")) if network::is_name(name) => sandbox.gateway_names.push(name.into()),
@@ -193,15 +214,18 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
             _ => return Err(format!("invalid --add-host {text:?}: use NAME:ADDRESS or NAME:host-gateway")),
         }
     }
+
     let servers = list(&mut draft.host.dns);
     if let Some(wrong) = servers.iter().find(|server| server.parse::<IpAddr>().is_err()) {
         return Err(format!("--dns {wrong:?} is not an IP address"));
     }
+
     let options = list(&mut draft.host.dns_options).into_iter().map(|option| match option.split_once(':') {
         Some((name, value)) => json!({"name": name, "value": value}),
         None => json!({"name": option}),
     });
     let searches = list(&mut draft.host.dns_search);
+
     for (field, value) in [
         ("nameservers", json!(servers)),
         ("searches", json!(searches)),
@@ -211,6 +235,7 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
             dns[field] = value;
         }
     }
+
     let has_own = hostname.is_some()
         || !aliases.is_empty()
         || !sandbox.gateway_names.is_empty()
@@ -218,6 +243,7 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
     if sandbox.network_of.is_some() && has_own {
         return Err("--hostname, --add-host and --dns cannot be used with --network container:NAME: set them on that container".into());
     }
+
     match hostname {
         Some(name) if is_label(&name) => draft.spec()["hostname"] = json!(name),
         Some(name) if name.len() < 64 && names::of_object(&name).is_ok() => draft.annotate(HOSTNAME, name),
@@ -228,11 +254,13 @@ fn resolver(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String> 
         }
         None => {}
     }
+
     for (field, value) in [("hostAliases", json!(aliases)), ("dnsConfig", dns)] {
         if leftovers::is_set(&value) {
             draft.spec()[field] = value;
         }
     }
+
     Ok(())
 }
 
@@ -248,6 +276,7 @@ fn namespaces(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String
         }
         mode => return Err(format!("invalid --pid {mode:?}: use host or container:NAME")),
     }
+
     let ipc = draft.host.ipc_mode.take().unwrap_or_default();
     match ipc.as_str() {
         "" | "private" | "shareable" => {}
@@ -260,13 +289,16 @@ fn namespaces(draft: &mut Draft<'_>, sandbox: &mut Sandbox) -> Result<(), String
             return Err(format!("invalid --ipc {mode:?}: use private, shareable, host or container:NAME"));
         }
     }
+
     if (ipc == "host" || sandbox.ipc_of.is_some()) && sandbox.shm_size.take().is_some() {
         draft.warn(format!("--shm-size has no effect with --ipc {ipc}, which shares /dev/shm"));
     }
+
     let sysctls: BTreeMap<String, String> = draft.host.sysctls.take().into_iter().flatten().collect();
     if !sysctls.is_empty() {
         let sysctls = sysctls.into_iter().map(|(name, value)| json!({"name": name, "value": value}));
         draft.spec()["securityContext"] = json!({"sysctls": sysctls.collect::<Value>()});
     }
+
     Ok(())
 }

@@ -34,19 +34,23 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
             mounts::volume(&text, "/")
         }
     });
+
     let long = list(&mut draft.host.mounts).into_iter().map(|mount| mounts::of_request(&mount));
     let mut tmpfs: Vec<_> = draft.host.tmpfs.take().into_iter().flatten().collect();
     tmpfs.sort();
+
     let tmpfs = tmpfs.into_iter().map(|(path, options)| mounts::tmpfs(&format!("{path}:{options}")));
     let mut all = Mounts::default();
     for mount in binds.chain(long).chain(tmpfs) {
         all.add(mount?, draft)?;
     }
+
     for text in list(&mut draft.host.volumes_from) {
         let (word, mode) = text.split_once(':').unwrap_or((&text, "rw"));
         if !matches!(mode, "ro" | "rw") {
             return Err(format!("invalid --volumes-from {text:?}: use NAME, NAME:ro or NAME:rw"));
         }
+
         for mut mount in inherited(&draft.neighbour("--volumes-from", word)?) {
             mount.read_only |= mode == "ro";
             if !all.has(&mount.target) {
@@ -54,6 +58,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
             }
         }
     }
+
     let mut declared = list(&mut draft.config.volumes);
     declared.sort();
     declared.extend(
@@ -62,6 +67,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<(), String> {
     all.add_declared(&declared);
     draft.result.warnings.extend(all.0.iter().filter_map(|mount| mount.warning.clone()));
     draft.result.volumes = all.apply(&mut draft.result.pod, draft.context.new_volume_name)?;
+
     Ok(())
 }
 
@@ -75,6 +81,7 @@ fn inherited(other: &Object) -> Vec<Mount> {
             Some(path) => Source::Host { path: path.into(), must_exist: false },
             None => Source::Named(volume["persistentVolumeClaim"]["claimName"].as_str()?.into()),
         };
+
         let read_only = mounted["readOnly"] == true;
         let sub_path = mounted["subPath"].as_str().map(String::from);
         Some(Mount {
@@ -84,6 +91,7 @@ fn inherited(other: &Object) -> Vec<Mount> {
             ..Mount::new(source, mounted["mountPath"].as_str()?).ok()?
         })
     });
+
     mounts.collect()
 }
 
@@ -96,6 +104,7 @@ impl Mounts {
                 mount.target
             ));
         }
+
         match &mount.source {
             _ if self.has(&mount.target) => {
                 Err(format!("duplicate mount point {}: remove one of the mounts", mount.target))
@@ -130,6 +139,7 @@ impl Mounts {
             if self.has(&mount.target) {
                 continue;
             }
+
             let persistent = |outer: &&Mount| matches!(outer.source, Source::Named(_) | Source::Host { .. });
             let target = &mount.target;
             let outer =
@@ -140,6 +150,7 @@ impl Mounts {
                     outer.target
                 )
             });
+
             self.0.push(mount);
         }
     }
@@ -157,24 +168,29 @@ impl Mounts {
             let mut claim = |name: String| -> Result<Value, String> {
                 let volume = json!({"persistentVolumeClaim": {"claimName": names::of_object(&name)?}});
                 filled.extend((!mount.no_copy).then(|| id.clone()));
+
                 wanted.push(VolumeRequest {
                     name,
                     is_anonymous,
                     labels: mount.labels.clone(),
                     options: mount.options.clone(),
                 });
+
                 Ok(volume)
             };
+
             let mut volume = match &mount.source {
                 Source::Host { path, .. } => json!({"hostPath": {"path": path}}),
                 Source::Named(name) => claim(name.clone())?,
                 Source::Anonymous => claim(new_name())?,
                 Source::Memory => json!({"emptyDir": {"medium": "Memory"}}),
             };
+
             volume["name"] = json!(id);
             if let Some(size) = mount.size {
                 volume["emptyDir"]["sizeLimit"] = json!(size.to_string());
             }
+
             tmpfs.extend(mount.tmpfs.iter().map(|option| format!("{id}:{option}")));
             let mut mounted = json!({"name": id, "mountPath": mount.target, "readOnly": mount.read_only});
             if let Some(path) = mount.sub_path {
@@ -183,16 +199,20 @@ impl Mounts {
             if let Some(mode) = mount.propagation {
                 mounted["mountPropagation"] = json!(mode);
             }
+
             volumes.push(volume);
             mounts.push(mounted);
         }
+
         pod.0["spec"]["volumes"] = json!(volumes);
         pod.0["spec"]["containers"][0]["volumeMounts"] = json!(mounts);
+
         for (name, items) in [(FILLED, filled), (TMPFS, tmpfs)] {
             if !items.is_empty() {
                 pod.set_annotation(name, &items.join(","));
             }
         }
+
         Ok(wanted)
     }
 }

@@ -17,6 +17,7 @@ pub fn transfer_messages(line: &Value, verb: &str) -> Vec<Value> {
     if line["error"].is_object() {
         return error(text(line, "/error/message"));
     }
+
     let layers = line["layers"].as_array().into_iter().flatten().map(|layer| {
         let (status, detail) = match (text(layer, "/stage"), verb) {
             ("moving", _) => (verb, json!({"current": layer["moved"], "total": layer["size"]})),
@@ -25,8 +26,10 @@ pub fn transfer_messages(line: &Value, verb: &str) -> Vec<Value> {
             ("there", _) => ("Already exists", json!({})),
             _ => ("Waiting", json!({})),
         };
+
         json!({"id": short_id(text(layer, "/digest")), "status": status, "progressDetail": detail})
     });
+
     let mut messages: Vec<Value> = layers.collect();
     if let Some(image) = line.get("image") {
         let result = if line["isNew"] == true { "Downloaded newer image" } else { "Image is up to date" };
@@ -38,6 +41,7 @@ pub fn transfer_messages(line: &Value, verb: &str) -> Vec<Value> {
         );
         messages.push(json!({"progressDetail": {}, "aux": {"Tag": line["tag"], "Digest": digest, "Size": line["size"]}}));
     }
+
     messages
 }
 

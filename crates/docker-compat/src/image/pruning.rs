@@ -42,6 +42,7 @@ pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>) -> Vec<&'a Value
     let pushed =
         images.iter().filter(|image| is_pushed(image)).flat_map(|image| image["spec"]["blobs"].as_array());
     let pushed: BTreeSet<&str> = pushed.flatten().filter_map(|blob| blob["digest"].as_str()).collect();
+
     let is_used = |image: &Value| {
         let known = [text(image, "/spec/digest"), text(image, "/spec/index")];
         used.contains(text(image, "/spec/reference"))
@@ -49,6 +50,7 @@ pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>) -> Vec<&'a Value
             || is_pushed(image)
             || pushed.contains(text(image, "/spec/subject"))
     };
+
     images.iter().filter(|image| !is_used(image)).collect()
 }
 
@@ -56,16 +58,19 @@ pub fn unused<'a>(images: &'a [Value], used: &BTreeSet<String>) -> Vec<&'a Value
 pub fn reclaimed_bytes<'a>(images: &'a [Value], removed: &BTreeSet<&str>) -> i64 {
     let (gone, kept): (Vec<&Value>, Vec<&Value>) =
         images.iter().partition(|image| removed.contains(text(image, "/spec/reference")));
+
     let blobs = |image: &&'a Value| {
         let blobs = image["spec"]["blobs"].as_array().into_iter().flatten();
         blobs
             .map(|blob| (blob["digest"].as_str().unwrap_or(""), blob["size"].as_i64().unwrap_or(0)))
             .collect::<Vec<_>>()
     };
+
     let mut freed: BTreeMap<&str, i64> = gone.iter().flat_map(blobs).collect();
     for (digest, _) in kept.iter().flat_map(blobs) {
         freed.remove(digest);
     }
+
     freed.values().sum()
 }
 
@@ -84,6 +89,7 @@ mod tests {
         let digest = format!("sha256:{}", "0a".repeat(32));
         let mut signature = image("registry.skein:5000/x@sha256:ee", "sha256:ee", 1);
         signature["spec"]["subject"] = json!("sha256:dd");
+
         let images = [
             image("docker.io/library/web:1", "a", 1),
             image("docker.io/library/old:1", "b", 20),
@@ -92,9 +98,11 @@ mod tests {
             image("registry.skein:5000/x:1", "sha256:dd", 1),
             signature,
         ];
+
         let mut used = BTreeSet::new();
         let template = json!({"spec": {"containers": [{"image": "web:1"}], "initContainers": [{"image": format!("fixed@{digest}")}]}});
         named_in(&json!({"items": [{"spec": {"template": template}}]}), &mut used);
+
         let names = |all| {
             let mut gone = unused(&images, &used);
             gone.retain(|image| all || is_dangling(image));

@@ -16,6 +16,7 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
         "OnFailure" => "on-failure",
         _ => containers::said(pod, RESTART).unwrap_or("always"),
     };
+
     let number = |name| containers::said(pod, name).and_then(|text| text.parse::<i64>().ok());
     let limit = |name: &str| Quantity::parse(text(&spec["resources"]["limits"][name])).ok();
     let ulimits =
@@ -23,6 +24,7 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
     let logs = [("max-size", process.log_size), ("max-file", process.log_files.map(u64::from))];
     let logs: Map<_, _> =
         logs.into_iter().filter_map(|(name, value)| Some((name.into(), json!(value?.to_string())))).collect();
+
     let mut config = json!({
         "RestartPolicy": {"Name": policy, "MaximumRetryCount": number(containers::RETRIES).unwrap_or(0)},
         "AutoRemove": containers::is(pod, containers::REMOVE), "PortBindings": bindings(spec),
@@ -33,11 +35,13 @@ pub(super) fn of(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]
         "PidsLimit": number(containers::PIDS_LIMIT), "Ulimits": listed(ulimits),
         "LogConfig": {"Type": "json-file", "Config": logs},
     });
+
     for part in [access(pod, spec, process, mounts), namespaces(pod)] {
         for (name, value) in part.as_object().into_iter().flatten() {
             config[name] = value.clone();
         }
     }
+
     config
 }
 
@@ -55,6 +59,7 @@ fn access(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Va
     ];
     let options = options.into_iter().filter(|(_, is)| *is).map(|(name, _)| name.to_owned());
     let options = options.chain(apparmor_option(&security["appArmorProfile"]));
+
     let binds = mounts.iter().filter(|mount| mount["Type"] != "tmpfs").map(|mount| {
         let source = text(&mount[if mount["Type"] == "bind" { "Source" } else { "Name" }]);
         format!("{source}:{}{}", text(&mount["Destination"]), if mount["RW"] == true { "" } else { ":ro" })
@@ -64,6 +69,7 @@ fn access(pod: &Object, spec: &Value, process: &Process, mounts: &[Value]) -> Va
         let path = &volume_of(pod, &mount["name"])["hostPath"]["path"];
         json!({"PathOnHost": path, "PathInContainer": mount["mountPath"], "CgroupPermissions": device.permissions})
     });
+
     json!({
         "Privileged": security["privileged"] == true, "ReadonlyRootfs": security["readOnlyRootFilesystem"] == true,
         "CapAdd": security["capabilities"]["add"], "CapDrop": security["capabilities"]["drop"],
@@ -92,6 +98,7 @@ fn namespaces(pod: &Object) -> Value {
     let network =
         sandbox::attached(pod).into_iter().next().map_or("none".into(), |first| first.endpoint.network);
     let aliases = items(&spec["hostAliases"]);
+
     let hosts = aliases
         .flat_map(|one| items(&one["hostnames"]).map(|name| format!("{}:{}", text(name), text(&one["ip"]))));
     let gateways = sandbox.gateway_names.iter().map(|name| format!("{name}:host-gateway"));
@@ -101,6 +108,7 @@ fn namespaces(pod: &Object) -> Value {
     });
     let sysctls = items(&spec["securityContext"]["sysctls"])
         .map(|one| (text(&one["name"]).into(), one["value"].clone()));
+
     json!({
         "NetworkMode": mode("hostNetwork", &sandbox.network_of, &network), "PidMode": mode("hostPID", &sandbox.pid_of, ""),
         "IpcMode": mode("hostIPC", &sandbox.ipc_of, "private"), "Init": spec["shareProcessNamespace"] == true,

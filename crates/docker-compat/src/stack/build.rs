@@ -14,25 +14,31 @@ pub struct Build {
 pub(super) fn translate(draft: &mut Draft<'_>, image: &str) -> Option<Build> {
     let mut keys = draft.keys.section("build");
     let context = keys.text("context")?;
+
     let mut arguments = vec![format!("--tag={image}")];
     let dockerfile = keys.text("dockerfile_inline");
     if let Some(file) = keys.text("dockerfile").filter(|_| dockerfile.is_none()) {
         let directory = if context.starts_with('/') { context.as_str() } else { "" };
         arguments.push(format!("--file={}", Path::new(directory).join(file).display()));
     }
+
     for key in ["target", "network"] {
         arguments.extend(keys.text(key).map(|value| format!("--{key}={value}")));
     }
+
     for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
         arguments.extend((keys.take(key) == true).then(|| flag.to_string()));
     }
+
     for (key, flag) in [("tags", "tag"), ("extra_hosts", "add-host")] {
         arguments.extend(keys.texts(key).iter().map(|value| format!("--{flag}={value}")));
     }
+
     for (key, flag) in [("args", "build-arg"), ("labels", "label"), ("additional_contexts", "build-context")]
     {
         arguments.extend(keys.pairs(key).iter().map(|(name, value)| format!("--{flag}={name}={value}")));
     }
+
     for mut secret in keys.items("secrets") {
         let source = secret.text("source").unwrap_or_default();
         let id = secret.text("target").unwrap_or(source.clone());
@@ -41,6 +47,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, image: &str) -> Option<Build> {
             None => secret.ignored(&source, "a build cannot read an external secret"),
         }
     }
+
     arguments.extend(["--".into(), context]);
     Some(Build { arguments, dockerfile })
 }

@@ -42,13 +42,16 @@ pub(super) fn translate(
         for (key, mut keys) in project.entries(section) {
             let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
             let failed = |why| format!("{section}.{key}: {why}");
+
             if keys.take("external") == true {
                 files.stored.insert((kind, key.clone()), external(context, kind, &name).map_err(failed)?);
                 continue;
             }
+
             let file = keys.text("file");
             let variable = keys.text("environment");
             let content = keys.text("content");
+
             let source = file.as_deref().map(Source::File).or(variable.as_deref().map(Source::Variable));
             if let Some(source) = source.filter(|_| kind == "Secret") {
                 let option = match source {
@@ -57,28 +60,34 @@ pub(super) fn translate(
                 };
                 files.for_builds.insert(key.clone(), option);
             }
+
             // A secret that only a build uses is not stored.
             if !mounted.iter().any(|mount| mount["source"] == key) {
                 continue;
             }
+
             let content =
                 source.map_or(Ok(content.unwrap_or_default().into_bytes()), context.read).map_err(failed)?;
+
             let mut object =
                 Object(json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": plain(&name)}}));
             if find(objects, kind, object.name()).is_some() {
                 return Err(failed("its name is too similar to another: rename it".into()));
             }
+
             match str::from_utf8(&content) {
                 _ if kind == "Secret" => object.set(&["data", KEY], json!(BASE64_STANDARD.encode(&content))),
                 Ok(text) => object.set(&["data", KEY], json!(text)),
                 Err(_) => object.set(&["binaryData", KEY], json!(BASE64_STANDARD.encode(&content))),
             }
+
             crate::labels::store(&mut object, keys.pairs("labels"));
             object.set_label(STACK, context.name);
             files.stored.insert((kind, key), (object.name().into(), KEY.into()));
             objects.push(object);
         }
     }
+
     Ok(files)
 }
 
@@ -90,6 +99,7 @@ fn external(context: &Context<'_>, kind: &str, name: &str) -> Result<(String, St
         format!("{name} not found: create it with 'skein create {command} {} --from-file=FILE'", plain(name))
     })?;
     let maps = ["data", "binaryData"].into_iter().filter_map(|field| object.0[field].as_object());
+
     match maps.flat_map(|map| map.keys()).collect::<Vec<_>>()[..] {
         [key] => Ok((object.name().into(), key.clone())),
         _ => Err(format!("{kind} {} must have exactly one key, which becomes the file", object.name())),
@@ -104,6 +114,7 @@ pub(super) fn mount(draft: &mut Draft<'_>, pod: &mut Object) -> Result<(), Strin
             let (name, key) = stored.ok_or_else(|| format!("{section}.{source} is not defined"))?;
             let target = keys.text("target").unwrap_or(source);
             let target = if target.starts_with('/') { target } else { format!("{directory}/{target}") };
+
             let mut mode = match keys.take("mode") {
                 Value::String(octal) => u32::from_str_radix(&octal, 8).ok(),
                 number => number.as_u64().and_then(|mode| mode.try_into().ok()),
@@ -117,6 +128,7 @@ pub(super) fn mount(draft: &mut Draft<'_>, pod: &mut Object) -> Result<(), Strin
                     mode = mode.map(|mode| mode | READABLE_BY_ALL);
                 }
             }
+
             let id = format!("{section}-{number}");
             let mode = mode.unwrap_or(READABLE_BY_ALL);
             let volume = match kind {
@@ -124,6 +136,7 @@ pub(super) fn mount(draft: &mut Draft<'_>, pod: &mut Object) -> Result<(), Strin
                 _ => json!({"name": id, "configMap": {"name": name, "defaultMode": mode}}),
             };
             let mount = json!({"name": id, "mountPath": target, "subPath": key, "readOnly": true});
+
             for (list, item) in [("/spec/volumes", volume), ("/spec/containers/0/volumeMounts", mount)] {
                 if let Some(list) = pod.0.pointer_mut(list).and_then(Value::as_array_mut) {
                     list.push(item);
@@ -131,5 +144,6 @@ pub(super) fn mount(draft: &mut Draft<'_>, pod: &mut Object) -> Result<(), Strin
             }
         }
     }
+
     Ok(())
 }

@@ -27,24 +27,29 @@ pub(super) fn align(
     for (index, service) in services.iter().enumerate() {
         let claims = inspect::claims(&service.workload.0).filter(|claim| !nfs_claims.contains(*claim));
         let own: BTreeSet<String> = claims.map(String::from).collect();
+
         let mut group = Group { members: [index].into(), claims: own.clone() };
         for other in groups.extract_if(.., |other| !other.claims.is_disjoint(&own)) {
             group.members.extend(other.members);
             group.claims.extend(other.claims);
         }
+
         groups.extend((!own.is_empty()).then_some(group));
     }
+
     for group in groups {
         check_one_node(&group, services, context.existing)?;
         let mut rules: Vec<Value> = Vec::new();
         for rule in group.members.iter().flat_map(|index| placement::rules(&services[*index].workload)) {
             rules.extend((!rules.contains(rule)).then(|| rule.clone()));
         }
+
         for index in group.members {
             let workload = &mut services[index].workload;
             let own: Vec<String> = inspect::claims(&workload.0).map(String::from).collect();
             let spec = &mut workload.0["spec"]["template"]["spec"];
             placement::require(spec, rules.clone());
+
             let others = group.claims.iter().filter(|claim| !own.contains(claim)).enumerate();
             let others = others.map(|(number, claim)| {
                 json!({"name": format!("beside-{number}"), "persistentVolumeClaim": {"claimName": claim}})
@@ -54,6 +59,7 @@ pub(super) fn align(
             }
         }
     }
+
     Ok(())
 }
 
@@ -63,6 +69,7 @@ fn check_one_node(group: &Group, services: &[Service], existing: &[Object]) -> R
         let nodes = rules.filter(|rule| rule["key"] == HOSTNAME && rule["operator"] == "In");
         nodes.map(|rule| (format!("service {}", service.name), rule["values"][0].clone()))
     });
+
     let bound = group.claims.iter().filter_map(|name| {
         let claim = find(existing, "PersistentVolumeClaim", name)?;
         let volume =
@@ -70,8 +77,10 @@ fn check_one_node(group: &Group, services: &[Service], existing: &[Object]) -> R
         Some((format!("volume {}", volume["Name"].as_str()?), volume["Node"].clone()))
             .filter(|(_, node)| node != "")
     });
+
     let mut all = pinned.chain(bound);
     let Some((first, node)) = all.next() else { return Ok(()) };
+
     all.find(|(_, other)| *other != node).map_or(Ok(()), |(second, other)| {
         Err(format!(
             "{first} is on node {node} and {second} on node {other}, but services that share volumes need one node: use 'skein volume move', or change a 'node.hostname' constraint"

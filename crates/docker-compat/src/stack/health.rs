@@ -14,11 +14,13 @@ const RETRIES: u64 = 3;
 pub(super) fn translate(pod: &mut Object) {
     let check = HealthCheck::of(pod).unwrap_or_default();
     HealthCheck::default().store(pod);
+
     let command = match check.test.split_first() {
         Some((form, words)) if form == "CMD" => json!(words),
         Some((_, words)) => json!(["/bin/sh", "-c", words.join(" ")]),
         None => return,
     };
+
     let seconds = |nanos: u64, default| if nanos == 0 { default } else { nanos.div_ceil(1_000_000_000) };
     let probe = |period: u64, failures: u64| {
         json!({
@@ -26,11 +28,13 @@ pub(super) fn translate(pod: &mut Object) {
             "timeoutSeconds": seconds(check.timeout, TIMEOUT_SECONDS),
         })
     };
+
     let interval = seconds(check.interval, INTERVAL_SECONDS);
     let retries = if check.retries == 0 { RETRIES } else { check.retries.into() };
     let start_interval = seconds(check.start_interval, START_INTERVAL_SECONDS.min(interval));
     let start_limit = seconds(check.start_period, 0).saturating_add(interval.saturating_mul(retries));
     let container = &mut pod.0["spec"]["containers"][0];
+
     // The first probe runs at once, and Docker's only after an interval.
     container["startupProbe"] = probe(start_interval, start_limit.div_ceil(start_interval).saturating_add(1));
     container["livenessProbe"] = probe(interval, retries);

@@ -24,8 +24,10 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
             rules.push(constraint(&text)?);
         }
     }
+
     let named = rules.iter().find(|rule| rule["key"] == HOSTNAME && rule["operator"] == "In");
     let named = named.and_then(|rule| rule["values"][0].as_str());
+
     let stored = draft.context.existing.iter().filter(|stored| stored.label(SERVICE) == Some(draft.name));
     let mut templates = stored.map(|stored| &stored.0["spec"]["template"]);
     let before = templates.find_map(|template| template["metadata"]["annotations"][PINNED].as_str());
@@ -33,6 +35,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
     {
         pod.set_annotation(PINNED, node);
     }
+
     match (draft.tie, named, before.or(draft.context.node)) {
         (None, ..) => {}
         (Some(why), Some(node), _) => draft.warn(&format!("it has {why}, which refers to node {node}")),
@@ -46,6 +49,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
                     "it keeps using the files of node {node}. To move it, copy them and add the constraint 'node.hostname == NAME'"
                 ));
             }
+
             rules.push(json!({"key": HOSTNAME, "operator": "In", "values": [node]}));
         }
         (Some(why), None, None) => {
@@ -54,22 +58,27 @@ pub(super) fn translate(draft: &mut Draft<'_>, pod: &mut Object, is_global: bool
             ));
         }
     }
+
     let spec = &mut pod.0["spec"];
     let selector = json!({"matchLabels": draft.labels()});
     require(spec, rules);
+
     if keys.peek("max_replicas_per_node") == 1 {
         keys.take("max_replicas_per_node");
         spec["affinity"]["podAntiAffinity"][REQUIRED] =
             json!([{"labelSelector": selector, "topologyKey": HOSTNAME}]);
     }
+
     let spreads = keys.items("preferences").into_iter().map(|mut preference| {
         let key = label(&preference.text("spread").unwrap_or_default())?;
         Ok(json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector}))
     });
     let spreads = spreads.collect::<Result<Vec<Value>, String>>()?;
+
     if !spreads.is_empty() {
         spec["topologySpreadConstraints"] = json!(spreads);
     }
+
     Ok(())
 }
 
@@ -100,6 +109,7 @@ fn constraint(text: &str) -> Result<Value, String> {
         "aarch64" if key == ARCHITECTURE => "arm64",
         value => value,
     };
+
     Ok(json!({"key": key, "operator": operator, "values": [value]}))
 }
 

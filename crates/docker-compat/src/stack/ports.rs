@@ -19,6 +19,7 @@ pub(super) struct Ports {
 pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
     // Every port is open within a network.
     draft.keys.take("expose");
+
     let mut ports = Ports::default();
     let mut networks = draft.keys.peek("networks").as_object().into_iter().flat_map(|all| all.keys());
     if !networks.any(|key| draft.resources.networks.get(key).is_some_and(|network| !network.is_internal)) {
@@ -27,6 +28,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
         }
         return Ok(ports);
     }
+
     for mut keys in draft.keys.items("ports") {
         let target: u16 = keys.number("target")?.ok_or("a port has no target")?;
         let protocol = keys.text("protocol").unwrap_or_else(|| "tcp".into());
@@ -35,12 +37,15 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
                 .map(|range| *range.start())
                 .ok_or(format!("invalid published port {text:?}"))
         });
+
         let published = published.transpose()?;
         let address = keys.text("host_ip").filter(|address| !["0.0.0.0", "::"].contains(&address.as_str()));
+
         // These only describe the port.
         for key in ["name", "app_protocol"] {
             keys.take(key);
         }
+
         if keys.take("mode") == "host" || address.is_some() {
             let published = published
                 .ok_or(format!("port {target} is published on one node: give it a published port"))?;
@@ -49,6 +54,7 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
             ports.on_host.entry(format!("{target}/{protocol}")).or_default().push(binding);
             continue;
         }
+
         let number = published.unwrap_or(target);
         let name = format!("{protocol}-{number}");
         let mut port =
@@ -56,11 +62,13 @@ pub(super) fn translate(draft: &mut Draft<'_>) -> Result<Ports, String> {
         for number in published {
             port["nodePort"] = json!(number);
         }
+
         // A file may list a port for IPv4 and for IPv6.
         if !ports.on_all_nodes.contains(&port) {
             ports.on_all_nodes.push(port);
         }
     }
+
     Ok(ports)
 }
 
@@ -73,9 +81,11 @@ pub(super) fn service(draft: &Draft<'_>, ports: Vec<Value>, workload: &Object) -
         "metadata": {"name": workload.name(), "labels": draft.labels(), "annotations": {NETWORK: network}},
         "spec": {"type": "NodePort", "selector": draft.labels(), "ports": ports},
     }));
+
     if needs_any {
         service.set_annotation(ANY_NODE_PORT, "true");
     }
+
     (!ports.is_empty()).then_some(service)
 }
 
@@ -92,5 +102,6 @@ pub(super) fn check_unique(services: &[Service]) -> Result<(), String> {
             }
         }
     }
+
     Ok(())
 }

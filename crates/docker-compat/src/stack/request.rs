@@ -67,15 +67,18 @@ pub(super) fn pod(
     if draft.keys.peek("network_mode") == "host" && draft.keys.text("hostname").is_some() {
         draft.keys.ignored("hostname", "on the host's network, a service has the name of its node");
     }
+
     if draft.keys.peek("hostname").as_str().is_some_and(|name| name.contains("{{")) {
         draft.keys.take("hostname");
         draft.keys.ignored("hostname", "Swarm's templates are not supported");
     }
+
     let mut request = config(&mut draft.keys)?;
     let mut host = host_config(&mut draft.keys)?;
     let requests = resources(&mut draft.deploy, &mut host)?;
     host["Mounts"] = mounts(draft)?;
     host["PortBindings"] = json!(ports);
+
     let endpoints = endpoints(draft)?;
     if !endpoints.is_empty()
         && host["DnsSearch"].is_null()
@@ -85,8 +88,10 @@ pub(super) fn pod(
         let own = host["DnsOptions"].as_array().into_iter().flatten().cloned();
         host["DnsOptions"] = own.chain([json!("ndots:0")]).collect();
     }
+
     request["Image"] = json!(image);
     request["HostConfig"] = host;
+
     let (digest, config) = (draft.context.image)(image).unwrap_or_default();
     let context = create::Context {
         name: &plain(draft.name),
@@ -99,23 +104,30 @@ pub(super) fn pod(
         is_shared_volume: &|_| false,
         new_volume_name: &|| "anonymous".into(),
     };
+
     let create::Translation { mut pod, warnings, .. } = create::translate(request, &context)?;
     for warning in warnings.iter() {
         draft.warn(warning);
     }
+
     pod.metadata_mut().remove("name");
     pod.0["metadata"]["annotations"].as_object_mut().map(|all| all.remove(CONTAINER));
+
     if !digest.is_empty() {
         pod.set_annotation(IMAGE_DIGEST, &digest);
     }
+
     let container = &mut pod.0["spec"]["containers"][0];
     container["imagePullPolicy"] = json!("IfNotPresent");
+
     for (name, amount) in requests {
         container["resources"]["requests"][name] = json!(amount);
     }
+
     if !endpoints.is_empty() {
         Sandbox { links: links(&mut draft.keys), ..Sandbox::of(&pod)? }.store_with(&mut pod, Some(endpoints));
     }
+
     volumes(draft, &mut pod);
     Ok(pod)
 }
@@ -125,6 +137,7 @@ fn refuse_sharing(keys: &Keys) -> Result<(), String> {
         Value::String(mode) => mode.contains(':'),
         other => create::is_set(other),
     };
+
     ["network_mode", "pid", "ipc", "volumes_from"].into_iter().find(is_shared).map_or(Ok(()), |key| {
         Err(format!("{key} refers to another container, which may be on another node: remove it, or use 'skein compose'"))
     })
@@ -144,13 +157,16 @@ fn config(keys: &mut Keys) -> Result<Value, String> {
             ));
         }
     }
+
     config["Env"] = variables.iter().map(|(name, value)| format!("{name}={value}")).collect();
     config["StopTimeout"] = json!(keys.duration("stop_grace_period")?.map(|period| period.as_secs()));
+
     let mut check = keys.section("healthcheck");
     let mut health = json!({"Test": check.take("test"), "Retries": check.take("retries")});
     if check.take("disable") == true {
         health["Test"] = json!(["NONE"]);
     }
+
     for (key, field) in [
         ("interval", "Interval"),
         ("timeout", "Timeout"),
@@ -159,6 +175,7 @@ fn config(keys: &mut Keys) -> Result<Value, String> {
     ] {
         health[field] = json!(nanos(check.duration(key)?));
     }
+
     config["Healthcheck"] = health;
     Ok(config)
 }
@@ -172,20 +189,24 @@ fn host_config(keys: &mut Keys) -> Result<Value, String> {
     for (key, field) in NUMBERS {
         host[field] = json!(keys.number::<i64>(key)?);
     }
+
     host["NanoCpus"] = keys.number("cpus")?.map(nano_cpus).unwrap_or_default();
     let tmpfs = keys.texts("tmpfs");
     host["Tmpfs"] =
         json!(BTreeMap::from_iter(tmpfs.iter().map(|text| text.split_once(':').unwrap_or((text, "")))));
+
     let ulimits = keys.take("ulimits");
     let ulimits = ulimits.as_object().into_iter().flatten().map(|(name, limit)| {
         let part = |name: &str| limit.as_i64().or(limit[name].as_i64());
         json!({"Name": name, "Soft": part("soft"), "Hard": part("hard")})
     });
     host["Ulimits"] = ulimits.collect();
+
     let devices = keys.items("devices").into_iter().map(|mut one| {
         json!({"PathOnHost": one.take("source"), "PathInContainer": one.take("target"), "CgroupPermissions": one.take("permissions")})
     });
     host["Devices"] = devices.collect();
+
     let mut logging = keys.section("logging");
     host["LogConfig"] = json!({"Type": logging.take("driver"), "Config": logging.take("options")});
     Ok(host)
@@ -196,14 +217,17 @@ fn resources(deploy: &mut Keys, host: &mut Value) -> Result<Vec<(&'static str, S
     let mut resources = deploy.section("resources");
     let mut limits = resources.section("limits");
     let mut reservations = resources.section("reservations");
+
     for cpus in limits.number("cpus")? {
         host["NanoCpus"] = nano_cpus(cpus);
     }
+
     for (key, field) in [("memory", "Memory"), ("pids", "PidsLimit")] {
         for limit in limits.number::<i64>(key)? {
             host[field] = json!(limit);
         }
     }
+
     let cpu =
         reservations.number::<f64>("cpus")?.map(|cpus| ("cpu", format!("{}m", (cpus * 1000.0).round())));
     Ok(cpu.into_iter().chain(reservations.text("memory").map(|bytes| ("memory", bytes))).collect())
@@ -218,21 +242,27 @@ fn mounts(draft: &mut Draft<'_>) -> Result<Value, String> {
         let mut bind = keys.section("bind");
         let mut volume = keys.section("volume");
         let mut tmpfs = keys.section("tmpfs");
+
         // Containers have no SELinux label.
         bind.take("selinux");
+
         if bind.take("create_host_path") == false {
             bind.ignored("create_host_path", "a missing directory is created");
         }
+
         if let Some(key) = mount["Source"].as_str().filter(|_| mount["Type"] == "volume") {
             mount["Source"] =
                 json!(draft.resources.volumes.get(key).ok_or(format!("volume {key} is not defined"))?);
         }
+
         mount["BindOptions"] = json!({"Propagation": bind.take("propagation")});
         mount["VolumeOptions"] = json!({"NoCopy": volume.take("nocopy"), "Subpath": volume.take("subpath")});
         mount["TmpfsOptions"] =
             json!({"SizeBytes": tmpfs.number::<i64>("size")?, "Mode": tmpfs.take("mode")});
+
         Ok(mount)
     });
+
     all.collect()
 }
 
@@ -264,6 +294,7 @@ fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
     let name = draft.name;
     let mut names = vec![name.into(), format!("{stack}_{name}"), format!("tasks.{name}")];
     names.extend(draft.keys.text("container_name"));
+
     let mut mac = draft.keys.text("mac_address");
     let mut all = Vec::new();
     for (key, mut keys) in draft.keys.entries("networks") {
@@ -271,6 +302,7 @@ fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
         let mut aliases = [names.clone(), keys.texts("aliases")].concat();
         aliases.sort();
         aliases.dedup();
+
         let priority =
             [keys.number::<i64>("gw_priority")?, keys.number("priority")?].map(Option::unwrap_or_default);
         let address = keys.number("ipv4_address")?;
@@ -278,6 +310,7 @@ fn endpoints(draft: &mut Draft<'_>) -> Result<Vec<Endpoint>, String> {
         let endpoint = Endpoint { network: network.name.clone(), aliases, address, mac };
         all.push(((network.is_internal, std::cmp::Reverse(priority)), endpoint));
     }
+
     all.sort_by_key(|(order, _)| *order);
     let all = all.into_iter().map(|(_, one)| Endpoint { mac: one.mac.or(mac.take()), ..one });
     Ok(all.collect())

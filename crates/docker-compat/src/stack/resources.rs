@@ -42,6 +42,7 @@ pub(super) fn translate(
             true => None,
             false => Some(network(&name, &mut keys).map_err(|why| format!("network {key}: {why}"))?),
         };
+
         let is_internal = |network: &Object| network.0["spec"]["internal"] == true;
         if let Some((own, stored)) = own.as_ref().zip(stored) {
             let differs = |field| ![stored.text(field), ""].contains(&own.text(field));
@@ -51,18 +52,23 @@ pub(super) fn translate(
                 ));
             }
         }
+
         let is_internal = stored.or(own.as_ref()).is_some_and(is_internal);
         objects.extend(own);
         all.networks.insert(key, Network { name, is_internal });
     }
+
     for (key, mut keys) in project.entries("volumes") {
         let name = keys.text("name").unwrap_or_else(|| format!("{}_{key}", context.name));
         let claim = claim(&name, &mut keys).map_err(|why| format!("volume {key}: {why}"))?;
+
         let stored = find(context.existing, claim.kind(), claim.name());
         if let Some((stored, options)) = stored.zip(nfs::options_of(&claim.0)) {
             nfs::check_existing(&name, &stored.0, &options)?;
         }
+
         all.nfs_claims.extend(nfs::options_of(&stored.unwrap_or(&claim).0).map(|_| claim.name().into()));
+
         match keys.take("external") == true {
             true if stored.is_none() => {
                 return Err(format!(
@@ -72,19 +78,24 @@ pub(super) fn translate(
             true => {}
             false => objects.push(claim),
         }
+
         all.volumes.insert(key, name);
     }
+
     for object in objects.iter_mut() {
         object.set_label(STACK, context.name);
     }
+
     Ok(all)
 }
 
 fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
     // Containers can join every network.
     keys.take("attachable");
+
     let mut ipam = keys.section("ipam");
     ipam.accept("driver", &["default"]);
+
     let ranges = ipam.items("config").into_iter();
     let ranges: Value =
         ranges.map(|mut one| json!({"Subnet": one.take("subnet"), "Gateway": one.take("gateway")})).collect();
@@ -92,6 +103,7 @@ fn network(name: &str, keys: &mut Keys) -> Result<Object, String> {
         "Name": name, "Driver": keys.take("driver"), "Internal": keys.take("internal"), "Labels": keys.take("labels"),
         "IPAM": {"Config": ranges}, "Options": keys.peek("driver_opts"),
     });
+
     crate::network::create(request).map(|(network, _)| network)
 }
 
@@ -100,11 +112,14 @@ fn claim(name: &str, keys: &mut Keys) -> Result<Object, String> {
     if keys.text("driver").is_some_and(|driver| driver != "local") {
         return Err("volume drivers are not supported: use the driver local, which can mount NFS".into());
     }
+
     let mut claim = containers::claim(&names::of_object(name)?, NAMED);
     nfs::request(&mut claim, &keys.pairs("driver_opts").into_iter().collect())?;
     labels::store(&mut claim, keys.pairs("labels"));
+
     if claim.name() != name {
         claim.set_annotation(NAME, name);
     }
+
     Ok(claim)
 }

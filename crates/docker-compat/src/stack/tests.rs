@@ -9,6 +9,7 @@ fn on(node: Option<&str>, project: Value) -> Result<Stack, String> {
     };
     let existing =
         [Object(json!({"kind": "Secret", "metadata": {"name": "old-key"}, "data": {"key.pem": ""}}))];
+
     translate(project, &Context { name: "s", node, image, read: &|_| Ok(b"hi".into()), existing: &existing })
 }
 
@@ -17,6 +18,7 @@ fn project(mut service: Value) -> Value {
     if service.get("networks").is_none() && service.get("network_mode").is_none() {
         service["networks"] = json!({"default": null});
     }
+
     json!({
         "name": "s", "x-anchor": 1, "services": {"my_app": service}, "volumes": {"data": {"name": "s_data"}},
         "networks": {"default": {"name": "s_default", "ipam": {}}, "back": {"name": "s_back", "internal": true}},
@@ -40,6 +42,7 @@ fn a_service_is_a_deployment_with_its_name_in_each_network() {
         "networks": {"back": {"aliases": ["api"]}, "default": null}, "expose": ["80"], "stop_grace_period": "1m30s",
         "deploy": {"replicas": 3, "resources": {"limits": {"cpus": 0.5}, "reservations": {"memory": "1024"}}},
     }));
+
     let workload = &stack.services[0].workload;
     let pod = template(&stack);
     assert_eq!(stack.warnings, [""; 0]);
@@ -47,6 +50,7 @@ fn a_service_is_a_deployment_with_its_name_in_each_network() {
         (workload.kind(), workload.name(), workload.int("/spec/replicas")),
         ("Deployment", "s-my-app", 3)
     );
+
     let container = &pod.0["spec"]["containers"][0];
     assert_eq!(container["args"], json!(["echo", "$$A"]), "escaped once");
     assert_eq!(container["env"], json!([{"name": "A", "value": "1"}]));
@@ -54,8 +58,10 @@ fn a_service_is_a_deployment_with_its_name_in_each_network() {
         container["resources"],
         json!({"limits": {"cpu": "500m"}, "requests": {"cpu": "0", "memory": "1024"}})
     );
+
     assert_eq!(pod.int("/spec/terminationGracePeriodSeconds"), 90);
     assert!(!api::containers::is(&pod, api::containers::CONTAINER));
+
     let networks = api::containers::sandbox::Sandbox::of(&pod).unwrap().networks.unwrap();
     assert_eq!(networks[0].network, "s_default", "the internal network has no default route");
     assert_eq!(networks[1].aliases, ["api", "my_app", "s_my_app", "tasks.my_app"]);
@@ -68,11 +74,13 @@ fn every_key_that_is_not_honoured_is_named() {
         "deploy": {"update_config": {"monitor": "1s"}, "placement": {"max_replicas_per_node": 2}, "restart_policy": {"delay": "1s"}},
         "networks": {"default": {"ipv6_address": "2001:db8::1"}}, "secrets": [{"source": "token", "uid": "5"}],
     }));
+
     let mut named: Vec<_> = stack
         .warnings
         .iter()
         .filter_map(|text| text.strip_prefix("services.my_app.")?.split(' ').next())
         .collect();
+
     named.sort_unstable();
     let expected = "build.ssh deploy.placement.max_replicas_per_node deploy.restart_policy.delay deploy.update_config.monitor develop dns networks.default.ipv6_address secrets.uid";
     assert_eq!(named.join(" "), expected);
@@ -105,6 +113,7 @@ fn what_would_mean_something_else_is_refused() {
         let error = on(Some("host1"), project(service)).unwrap_err();
         assert!(error.contains(words), "{error}");
     }
+
     for wrong in [
         json!([]),
         json!({"services": 1}),
@@ -123,6 +132,7 @@ fn a_bind_mount_pins_its_service() {
         "{:?}",
         stack.warnings
     );
+
     assert!(template(&stack).0["spec"]["affinity"].to_string().contains("host1"));
     assert!(on(None, project(service)).unwrap_err().contains("this machine is not a node"));
 }
@@ -145,6 +155,7 @@ fn a_deploy_from_another_node_keeps_the_pin_and_services_that_share_volumes_stay
         "backup": service(&[mount("volume", "one"), mount("volume", "two"), mount("bind", "/files")]),
         "other": service(&[mount("volume", "own")]),
     }});
+
     let shape = |stack: &Stack| {
         let each = stack.services.iter().map(|one| {
             let nodes: Value =
@@ -153,9 +164,11 @@ fn a_deploy_from_another_node_keeps_the_pin_and_services_that_share_volumes_stay
         });
         each.collect::<Value>()
     };
+
     let on = |node: &str| json!([[[node], 2], [[node], 2], [[node], 2], [[], 1]]);
     let first = again("host1", &project, &[]).unwrap();
     assert_eq!(shape(&first), on("host1"));
+
     let mut existing: Vec<Object> = first.objects().cloned().collect();
     let second = again("host2", &project, &existing).unwrap();
     assert_eq!(Vec::from_iter(second.objects()), Vec::from_iter(first.objects()));
@@ -164,12 +177,14 @@ fn a_deploy_from_another_node_keeps_the_pin_and_services_that_share_volumes_stay
     project["services"]["backup"]["deploy"] =
         json!({"placement": {"constraints": ["node.hostname == host2"]}});
     assert_eq!(shape(&again("host1", &project, &existing).unwrap()), on("host2"));
+
     let rule = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["host1"]});
     let affinity = json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [rule]}]}});
     existing[0].0["spec"]["volumeName"] = json!("pv");
     existing.push(Object(
         json!({"kind": "PersistentVolume", "metadata": {"name": "pv"}, "spec": {"nodeAffinity": affinity}}),
     ));
+
     let error = again("host1", &project, &existing).unwrap_err();
     assert!(
         error.contains(r#"service backup is on node "host2" and volume s_one on node "host1""#),
@@ -184,6 +199,7 @@ fn the_image_supplies_its_health_check_and_volumes() {
     let probe = |failures| json!({"exec": {"command": ["check"]}, "periodSeconds": 2, "failureThreshold": failures, "timeoutSeconds": 30});
     assert_eq!((&container["startupProbe"], &container["livenessProbe"]), (&probe(8), &probe(2)));
     assert_eq!(pod.0["spec"]["volumes"], json!([{"name": "anonymous-0", "emptyDir": {}}]));
+
     let pod = template(&stack(json!({"image": "db", "healthcheck": {"disable": true}})));
     assert!(pod.0["spec"]["containers"][0].get("livenessProbe").is_none());
 }
@@ -205,6 +221,7 @@ fn secrets_and_configs_are_single_files() {
     let secrets = json!([{"source": "token", "mode": "0400"}, {"source": "key", "target": "/etc/key"}]);
     let stack = stack(json!({"secrets": secrets, "configs": [{"source": "motd"}]}));
     assert_eq!(Vec::from_iter(stack.files.iter().map(|file| file.text("/data/content"))), ["aGk=", "$5"]);
+
     let pod = template(&stack);
     let mounts = pod
         .list("/spec/containers/0/volumeMounts")
@@ -235,6 +252,7 @@ fn a_global_service_can_mount_an_nfs_volume() {
     let volumes = json!([{"type": "volume", "source": "data", "target": "/data"}]);
     let mut project = project(json!({"volumes": volumes, "deploy": {"mode": "global"}}));
     project["volumes"]["data"]["driver_opts"] = json!({"type": "nfs", "o": "addr=nas", "device": ":/a"});
+
     let stack = on(None, project).unwrap();
     let claim =
         find(&stack.shared, "PersistentVolumeClaim", &api::containers::names::of_object("s_data").unwrap());

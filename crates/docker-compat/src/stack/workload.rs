@@ -15,6 +15,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
             "its name with that of the stack, {name}, must have at most 63 characters and end with a letter or digit"
         ));
     }
+
     let (restart, attempts) = restart(draft)?;
     let kind = match draft.deploy.text("mode").as_deref() {
         Some("global") if !is_awaited => "DaemonSet",
@@ -25,6 +26,7 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
             return Err(format!("deploy.mode {mode} is not supported for a job: use replicated-job"));
         }
     };
+
     let scale = draft.keys.number::<u32>("scale")?;
     let replicas = draft.deploy.number("replicas")?;
     let replicas = replicas.or(scale).unwrap_or(1);
@@ -32,42 +34,54 @@ pub(super) fn translate(draft: &mut Draft<'_>, mut pod: Object, is_awaited: bool
         pod.list("/spec/volumes").iter().any(|volume| volume.get("persistentVolumeClaim").is_some());
     let has_local_volume =
         crate::inspect::claims(&pod.0).any(|claim| !draft.resources.nfs_claims.contains(claim));
+
     let has_address = Sandbox::of(&pod)?.networks.iter().flatten().any(|endpoint| endpoint.address.is_some());
     if has_address && (replicas > 1 || kind == "DaemonSet") {
         return Err("replicas cannot share an ipv4_address: remove it".into());
     }
+
     if has_local_volume && kind == "DaemonSet" {
         return Err(
             "a volume is on one node, so a global service cannot mount it: use a bind mount or NFS".into()
         );
     }
+
     if has_local_volume && draft.tie.is_none() && kind == "Deployment" {
         draft.warn("it runs on the node that has its volumes, and does not fail over");
     }
+
     placement::translate(draft, &mut pod, kind == "DaemonSet")?;
+
     // Names resolve to the addresses of the pods.
     draft.deploy.accept("endpoint_mode", &["dnsrr"]);
+
     let mut workload = Object(json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": name}}));
     crate::labels::store(&mut workload, draft.deploy.pairs("labels"));
+
     for object in [&mut workload, &mut pod] {
         object.set_label(STACK, draft.context.name);
         object.set_label(SERVICE, draft.name);
     }
+
     pod.0["spec"]["restartPolicy"] = json!(if kind == "Job" { "Never" } else { "Always" });
     workload.0["spec"] = json!({"template": {"metadata": pod.0["metadata"], "spec": pod.0["spec"]}});
+
     if kind == "Job" {
         workload.0["apiVersion"] = json!("batch/v1");
         let is_retried = !["", "no"].contains(&restart.as_str());
         job(&mut workload.0["spec"], replicas, attempts.unwrap_or(if is_retried { i32::MAX } else { 0 }));
         return Ok(workload);
     }
+
     if attempts.is_some() || ["on-failure", "no"].contains(&restart.as_str()) {
         draft.warn("its restart policy is not supported: it is restarted whenever it exits, without a limit");
     }
+
     workload.0["spec"]["selector"] = json!({"matchLabels": draft.labels()});
     if kind == "Deployment" {
         workload.0["spec"]["replicas"] = json!(replicas);
     }
+
     let needs_node = crate::ports::of_host(&pod).next().is_some() || pod.0["spec"]["hostNetwork"] == true;
     update(draft, &mut workload, has_address || needs_node, has_volume || has_address || replicas <= 1)?;
     Ok(workload)
@@ -86,6 +100,7 @@ fn job(spec: &mut Value, replicas: u32, retries: i32) {
     spec["completions"] = json!(replicas);
     spec["parallelism"] = json!(replicas);
     spec["backoffLimit"] = json!(retries);
+
     // The loss of a node is not a failure of the job.
     let rule =
         json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
@@ -106,6 +121,7 @@ fn update(
         Some(0) => json!("100%"),
         count => json!(count.unwrap_or(1)),
     };
+
     let mut starts_first = keys.take("order") == "start-first";
     if starts_first && is_exclusive {
         keys.ignored(
@@ -114,22 +130,27 @@ fn update(
         );
         starts_first = false;
     }
+
     let (surge, unavailable) = if starts_first { (batch, json!(0)) } else { (json!(0), batch) };
     let rolling =
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}});
     let spec = &mut workload.0["spec"];
+
     match is_deployment {
         true if is_single && !starts_first => spec["strategy"] = json!({"type": "Recreate"}),
         true => spec["strategy"] = rolling,
         false => spec["updateStrategy"] = rolling,
     }
+
     for delay in keys.duration("delay")? {
         spec["minReadySeconds"] = json!(delay.as_secs());
     }
+
     if is_deployment && keys.peek("failure_action") == "rollback" {
         keys.take("failure_action");
         workload.set_annotation(ROLLBACK, "true");
     }
+
     keys.accept("failure_action", &["pause"]);
     Ok(())
 }

@@ -39,6 +39,7 @@ impl Build<'_> {
                 .store
                 .put_layer(&tree.into_iter().skip(1).map(|(path, node)| (path, entry(node))).collect())?)
         })?;
+
         draft.push(json!({"created_by": "a build context"}), Some(made))?;
         Ok(draft)
     }

@@ -41,13 +41,16 @@ impl Build<'_> {
         let Some((to, sources @ [_, ..])) = words.split_last() else {
             return Err(format!("expected {} SOURCE… DESTINATION", step.keyword).into());
         };
+
         let scratch = self.store.scratch()?;
         let items = self.items(step, scope, sources, &scratch)?;
+
         let is_directory =
             to == "." || to.ends_with('/') || to.ends_with("/.") || flag(step, scope, "parents")?.is_some();
         let to = draft.path(to);
         let chown = flag(step, scope, "chown")?;
         let chmod = flag(step, scope, "chmod")?;
+
         self.cached(draft, json!(["COPY", items, to, is_directory, chown, chmod]), || {
             let mut placing = self.placing(draft, chown.as_deref(), chmod.as_deref())?;
             let is_directory =
@@ -66,6 +69,7 @@ impl Build<'_> {
                         &to,
                         true,
                     )?;
+
                     unpacked.push(directory);
                 } else if is_directory || top.stat.is_dir() {
                     placing.place(&item.tree, &to.join(&item.name), item.keeps_owners)?;
@@ -79,6 +83,7 @@ impl Build<'_> {
                     .into());
                 }
             }
+
             Ok(self.store.put_layer(&placing.entries)?)
         })
     }
@@ -107,6 +112,7 @@ impl Build<'_> {
         let is_set = |name| flag(step, scope, name).map(|value| value.map(|value| value != "false"));
         let unpacks = is_set("unpack")?;
         let has_parents = is_set("parents")? == Some(true);
+
         let without =
             step.flag("exclude").map(|pattern| scope.word(pattern)).collect::<Result<Vec<_>, _>>()?;
         let without = Ignore::parse(&without.join("\n"))?;
@@ -115,6 +121,7 @@ impl Build<'_> {
             let keeps_owners = self.keeps_owners(from.as_deref());
             Ok(Item { name: clean(name), keeps_owners, unpacks, sum: self.sum(&tree, keeps_owners)?, tree })
         };
+
         let root = self.files_from(from.as_deref())?;
         let mut heredocs = step.heredocs.iter();
         let mut items = Vec::new();
@@ -141,6 +148,7 @@ impl Build<'_> {
                 }
             }
         }
+
         Ok(items)
     }
 
@@ -152,14 +160,17 @@ impl Build<'_> {
                 .to_string()
                 .into());
         }
+
         files::replace(to, b"", 0o600)?;
         self.machine.download(url, &mut File::create(to)?).map_err(|error| format!("{url}: {error}"))?;
+
         if let Some(wanted) = checksum
             && let got = Digest::of_reader(File::open(to)?)?.to_string()
             && got != wanted
         {
             return Err(format!("checksum mismatch for {url}: got {got}, expected {wanted}").into());
         }
+
         Ok(path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("download"))
     }
 
@@ -207,6 +218,7 @@ impl Placing<'_> {
             if self.entries.contains_key(path) {
                 break;
             }
+
             let entry = match self.root.resolve(path)?.1 {
                 None => Entry::Directory { owner: self.owner.unwrap_or_default(), seconds: self.seconds },
                 Some(node) if node.stat.is_dir() => Entry::of(node),
@@ -214,8 +226,10 @@ impl Placing<'_> {
                     return Err(format!("/{} is a file in the image, not a directory", path.display()).into());
                 }
             };
+
             self.entries.insert(path.into(), entry);
         }
+
         Ok(())
     }
 
@@ -223,10 +237,12 @@ impl Placing<'_> {
     fn place(&mut self, tree: &Tree, to: &Path, keeps_owners: bool) -> Result<(), StepError> {
         let top = &tree[0].1;
         let none = Path::new("");
+
         if !top.stat.is_dir() {
             let (real, there) = self.root.resolve(to)?;
             return self.put(top, real, there.as_ref(), keeps_owners);
         }
+
         // Maps each source directory to its resolved path in the image and the existing entry at that path.
         let real = self.directory(to)?;
         let mut places = BTreeMap::from([(none, self.root.resolve(&real)?)]);
@@ -236,14 +252,17 @@ impl Placing<'_> {
                 parent.join(node.name()),
                 above.as_ref().map_or(Ok(None), |above| above.child(node.name()))?,
             );
+
             if node.stat.is_dir() {
                 if place.1.as_ref().is_some_and(|there| there.stat.is_symlink()) {
                     place = self.root.resolve(&place.0)?;
                 }
                 places.insert(path, place.clone());
             }
+
             self.put(node, place.0, place.1.as_ref(), keeps_owners)?;
         }
+
         Ok(())
     }
 
@@ -262,13 +281,16 @@ impl Placing<'_> {
             )
             .into());
         }
+
         let Some(parent) = real.parent() else { return Ok(()) };
         self.enter(parent)?;
+
         let mode = match self.chmod.filter(|_| !stat.is_symlink()) {
             Some(text) => rights::mode(text, stat.mode())
                 .ok_or(format!("invalid --chmod={text}: use a mode such as 755, +x or u=rwX,go=rX"))?,
             None => stat.mode() & 0o7777,
         };
+
         let owner = self.owner.or(keeps_owners.then(|| (stat.uid(), stat.gid()))).unwrap_or_default();
         self.entries.insert(real, Entry::Copy { node: node.clone(), mode, owner });
         Ok(())
@@ -283,8 +305,10 @@ pub(super) fn archive(file: File) -> Option<impl Read> {
         [0xfd, b'7', b'z', b'X', b'Z', ..] => Box::new(lzma_rust2::XzReader::new(file, true)),
         _ => layer::decompress(file).ok()?,
     };
+
     let mut header = [0; 512];
     plain.read_exact(&mut header).ok()?;
     tar::Archive::new(&header[..]).entries().ok()?.raw(true).next()?.ok()?;
+
     Some(io::Cursor::new(header).chain(plain))
 }

@@ -60,6 +60,7 @@ impl Draft {
             let media_type = packing.map_or(LAYER.into(), |packing| format!("{LAYER}+{packing}"));
             Blob { media_type, digest: layer.digest, size: layer.size }
         });
+
         // Other tools expect a history entry for each layer.
         let mut history = history.unwrap_or_default();
         let told = history.iter().filter(|line| line["empty_layer"] != true).count();
@@ -67,6 +68,7 @@ impl Draft {
             (told..manifest.layers.len())
                 .map(|_| json!({"created": created.as_deref().unwrap_or("1970-01-01T00:00:00Z")})),
         );
+
         let crate::ImageConfig { architecture, diff_ids, .. } = store.config(&manifest)?;
         Ok(Draft {
             settings: config.unwrap_or_default(),
@@ -86,6 +88,7 @@ impl Draft {
         if !self.list("Env").iter().any(|line| line.starts_with("PATH=")) {
             self.set_variable("PATH", PATH);
         }
+
         let triggers = self.list("OnBuild");
         self.settings.remove("OnBuild");
         triggers
@@ -95,6 +98,7 @@ impl Draft {
     pub fn push(&mut self, mut line: Value, made: Option<Made>) -> Result<(), String> {
         self.created = made.map(|made| made.created.to_string()).or(self.created.take());
         line["created"] = self.created();
+
         match made.and_then(|made| made.layer) {
             Some(_) if self.layers.len() == LAYERS_MAX => {
                 return Err(format!("an image can have at most {LAYERS_MAX} layers: combine some steps"));
@@ -109,6 +113,7 @@ impl Draft {
             }
             None => line["empty_layer"] = json!(true),
         }
+
         self.history.push(line);
         Ok(())
     }
@@ -125,12 +130,14 @@ impl Draft {
             "config": self.settings, "history": self.history, "rootfs": {"type": "layers", "diff_ids": self.diff_ids},
         }))?;
         let config = Blob { media_type: "application/vnd.oci.image.config.v1+json".into(), digest, size };
+
         let manifest =
             json!({"schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": config, "layers": self.layers});
         let manifest = store.put_document(&manifest)?;
         let blobs = [manifest, (digest, size)]
             .into_iter()
             .chain(self.layers.iter().map(|layer| (layer.digest, layer.size)));
+
         Ok(Loaded::new(manifest.0, blobs.collect()))
     }
 
@@ -161,6 +168,7 @@ impl Draft {
             Some(line) => *line = start + value,
             None => lines.push(start + value),
         }
+
         self.settings.insert("Env".into(), json!(lines));
     }
 

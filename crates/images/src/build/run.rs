@@ -77,6 +77,7 @@ impl Build<'_> {
                 &mut mounts,
             )?;
         }
+
         let has_network = match flag(step, scope, "network")?.as_deref() {
             None | Some("default") => true,
             Some("none") => false,
@@ -87,6 +88,7 @@ impl Build<'_> {
                 .into());
             }
         };
+
         let command = match (&step.heredocs[..], words::split(&step.rest, step.escape).len()) {
             ([script], 1) if script.body.starts_with("#!") => {
                 let path = scratch.0.join("script");
@@ -98,6 +100,7 @@ impl Build<'_> {
             ([script], 1) => draft.command(&script.body),
             _ => draft.command(&step.with_heredocs()),
         };
+
         let inputs = json!([
             "RUN",
             command,
@@ -107,14 +110,17 @@ impl Build<'_> {
             mounts.inputs,
             has_network
         ]);
+
         self.cached(draft, inputs, || {
             mounts
                 .copies
                 .into_iter()
                 .try_for_each(|(tree, to, keeps_owners)| copy(tree, &to, keeps_owners))?;
+
             let proxies = self.wish.args.clone().into_iter().filter(|(name, _)| stages::is_proxy(name));
             let env = proxies.chain(scope.variables.clone()).chain(mounts.env).collect();
             let image = draft.seal(self.store)?.manifest;
+
             Ok(self.machine.run(Run { image, command, env, mounts: mounts.all, has_network })?)
         })
     }
@@ -129,6 +135,7 @@ impl Build<'_> {
     ) -> Result<(), StepError> {
         mounts.inputs.push(json!(options.0));
         let kind = options.get("type").unwrap_or("bind");
+
         let from = options.get("from");
         let mut target = options.get("target").map(|target| draft.path(target));
         let owner = (options.number("uid", 10, 0)?, options.number("gid", 10, 0)?);
@@ -142,6 +149,7 @@ impl Build<'_> {
                 )?;
                 mounts.inputs.push(json!(self.sum(&tree, self.keeps_owners(from))?));
                 mounts.copies.push((tree, own.clone(), self.keeps_owners(from)));
+
                 Source::Path(own)
             }
             "cache" if from.is_some() => {
@@ -157,6 +165,7 @@ impl Build<'_> {
                     .unwrap_or_default()
                     .display()
                     .to_string();
+
                 let is_shared = options.get("sharing").is_none_or(|sharing| sharing == "shared");
                 Source::Cache { id, is_shared, mode: options.number("mode", 8, 0o755)?, owner }
             }
@@ -172,6 +181,7 @@ impl Build<'_> {
                     .or(options.get("source"))
                     .or(options.get("target").and_then(|path| path.rsplit('/').next()));
                 let id = named.ok_or("a secret mount requires id=NAME".to_string())?;
+
                 let bytes = match self.wish.secrets.get(id) {
                     Some(bytes) => bytes.clone(),
                     None if options.is("required") => {
@@ -182,14 +192,17 @@ impl Build<'_> {
                     }
                     None => return Ok(()),
                 };
+
                 // A result that was cached without the secret must not be reused.
                 mounts.inputs.push(json!("given"));
+
                 if let Some(name) = options.get("env") {
                     mounts.env.insert(name.into(), String::from_utf8_lossy(&bytes).into());
                     if target.is_none() {
                         return Ok(());
                     }
                 }
+
                 target.get_or_insert(Path::new("/run/secrets").join(id));
                 Source::Secret { bytes, mode: options.number("mode", 8, 0o400)?, owner }
             }
@@ -197,6 +210,7 @@ impl Build<'_> {
                 return Err(format!("unsupported mount type {kind}: use bind, cache, secret or tmpfs").into());
             }
         };
+
         let read_only = options.is("ro")
             || kind == "secret"
             || kind == "bind" && !options.is("rw") && options.get("ro").is_none();
@@ -205,6 +219,7 @@ impl Build<'_> {
             target: target.ok_or("a mount requires target=PATH".to_string())?,
             read_only,
         });
+
         Ok(())
     }
 }
@@ -225,9 +240,11 @@ impl Options {
                     | "env" | "z" | "Z" => name,
                     _ => return Err(format!("--mount has no option {name:?}")),
                 };
+
                 Ok((name.into(), value.into()))
             },
         );
+
         pairs.collect::<Result<_, _>>().map(Options)
     }
 
@@ -256,6 +273,7 @@ fn size(text: &str) -> Option<u64> {
 fn copy(tree: Tree, to: &Path, keeps_owners: bool) -> io::Result<()> {
     let name = Path::new(to.file_name().unwrap_or_default());
     let archive = to.with_extension("tar");
+
     let entries = tree.into_iter().map(|(path, node)| {
         let entry = if keeps_owners {
             Entry::of(node)
@@ -264,8 +282,10 @@ fn copy(tree: Tree, to: &Path, keeps_owners: bool) -> io::Result<()> {
         };
         (name.iter().chain(&path).collect(), entry)
     });
+
     pack::write(&entries.collect(), BufWriter::new(File::create(&archive)?))?.flush()?;
     layer::unpack(BufReader::new(File::open(&archive)?), to.parent().unwrap_or(to), &[])
         .map_err(io::Error::other)?;
+
     files::remove_file(&archive)
 }

@@ -66,6 +66,7 @@ impl Draft {
                 {
                     return Err(format!("{} cannot follow ONBUILD", wrong.keyword));
                 }
+
                 self.put("OnBuild", json!([self.list("OnBuild"), vec![trigger]].concat()));
             }
             other => {
@@ -74,6 +75,7 @@ impl Draft {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -96,6 +98,7 @@ fn ports(word: &str) -> Option<Vec<String>> {
     let (range, protocol) = word.split_once('/').unwrap_or((&word, "tcp"));
     let (first, last) = range.split_once('-').unwrap_or((range, range));
     let range = first.parse::<u16>().ok()?..=last.parse().ok()?;
+
     (["tcp", "udp", "sctp"].contains(&protocol) && !range.is_empty())
         .then(|| range.map(|port| format!("{port}/{protocol}")).collect())
 }
@@ -108,6 +111,7 @@ fn health_check(step: &Instruction) -> Result<Value, String> {
         ("CMD", None) if !command.is_empty() => json!(["CMD-SHELL", command]),
         _ => return Err("expected HEALTHCHECK CMD COMMAND or HEALTHCHECK NONE".into()),
     };
+
     let mut check = json!({"Test": test});
     for (flag, value) in &step.flags {
         let field: String = flag.split('-').map(|part| part[..1].to_uppercase() + &part[1..]).collect();
@@ -119,5 +123,6 @@ fn health_check(step: &Instruction) -> Result<Value, String> {
             "invalid --{flag}={value}: use a duration such as 30s or 1m30s, or a number for retries"
         ))?);
     }
+
     Ok(check)
 }

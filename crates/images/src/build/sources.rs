@@ -30,15 +30,18 @@ impl Sums {
     fn of(&self, node: &Node, now_seconds: i64) -> io::Result<Digest> {
         let stat = &node.stat;
         let identity = (stat.dev(), stat.ino(), stat.len(), stat.ctime(), stat.ctime_nsec());
+
         let known = || self.0.lock();
         if let Some(sum) = known().get(&identity) {
             return Ok(*sum);
         }
+
         let sum = Digest::of(format!("{} {:?}", Digest::of_reader(node.open()?)?, xattrs(node)?).as_bytes());
         let mut known = known();
         if known.len() >= SUMS_MAX {
             known.clear();
         }
+
         known.extend((stat.ctime() + SETTLED_SECONDS < now_seconds).then_some((identity, sum)));
         Ok(sum)
     }
@@ -55,6 +58,7 @@ pub fn tree(top: Node, without: &Ignore) -> io::Result<Tree> {
         all.extend(inside.filter(|(path, _)| !without.hides(path)).collect::<Vec<_>>());
         next += 1;
     }
+
     Ok(all)
 }
 
@@ -64,10 +68,12 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
     if let (_, Some(node)) = root.resolve(&path)? {
         return Ok(vec![(path, node)]);
     }
+
     if !text.contains(['*', '?', '[']) {
         let place = from.unwrap_or("the build context, or .dockerignore excludes it");
         return Err(format!("{text} was not found in {place}").into());
     }
+
     let mut found = vec![(PathBuf::new(), root.clone())];
     for part in &path {
         let pattern = pattern(&part.to_string_lossy())?;
@@ -77,6 +83,7 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
                 found.extend(all.map(|(path, node)| (above.join(path), node)));
                 continue;
             }
+
             for child in
                 node.children()?.into_iter().filter(|child| pattern.matches(&child.name().to_string_lossy()))
             {
@@ -84,6 +91,7 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
             }
         }
     }
+
     Ok(found)
 }
 
@@ -91,6 +99,7 @@ impl Build<'_> {
     pub(super) fn sum(&self, tree: &Tree, with_owners: bool) -> io::Result<Digest> {
         let mut hasher = Sha256::new();
         let now = self.machine.now().as_second();
+
         // Only a directory's contents are copied, so its own metadata is not hashed.
         for (path, node) in tree.iter().skip(usize::from(tree[0].1.stat.is_dir())) {
             let stat = &node.stat;
@@ -101,6 +110,7 @@ impl Build<'_> {
                 (path, stat.mode(), with_owners.then(|| (stat.uid(), stat.gid())), bytes, target)
             ));
         }
+
         Ok(Digest::from_bytes(hasher.finalize().into()))
     }
 }

@@ -48,9 +48,11 @@ impl Recipe {
             .filter(|name| !is_proxy(name) && !wish.dockerfile.contains(*name))
             .cloned()
             .collect();
+
         for step in dockerfile::parse(&wish.dockerfile)? {
             recipe.take(&step, wish).map_err(|why| step.wrong(why))?;
         }
+
         let names: Vec<&str> = recipe.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
         let target = match &wish.target {
             Some(name) => {
@@ -59,6 +61,7 @@ impl Recipe {
             }
             None => recipe.stages.len().checked_sub(1).ok_or("the Dockerfile has no FROM instruction".into()),
         };
+
         recipe.visit(target.map_err(|why| LineError { line: 0, why })?, wish, &mut BTreeSet::new())?;
         Ok(recipe)
     }
@@ -74,12 +77,14 @@ impl Recipe {
                     }
                     _ => return Err("expected FROM IMAGE or FROM IMAGE AS NAME".into()),
                 };
+
                 if let Some(name) = name.as_ref().filter(|name| self.find(name).is_some()) {
                     return Err(format!("duplicate stage name {name}"));
                 }
                 if self.stages.len() == STAGES_MAX {
                     return Err(format!("a Dockerfile can have at most {STAGES_MAX} stages"));
                 }
+
                 self.stages.push(Stage {
                     name,
                     base: self.named(&base),
@@ -91,6 +96,7 @@ impl Recipe {
             ("ARG", None) => self.globals.extend(declare(step, &scope, &wish.args, &scope.variables)?),
             (_, None) => return Err("only ARG is allowed before the first FROM".into()),
         }
+
         Ok(())
     }
 
@@ -108,11 +114,13 @@ impl Recipe {
                 .trim_end_matches(":latest")
                 .to_string()
         };
+
         if let Some((_, source)) = self.contexts.iter().find(|(own, _)| short(own) == short(name)) {
             return source
                 .strip_prefix("docker-image://")
                 .map_or(Base::Directory(source.clone()), |image| Base::Image(image.into()));
         }
+
         match self.find(name).or(name.parse().ok().filter(|index| *index < self.stages.len())) {
             Some(index) => Base::Stage(index),
             None if name == "scratch" => Base::Scratch,
@@ -136,6 +144,7 @@ impl Recipe {
         begun: &mut BTreeSet<usize>,
     ) -> Result<(), LineError> {
         begun.insert(index);
+
         for (line, base) in self.needs(&self.stages[index], wish)? {
             match base {
                 Base::Stage(other) if self.order.contains(&other) => {}
@@ -149,6 +158,7 @@ impl Recipe {
                 Base::Image(_) | Base::Directory(_) | Base::Scratch => {}
             }
         }
+
         self.order.push(index);
         Ok(())
     }
@@ -162,12 +172,14 @@ impl Recipe {
                 .from
                 .wrong(format!("cannot build for platform {other}: this node builds only {own}")));
         }
+
         let mut needs = vec![(stage.from.line, stage.base.clone())];
         for step in &stage.steps {
             step.check_supported().map_err(|why| step.wrong(why))?;
             if step.keyword == "ARG" {
                 scope.variables.extend(declare(step, &scope, &wish.args, &self.globals).unwrap_or_default());
             }
+
             let mounted = step
                 .flag("mount")
                 .flat_map(|mount| mount.split(','))
@@ -175,6 +187,7 @@ impl Recipe {
             let names = step.flag("from").chain(mounted).filter_map(|name| scope.word(name).ok());
             needs.extend(names.map(|name| (step.line, self.named(&name))));
         }
+
         Ok(needs)
     }
 }
@@ -197,6 +210,7 @@ pub(super) fn declare(
         };
         declared.extend(value.map(|value| (name.into(), value)));
     }
+
     Ok(declared)
 }
 
@@ -227,6 +241,7 @@ mod tests {
             target: target.map(String::from),
             ..BuildOptions::default()
         };
+
         let recipe = Recipe::of(&wish(None)).unwrap();
         assert_eq!((recipe.order, recipe.images), (vec![0, 2], vec![("tool".into(), 6), ("go:1".into(), 2)]));
         assert_eq!(Recipe::of(&wish(Some("b"))).err().unwrap().line, 4, "it needs itself");

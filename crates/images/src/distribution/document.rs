@@ -41,11 +41,13 @@ impl Document {
         if document.schema_version != 2 {
             return Err(refused("schemaVersion must be 2; older versions are not supported"));
         }
+
         let own = std::mem::take(&mut document.media_type);
         let known = |text: &str| [OCI_MANIFEST, DOCKER_MANIFEST, OCI_INDEX, DOCKER_INDEX].contains(&text);
         if !own.is_empty() && known(said) && own != said {
             return Err(refused("mediaType does not match the request's Content-Type"));
         }
+
         let guess = if document.manifests.is_some() { OCI_INDEX } else { OCI_MANIFEST };
         document.media_type = if !own.is_empty() {
             own
@@ -54,6 +56,7 @@ impl Document {
         } else {
             guess.into()
         };
+
         let is_index = [OCI_INDEX, DOCKER_INDEX].contains(&document.media_type.as_str());
         match (is_index, &document.manifests, &document.config, &document.layers) {
             (true, Some(_), None, None) | (false, None, Some(_), Some(_)) => Ok(document),
@@ -99,6 +102,7 @@ pub fn referrer(bytes: &[u8], wanted: Option<&str>) -> Option<Value> {
     if wanted.is_some_and(|wanted| kind.as_deref() != Some(wanted)) {
         return None;
     }
+
     let mut descriptor =
         json!({"mediaType": document.media_type, "digest": Digest::of(bytes), "size": bytes.len()});
     if let Some(kind) = kind {
@@ -107,6 +111,7 @@ pub fn referrer(bytes: &[u8], wanted: Option<&str>) -> Option<Value> {
     if let Some(annotations) = document.annotations.filter(|annotations| !annotations.is_empty()) {
         descriptor["annotations"] = json!(annotations);
     }
+
     Some(descriptor)
 }
 
@@ -129,8 +134,10 @@ mod tests {
         assert_eq!(parsed(&manifest, DOCKER_MANIFEST).unwrap().media_type, DOCKER_MANIFEST);
         assert_eq!(parsed(&manifest, "").unwrap().blobs().count(), 2);
         assert!(parsed(&manifest, OCI_INDEX).is_err());
+
         manifest["mediaType"] = json!(OCI_MANIFEST);
         assert!(parsed(&manifest, DOCKER_MANIFEST).is_err());
+
         manifest["manifests"] = json!([]);
         assert!(parsed(&manifest, "").is_err());
         assert!(parsed(&json!({"schemaVersion": 1, "manifests": []}), "").is_err());
@@ -146,6 +153,7 @@ mod tests {
             (&found["artifactType"], &found["annotations"]["a"]),
             (&json!("application/x"), &json!("b"))
         );
+
         manifest["artifactType"] = json!("application/y");
         assert!(listed(&manifest, Some("application/x")).is_none());
         assert_eq!(listed(&manifest, None).unwrap()["artifactType"], "application/y");

@@ -64,6 +64,7 @@ impl Call {
             Method::DELETE => Some(Verb::Delete),
             _ => None,
         };
+
         let unsupported = || Fault::Unsupported(format!("{method} {path} is not a registry API operation"));
         let page = || -> Result<Page, Fault> {
             let wrong =
@@ -71,6 +72,7 @@ impl Call {
             let count = query("n").map(|count| count.parse().map_err(wrong)).transpose()?;
             Ok(Page { count, last: query("last").map(String::from) })
         };
+
         let digest = |text: &str| text.parse::<Digest>().map_err(Fault::from);
         let rest = path.strip_prefix("/v2").ok_or_else(unsupported)?;
         let parts: Vec<&str> = rest.trim_start_matches('/').split('/').collect();
@@ -90,6 +92,7 @@ impl Call {
             {
                 // Any other algorithm is rejected with the invalid-digest error.
                 query("digest-algorithm").filter(|name| *name != "sha256").map(digest).transpose()?;
+
                 let mount = query("mount").map(digest).transpose()?;
                 Ok(Call::BeginUpload {
                     repository: repository(name)?,
@@ -136,6 +139,7 @@ fn manifest_name(repository: &str, text: &str) -> Result<ManifestName, Fault> {
     if text.contains(':') {
         return Ok(ManifestName::Digest(text.parse()?));
     }
+
     match Reference::parse(&format!("{OWN_REGISTRY}/{repository}:{text}")) {
         Ok(parsed) if parsed.tag() == text => Ok(ManifestName::Tag(text.into())),
         // No manifest can have an invalid tag, so report it as not found.
@@ -154,6 +158,7 @@ pub fn follows(range: &str, length: Option<u64>, size: u64) -> Result<(), Fault>
     let range = range.and_then(|(first, last)| {
         Some((first.trim().parse::<u64>().ok()?, last.trim().parse::<u64>().ok()?))
     });
+
     match range {
         Some((first, last)) if first == size && first <= last => {
             let is_said = length.is_none_or(|length| length.checked_sub(1) == Some(last - first));
@@ -168,6 +173,7 @@ pub fn byte_range(header: &str, size: u64) -> Result<Option<(u64, u64)>, Fault> 
     let Some((first, last)) = header.strip_prefix("bytes=").and_then(|range| range.split_once('-')) else {
         return Ok(None);
     };
+
     let end = size.saturating_sub(1);
     let (first, last) = match (first.trim().parse::<u64>(), last.trim().parse::<u64>()) {
         (Ok(first), Ok(last)) if first <= last => (first, last.min(end)),
@@ -177,6 +183,7 @@ pub fn byte_range(header: &str, size: u64) -> Result<Option<(u64, u64)>, Fault> 
         // Multiple or unparsable ranges: responding with the whole blob is allowed.
         _ => return Ok(None),
     };
+
     if first < size { Ok(Some((first, last))) } else { Err(Fault::Range(size)) }
 }
 
@@ -197,9 +204,11 @@ mod tests {
         let last = Some("b".to_string());
         let tags = Call::Tags { repository: repository.clone(), page: Page { count: Some(2), last } };
         assert_eq!(parsed(&Method::GET, &format!("/v2/{repository}/tags/list?n=2&last=b")), Ok(tags));
+
         let name = ManifestName::Digest(digest);
         let manifest = Call::Manifest { verb: Verb::Put, repository: "a/b".into(), name };
         assert_eq!(parsed(&Method::PUT, &format!("/v2/a/b/manifests/{digest}")), Ok(manifest));
+
         let mount = Some(Mount { digest, from: Some("c".into()) });
         let begin = Call::BeginUpload { repository: "a".into(), whole: None, mount };
         assert_eq!(parsed(&Method::POST, &format!("/v2/a/blobs/uploads/?mount={digest}&from=c")), Ok(begin));
@@ -238,6 +247,7 @@ mod tests {
         ] {
             assert_eq!(byte_range(header, 10), Ok(range), "{header}");
         }
+
         for header in ["bytes=10-", "bytes=5-3"] {
             assert_eq!(byte_range(header, 10), Err(Fault::Range(10)), "{header}");
         }
@@ -256,6 +266,7 @@ mod tests {
         ] {
             assert_eq!(follows(range, Some(2), 4), done, "{range}");
         }
+
         assert_eq!(follows("4-18446744073709551615", None, 4), Ok(()));
         assert_eq!(follows("0-18446744073709551615", Some(1), 0), Err(Fault::Size));
     }

@@ -32,6 +32,7 @@ impl Entry {
         if reference.registry() != OWN_REGISTRY {
             return None;
         }
+
         let digest_at = |pointer: &str| image.text(pointer).parse::<Digest>().ok();
         let mut blobs = BTreeMap::new();
         let mut manifests = BTreeSet::new();
@@ -42,10 +43,12 @@ impl Entry {
                 manifests.insert(digest);
             }
         }
+
         // A pulled image records its index's digest but does not store the index.
         let index = digest_at("/spec/index").filter(|index| blobs.contains_key(index));
         let digest = index.or(digest_at("/spec/digest"))?;
         manifests.extend([digest, digest_at("/spec/digest")?]);
+
         Some(Entry {
             repository: reference.path().into(),
             tag: reference.digest().is_none().then(|| reference.tag().into()),
@@ -80,6 +83,7 @@ impl<K: Ord + Clone> Shelf<K> {
                 self.repositories.remove(&before.repository);
             }
         }
+
         if let Some(after) = after {
             let entries = self.repositories.entry(after.repository.clone()).or_default();
             entries.insert(key.clone(), after.clone());
@@ -204,9 +208,11 @@ mod tests {
             image("registry.skein:5000/eve/app:1", b"m2", &[]),
             image("docker.io/library/nginx:1", b"m3", &[]),
         ]);
+
         let layer = Digest::of(b"layer");
         assert_eq!(shelf.blob("jane/app", &layer), Some((&0, 5)));
         assert_eq!(shelf.blob("eve/app", &layer), None);
+
         let tag = ManifestName::Tag("1".into());
         assert_eq!(shelf.find("eve/app", &tag), Some((&1, Digest::of(b"m2"))));
         assert_eq!(shelf.find("eve/app", &ManifestName::Digest(Digest::of(b"m1"))), None);
@@ -230,6 +236,7 @@ mod tests {
         let mut shelf = Shelf::default();
         shelf.change(&0, None, Some(&before));
         assert!(shelf.has("x"));
+
         shelf.change(&0, Some(&before), None);
         assert!(!shelf.has("x"));
     }

@@ -61,8 +61,10 @@ impl Uploads {
     pub fn give_up(&self, now_ms: u64) {
         let State { open, brought } = &mut *self.state();
         let is_fresh = |heard_ms: u64| now_ms.saturating_sub(heard_ms) < IDLE_MS;
+
         // An upload does not expire while a request is writing to it.
         open.retain(|_, open| open.upload.is_none() || is_fresh(open.heard_ms));
+
         let busy: BTreeSet<&String> = open.values().map(|open| &open.repository).collect();
         brought.retain(|(repository, _), (heard_ms, _)| {
             if busy.contains(repository) {
@@ -82,11 +84,13 @@ impl Uploads {
                 "{name} already has {PER_USER} uploads in progress on this node: finish or cancel some, or try again later"
             )));
         }
+
         if state.open.len() >= AT_ONCE {
             return Err(Fault::Unavailable(format!(
                 "{AT_ONCE} uploads are already in progress on this node: try again later"
             )));
         }
+
         let upload = self.store.upload().map_err(|error| Fault::Unavailable(no_room(&error)))?;
         let open = Open {
             user: user.map(String::from),
@@ -94,6 +98,7 @@ impl Uploads {
             upload: Some(upload),
             heard_ms: now_ms,
         };
+
         state.open.insert(id, open);
         Ok(())
     }
@@ -182,20 +187,26 @@ mod tests {
         let uploads = Uploads::new(Arc::new(ImageStore::open(data.path()).unwrap()));
         uploads.begin("1".into(), "a", None, 0).unwrap();
         assert_eq!(uploads.size("b", "1"), Err(Fault::NoUpload));
+
         let mut uploading = uploads.take("a", "1").unwrap();
         assert!(matches!(uploads.take("a", "1"), Err(Fault::Unavailable(_))));
+
         uploading.upload.write(b"text").unwrap();
         uploads.put_back(uploading, 1);
         assert_eq!(uploads.size("a", "1"), Ok(4));
+
         uploads.bring("a", Digest::of(b"before"), 6, 0);
         uploads.give_up(IDLE_MS);
+
         let uploading = uploads.take("a", "1").unwrap();
         uploads.give_up(2 * IDLE_MS);
         uploads.put_back(uploading, 2 * IDLE_MS);
         assert_eq!(uploads.size("a", "1"), Ok(4), "it was written to for long");
         assert_eq!(uploads.needed(), [Digest::of(b"before")], "its manifest is still to come");
+
         uploads.give_up(3 * IDLE_MS);
         assert_eq!(uploads.size("a", "1"), Err(Fault::NoUpload));
+
         uploads.give_up(4 * IDLE_MS);
         assert_eq!(uploads.needed(), []);
         assert_eq!(std::fs::read_dir(data.path().join("staging")).unwrap().count(), 0);

@@ -23,6 +23,7 @@ impl Ignore {
             let path = clean(Path::new(line.strip_prefix('!').unwrap_or(line).trim()));
             Ok((pattern(&path.to_string_lossy())?, !line.starts_with('!')))
         });
+
         rules.collect::<Result<_, _>>().map(Ignore)
     }
 
@@ -65,6 +66,7 @@ pub fn pattern(text: &str) -> Result<Pattern, String> {
             _ => out.push(c),
         }
     }
+
     Pattern::new(&out).map_err(|error| format!("invalid pattern {text}: {}", error.msg))
 }
 
@@ -78,5 +80,6 @@ pub fn clean(path: &Path) -> PathBuf {
             _ => {}
         }
     }
+
     clean
 }

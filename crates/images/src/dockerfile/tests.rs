@@ -39,6 +39,7 @@ fn variables_are_put_in_once() {
     let variables =
         [("V", "1.2.3"), ("E", ""), ("Q", "'$V")].map(|(name, value)| (name.into(), value.into()));
     let scope = Scope { variables: variables.into(), escape: '\\' };
+
     for (text, meant) in [
         (r#"$V-${V}x"$V \" \n"'$V'\$V$"#, r#"1.2.3-1.2.3x1.2.3 " \n$V$V$"#),
         ("${E:-a}${E-b}${N-c}${V:+d}${E:+e}${N:-${E:-f}}", "acdf"),
@@ -47,6 +48,7 @@ fn variables_are_put_in_once() {
     ] {
         assert_eq!(scope.word(text).unwrap(), meant);
     }
+
     for wrong in ["${N:?say it}", "${V", "\"a", "'a", "${V:1}", &"${N:-".repeat(9999)] {
         assert!(scope.word(wrong).is_err(), "{wrong}");
     }
@@ -57,11 +59,14 @@ fn the_last_line_that_matches_says_what_is_ignored() {
     let ignore =
         Ignore::parse("# c\r\n/target/\r\n*.md\n!README.md\n**/*.log\n**.tmp\ndocs\n!docs/keep\n\\#*")
             .unwrap();
+
     for path in ["target/a/b", "A.md", "a.log", "a/b/c.log", "a/b.tmp", "docs/x", "#a"] {
         assert!(ignore.hides(Path::new(path)), "{path}");
     }
+
     for path in ["src/target", "README.md", "src/A.md", "docs/keep/x"] {
         assert!(!ignore.hides(Path::new(path)), "{path}");
     }
+
     assert!(ignore.may_spare(Path::new("docs")) && !ignore.may_spare(Path::new("target")));
 }

@@ -27,6 +27,7 @@ pub fn first(text: &str, escape: char) -> (&str, &str) {
             _ => {}
         }
     }
+
     (text, "")
 }
 
@@ -80,10 +81,12 @@ impl Scope {
         if !name.contains('=') && !value.is_empty() {
             return Ok(vec![(self.word(name)?, self.word(value)?)]);
         }
+
         let pairs = split(text, self.escape).into_iter().map(|word| match word.split_once('=') {
             Some((name, value)) if !name.is_empty() => Ok((self.word(name)?, self.word(value)?)),
             _ => Err(format!("{word} is not NAME=VALUE: quote values that contain spaces")),
         });
+
         pairs.collect()
     }
 
@@ -111,6 +114,7 @@ impl Scope {
                 _ => out.push(c),
             }
         }
+
         match within {
             Within::Quotes => Err("unterminated double quote".into()),
             Within::Braces => Err("unterminated ${".into()),
@@ -125,9 +129,11 @@ impl Scope {
             std::iter::from_fn(|| text.next_if(|c| c.is_alphanumeric() || *c == '_')).collect();
         let known = self.variables.get(&name);
         let value = known.cloned().unwrap_or_default();
+
         if !has_braces || text.next_if_eq(&'}').is_some() {
             return Ok(if name.is_empty() { "$".into() } else { value });
         }
+
         let is_set = if text.next_if_eq(&':').is_some() { !value.is_empty() } else { known.is_some() };
         let sign = text.next().unwrap_or('}');
         let is_double = "#%/".contains(sign) && text.next_if_eq(&sign).is_some();
@@ -170,5 +176,6 @@ fn replaced(mut value: &str, pattern: &str, new: &str, all: bool) -> String {
             return out + new + rest;
         }
     }
+
     out
 }

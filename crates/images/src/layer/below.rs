@@ -30,6 +30,7 @@ impl Below<'_> {
         for layer in self.0.iter().rev() {
             here.push(File::open(layer)?);
         }
+
         let mut names = path.iter().peekable();
         while let Some(name) = names.next() {
             let above = std::mem::take(&mut here);
@@ -50,6 +51,7 @@ impl Below<'_> {
                 }
             }
         }
+
         Ok(here.into_iter().next().map(Lower::Directory))
     }
 }

@@ -48,20 +48,24 @@ impl Changes {
             if !node.is_beside(now) || self.mounts.contains(&node.path) || node.stat.file_type().is_socket() {
                 continue;
             }
+
             let count = self.entries.len();
             if node.stat.is_dir() {
                 self.compare(&node, old.as_ref())?;
             }
+
             let differs = match &old {
                 _ if self.entries.len() > count => true,
                 Some(old) => !is_same(old, &node)?,
                 None => !self.mounts.iter().any(|mount| mount.starts_with(&node.path)),
             };
+
             if differs {
                 self.added.extend(old.is_none().then(|| node.path.clone()));
                 self.entries.insert(node.path.clone(), Entry::of(node));
             }
         }
+
         self.entries.extend(had.into_keys().map(|path| (path, Entry::Deleted)));
         Ok(())
     }
@@ -74,6 +78,7 @@ fn is_same(old: &Node, new: &Node) -> io::Result<bool> {
     if outside(old) != outside(new) || xattrs(old)? != xattrs(new)? {
         return Ok(false);
     }
+
     // A hard-linked file always counts as changed, because a new link needs its target in the same layer.
     let is_alone = new.stat.is_file() && new.stat.nlink() == 1;
     Ok(new.stat.is_dir() || is_alone && Digest::of_reader(old.open()?)? == Digest::of_reader(new.open()?)?)

@@ -49,6 +49,7 @@ pub(super) fn is_of_kernel(file: impl AsFd) -> io::Result<bool> {
         statfs::NSFS_MAGIC,
         MQUEUE_MAGIC,
     ];
+
     Ok(kinds.contains(&fstatfs(file)?.filesystem_type()))
 }
 
@@ -72,15 +73,18 @@ impl<W: Write> Export<W> {
         let file = File::from(file);
         let stat = file.metadata().map_err(at(path))?;
         let file = OwnedFd::from(file);
+
         match is_of_kernel {
             true if depth == 0 => return Err(kernel_error()),
             true if !stat.is_dir() => return Ok(()),
             _ if depth > DEPTH_MAX => return Err(at(path)(io::Error::other("it is nested too deeply"))),
             _ => self.entry(&file, &stat, path).map_err(at(path))?,
         }
+
         if !stat.is_dir() || is_of_kernel {
             return Ok(());
         }
+
         let mut all = fs::read_dir(format!("/proc/self/fd/{}", file.as_raw_fd())).map_err(at(path))?;
         loop {
             let batch = all.by_ref().take(BATCH).map(|entry| Ok(entry?.file_name()));
@@ -88,6 +92,7 @@ impl<W: Write> Export<W> {
             if names.is_empty() {
                 return Ok(());
             }
+
             names.sort();
             for name in names {
                 let path = path.join(&name);
@@ -105,6 +110,7 @@ impl<W: Write> Export<W> {
         };
         let tar = &mut self.tar;
         let inode = (stat.dev(), stat.ino());
+
         match stat.file_type() {
             kind if kind.is_dir() => {
                 tar.append_data(&mut header(EntryType::Directory), path.join(""), io::empty())
@@ -113,6 +119,7 @@ impl<W: Write> Export<W> {
             kind if kind.is_symlink() => {
                 let mut header = header(EntryType::Symlink);
                 let target = readlinkat(file, "")?;
+
                 // Unlike `append_link`, this does not normalize the target.
                 match header.set_link_name_literal(target.as_encoded_bytes()) {
                     Ok(()) => tar.append_data(&mut header, path, io::empty()),
@@ -127,6 +134,7 @@ impl<W: Write> Export<W> {
                 if stat.nlink() > 1 && self.links.len() < LINKS_MAX {
                     self.links.insert(inode, path.into());
                 }
+
                 let opened = reopen(file)?;
                 let xattrs = Meta::of_file(&opened).map(|meta| meta.xattrs).unwrap_or_default();
                 let keys: Vec<_> =
@@ -134,10 +142,12 @@ impl<W: Write> Export<W> {
                 tar.append_pax_extensions(
                     keys.iter().zip(&xattrs).map(|(key, (_, value))| (key.as_str(), &value[..])),
                 )?;
+
                 let mut header = header(EntryType::Regular);
                 let mut bytes = opened.take(stat.len());
                 header.set_size(stat.len());
                 tar.append_data(&mut header, path, &mut bytes)?;
+
                 match bytes.limit() {
                     0 => Ok(()),
                     _ => Err(io::Error::other("the file shrank while it was being read: try again")),

@@ -46,12 +46,14 @@ pub fn extract(
         extract.entry(path, records, header, target, data).map_err(failed)
     });
     let closed = extract.close_directories(None);
+
     read.map_err(|error| match error {
         LayerError::Write { path, source } => at(&path)(source),
         LayerError::Damaged(cause) if cause.kind() == ErrorKind::ConnectionAborted => cause,
         LayerError::Damaged(cause) => io::Error::other(format!("invalid or incomplete tar archive: {cause}")),
         other => io::Error::other(other.to_string().replace("layer", "archive")),
     })?;
+
     closed.map(|()| extract.unsynced)
 }
 
@@ -76,12 +78,16 @@ impl Extract<'_> {
         if matches!(kind, EntryType::XGlobalHeader | EntryType::Char | EntryType::Block) {
             return Ok(());
         }
+
         let path = self.checked(path)?;
         self.close_directories(Some(&path))?;
+
         // The destination keeps its own mode and owner.
         let Some(name) = path.file_name() else { return Ok(()) };
+
         let parent = self.parent(&path)?;
         self.changed(&parent)?;
+
         let meta = self.meta(header, records)?;
         let target =
             || link_target(target, records).ok_or_else(|| io::Error::other("the link has no target"));
@@ -173,12 +179,14 @@ impl Extract<'_> {
         let mut meta = Meta::of_entry(header, records)?;
         if let Some((uid, gid)) = self.owner {
             meta.owner = (Uid::from_raw(uid), Gid::from_raw(gid));
+
             // A container must not be able to hand out programs that run with the client's privileges.
             if let Confinement::Local { .. } = self.into {
                 meta.mode -= Mode::S_ISUID | Mode::S_ISGID;
                 meta.xattrs.clear();
             }
         }
+
         Ok(meta)
     }
 
@@ -187,12 +195,14 @@ impl Extract<'_> {
             Ok(()) | Err(Errno::EEXIST) => {}
             Err(error) => return Err(error.into()),
         }
+
         let is_link_to_directory = || match *self.into {
             Confinement::Container { root, directory, .. } => {
                 open_in_root(root, &directory.join(path), OFlag::O_PATH | OFlag::O_DIRECTORY).is_ok()
             }
             Confinement::Local { .. } => false,
         };
+
         match open_real(parent, Path::new(name), OFlag::O_DIRECTORY) {
             Ok(directory) if is_of_kernel(&directory)? => {}
             Ok(directory) => self.open.push((path.into(), directory.into(), meta)),
@@ -201,6 +211,7 @@ impl Extract<'_> {
             Err(_) if is_link_to_directory() => {}
             Err(_) => return Err(io::Error::other("cannot overwrite a non-directory with a directory")),
         }
+
         Ok(())
     }
 
@@ -218,11 +229,13 @@ impl Extract<'_> {
             }
             Ok(file)
         };
+
         if !is_mount_point(parent, name) {
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
             return replace(parent, name, |new| {
                 let file = fill(openat(parent, new, flags, Mode::S_IRUSR | Mode::S_IWUSR)?.into())?;
                 self.changed(&file)?;
+
                 match meta.apply(&file) {
                     // File systems such as FAT have no owners and modes, and NFS may map root to another user.
                     Err(error) if error.kind() == ErrorKind::PermissionDenied && self.owner.is_some() => {
@@ -233,12 +246,15 @@ impl Extract<'_> {
                 }
             });
         }
+
         // A mounted file is written in place, and keeps its mode and owner.
         let mounted = open_real(parent, Path::new(name), OFlag::O_PATH)?;
         self.check_file_system(&mounted)?;
+
         if fstat(&mounted)?.st_mode & libc::S_IFMT != libc::S_IFREG {
             return Err(io::Error::other("cannot overwrite a mount point that is not a regular file"));
         }
+
         let file = fill(File::create(format!("/proc/self/fd/{}", mounted.as_raw_fd()))?)?;
         self.changed(file)
     }
@@ -248,6 +264,7 @@ impl Extract<'_> {
         let is_left = |path: &Path| next.is_none_or(|next| next == path || !next.starts_with(path));
         while let Some((path, directory, meta)) = self.open.pop_if(|(path, ..)| is_left(path)) {
             self.changed(&directory)?;
+
             match meta.apply(&directory) {
                 // The directory existed, and belongs to another user or is mounted read-only.
                 Err(error)
@@ -258,6 +275,7 @@ impl Extract<'_> {
                 applied => applied.map_err(at(&path))?,
             }
         }
+
         Ok(())
     }
 }
@@ -265,21 +283,27 @@ impl Extract<'_> {
 /// Lets `create` make an entry under a temporary name, and renames it to `name`.
 fn replace(parent: &OwnedFd, name: &OsStr, create: impl FnOnce(&str) -> io::Result<()>) -> io::Result<()> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
+
     let existing = fstatat(parent, name, AtFlags::AT_SYMLINK_NOFOLLOW);
     if existing.is_ok_and(|stat| SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT == SFlag::S_IFDIR) {
         return Err(io::Error::other("cannot overwrite a directory with a non-directory"));
     }
+
     // From another mount namespace, the rename would succeed and unmount it in the container.
     if is_mount_point(parent, name) {
         return Err(io::Error::other("cannot replace a mount point"));
     }
+
     let new = format!(".skein-cp-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
     let remove = || unlinkat(parent, new.as_str(), UnlinkatFlags::NoRemoveDir).unwrap_or_default();
+
     // A process with the same ID may have been killed during a copy.
     remove();
+
     let replaced = create(&new).and_then(|()| Ok(renameat(parent, new.as_str(), parent, name)?));
     // Renaming also leaves it in place if both names are links to one file.
     remove();
+
     replaced
 }
 
@@ -306,6 +330,7 @@ mod tests {
         for (kind, name, text) in entries {
             let mut header = super::super::pack::header(*kind, 0o4755, (7, 7), 0);
             header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+
             let data = if kind.is_file() { text.as_bytes() } else { &[] };
             header.as_old_mut().linkname[..text.len() - data.len()]
                 .copy_from_slice(&text.as_bytes()[data.len()..]);
@@ -313,6 +338,7 @@ mod tests {
             header.set_cksum();
             tar.append(&header, data).unwrap();
         }
+
         tar.into_inner().unwrap()
     }
 
@@ -325,6 +351,7 @@ mod tests {
     #[test]
     fn a_download_writes_nothing_outside_its_destination() {
         use EntryType::{Directory, Link, Regular, Symlink};
+
         for entries in [
             &[(Regular, "top/../other", "x")][..],
             &[(Regular, "other", "x")],
@@ -347,12 +374,14 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let top = directory.path().join("top");
         let whole = archive(&[(EntryType::Regular, "top", "new")]);
+
         fs::write(&top, "old").unwrap();
         assert!(download(&whole[..514], directory.path()).is_err());
         assert_eq!(
             (fs::read(&top).unwrap(), fs::read_dir(directory.path()).unwrap().count()),
             (b"old".into(), 1)
         );
+
         download(&whole, directory.path()).unwrap();
         assert_eq!(
             (fs::read(&top).unwrap(), top.metadata().unwrap().permissions().mode()),

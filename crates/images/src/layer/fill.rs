@@ -126,6 +126,7 @@ fn publish(source: &File, volume: &File, partial: &str) -> io::Result<()> {
         } else {
             fs::rename(entry.path(), destination)
         };
+
         match moved {
             Err(error) if is_gone(&error) => {}
             moved => moved?,

@@ -20,10 +20,12 @@ pub(super) fn directory(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         Err(Errno::EEXIST) => {}
         Err(error) => return Err(error.into()),
     }
+
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     if openat(parent, name, flags, Mode::empty()).is_ok() {
         return Ok(());
     }
+
     room(parent, name)?;
     Ok(mkdirat(parent, name, Mode::from_bits_truncate(0o755))?)
 }
@@ -57,17 +59,21 @@ pub(super) fn fill(file: &mut File, bytes: &mut impl Read) -> io::Result<u64> {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(error),
         };
+
         length += count as u64;
         ends_in_hole = buffer[..count].iter().all(|byte| *byte == 0);
+
         if ends_in_hole {
             file.seek(SeekFrom::Start(length))?;
         } else {
             file.write_all(&buffer[..count])?;
         }
     }
+
     if ends_in_hole {
         file.set_len(length)?;
     }
+
     Ok(length)
 }
 
@@ -82,6 +88,7 @@ pub(super) fn fifo(parent: &OwnedFd, name: &OsStr, meta: &Meta) -> io::Result<()
     room(parent, name)?;
     mkfifoat(parent, name, meta.mode)?;
     fchownat(parent, name, Some(meta.owner.0), Some(meta.owner.1), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+
     // `mkfifoat` applied the umask, so set the mode again.
     fchmodat(parent, name, meta.mode, FchmodatFlags::FollowSymlink)?;
     Ok(utimensat(parent, name, &meta.modified, &meta.modified, UtimensatFlags::NoFollowSymlink)?)

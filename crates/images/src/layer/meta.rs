@@ -35,6 +35,7 @@ impl Meta {
             Uid::from_raw(id(records.number("uid"), &old.uid, header.uid())?),
             Gid::from_raw(id(records.number("gid"), &old.gid, header.gid())?),
         );
+
         let modified = match records.get("mtime").and_then(time) {
             Some(time) => time,
             None => TimeSpec::new(i64::try_from(number(&old.mtime, header.mtime())?).unwrap_or(0), 0),
@@ -42,6 +43,7 @@ impl Meta {
         let xattrs = records.below("SCHILY.xattr.").map(|(name, value)| (OsStr::from_bytes(name), value));
         let xattrs = xattrs.filter(|(name, _)| is_allowed_xattr(name));
         let xattrs = xattrs.map(|(name, value)| (name.to_owned(), value.to_vec())).collect();
+
         Ok(Meta { mode, owner, modified, xattrs })
     }
 
@@ -68,6 +70,7 @@ impl Meta {
     pub fn apply(&self, file: &File) -> io::Result<()> {
         fchown(file, Some(self.owner.0), Some(self.owner.1))?;
         fchmod(file, self.mode)?;
+
         for (name, value) in &self.xattrs {
             match file.set_xattr(name, value) {
                 // The file system does not support this attribute. runc and containerd ignore that too.
@@ -75,6 +78,7 @@ impl Meta {
                 done => done?,
             }
         }
+
         Ok(futimens(file, &self.modified, &self.modified)?)
     }
 }

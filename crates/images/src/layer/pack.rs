@@ -42,6 +42,7 @@ pub fn xattrs(node: &Node) -> io::Result<Vec<(OsString, Vec<u8>)>> {
     if !node.stat.is_file() && !node.stat.is_dir() {
         return Ok(Vec::new());
     }
+
     match Meta::of_file(&node.open()?) {
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(Vec::new()),
         meta => Ok(meta?.xattrs),
@@ -79,8 +80,10 @@ pub fn write<W: Write>(entries: &Entries, to: W) -> io::Result<W> {
                 }
             }
         };
+
         written.map_err(|error| io::Error::new(error.kind(), format!("/{}: {error}", path.display())))?;
     }
+
     tar.into_inner()
 }
 
@@ -95,6 +98,7 @@ fn copy(
         .map(|(name, value)| (format!("SCHILY.xattr.{}", name.display()), value))
         .collect();
     tar.append_pax_extensions(records.iter().map(|(name, value)| (name.as_str(), value.as_slice())))?;
+
     match node.stat.file_type() {
         kind if kind.is_dir() => {
             tar.append_data(&mut header(EntryType::Directory), path.join(""), io::empty())
@@ -103,6 +107,7 @@ fn copy(
         kind if kind.is_symlink() => {
             let mut header = header(EntryType::Symlink);
             let target = node.target()?;
+
             // Store the target verbatim if it fits in the header.
             match header.set_link_name_literal(target.as_encoded_bytes()) {
                 Ok(()) => tar.append_data(&mut header, path, io::empty()),
@@ -114,6 +119,7 @@ fn copy(
             let mut bytes = node.open()?.take(node.stat.len());
             header.set_size(node.stat.len());
             tar.append_data(&mut header, path, &mut bytes)?;
+
             if bytes.limit() == 0 {
                 Ok(())
             } else {
@@ -132,5 +138,6 @@ pub(super) fn header(kind: EntryType, mode: u32, (uid, gid): (u32, u32), seconds
     header.set_uid(uid.into());
     header.set_gid(gid.into());
     header.set_mtime(seconds);
+
     header
 }

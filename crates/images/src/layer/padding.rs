@@ -29,10 +29,12 @@ impl<R: Read> Read for Padded<'_, R> {
             count = buffer.len().min(self.block_end.saturating_sub(self.position) as usize);
             buffer[..count].fill(0);
         }
+
         self.position += count as u64;
         if is_data && !buffer.is_empty() {
             self.block_end = if count == 0 { 0 } else { self.position.next_multiple_of(BLOCK) };
         }
+
         Ok(count)
     }
 }

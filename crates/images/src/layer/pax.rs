@@ -44,13 +44,16 @@ impl<'a> Records<'a> {
             {
                 break;
             }
+
             let size = usize::try_from(header.entry_size()?).unwrap_or(usize::MAX);
             let data = after.get(..size).ok_or_else(malformed)?;
             if is_extended {
                 return Records::parse(data);
             }
+
             rest = after.get(size.next_multiple_of(BLOCK)..).ok_or_else(malformed)?;
         }
+
         Ok(Records::default())
     }
 
@@ -60,6 +63,7 @@ impl<'a> Records<'a> {
         while data.first().is_some_and(|byte| *byte != 0) {
             let digits = data.iter().position(|byte| *byte == b' ').ok_or_else(malformed)?;
             let length = std::str::from_utf8(&data[..digits]).ok().and_then(|text| text.parse().ok());
+
             let (record, after) =
                 length.and_then(|length| data.split_at_checked(length)).ok_or_else(malformed)?;
             let record = record.get(digits + 1..).and_then(|record| record.strip_suffix(b"\n"));
@@ -68,6 +72,7 @@ impl<'a> Records<'a> {
             records.push((&record[..equals], &record[equals + 1..]));
             data = after;
         }
+
         Ok(Records(records))
     }
 

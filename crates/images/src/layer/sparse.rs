@@ -32,19 +32,23 @@ impl<R: Read> Expanded<R> {
         let mut read = 0;
         let mut parts = VecDeque::new();
         let mut end = 0;
+
         let count = number(&mut data, &mut read)?;
         if count > PARTS_MAX {
             return Err(malformed());
         }
+
         for _ in 0..count {
             let part = (number(&mut data, &mut read)?, number(&mut data, &mut read)?);
             let fits = part.0 >= end && part.0.checked_add(part.1).is_some_and(|end| end <= size);
             if !fits {
                 return Err(malformed());
             }
+
             end = part.0 + part.1;
             parts.push_back(part);
         }
+
         let padding = read.next_multiple_of(BLOCK) - read;
         io::copy(&mut data.by_ref().take(padding), &mut io::sink())?;
         Ok(Self { data, parts, at: 0, size })
@@ -58,6 +62,7 @@ fn number(data: &mut impl Read, read: &mut u64) -> io::Result<u64> {
         let mut byte = [0];
         data.read_exact(&mut byte)?;
         *read += 1;
+
         number = match byte[0] {
             b'\n' => return Ok(number),
             digit @ b'0'..=b'9' => {
@@ -68,6 +73,7 @@ fn number(data: &mut impl Read, read: &mut u64) -> io::Result<u64> {
             _ => return Err(malformed()),
         };
     }
+
     Err(malformed())
 }
 
@@ -76,6 +82,7 @@ impl<R: Read> Read for Expanded<R> {
         while self.parts.front().is_some_and(|(from, length)| from + length <= self.at) {
             self.parts.pop_front();
         }
+
         let most = |until: u64| usize::try_from(until - self.at).unwrap_or(usize::MAX).min(buffer.len());
         let count = match self.parts.front() {
             Some((from, length)) if *from <= self.at => {
@@ -92,6 +99,7 @@ impl<R: Read> Read for Expanded<R> {
                 count
             }
         };
+
         self.at += count as u64;
         Ok(count)
     }

@@ -23,12 +23,14 @@ fn a_long_name_is_refused_with_its_place_and_the_limit() {
     for kind in [EntryType::GNULongName, EntryType::GNULongLink, EntryType::XHeader] {
         let mut archive = tar::Builder::new(Vec::new());
         file(&mut archive, "etc/first");
+
         let mut header = own(tar::Header::new_gnu());
         header.set_entry_type(kind);
         header.set_size(2 << 20);
         header.set_cksum();
         archive.append(&header, io::repeat(b'a').take(2 << 20)).unwrap();
         file(&mut archive, "etc/second");
+
         let root = tempfile::tempdir().unwrap();
         let refused = unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap_err();
         let text = "layer entry 2 (after \"etc/first\") has a name or attributes larger than 1048576 bytes";
@@ -45,8 +47,10 @@ fn data_before_an_entry_is_not_part_of_its_name() {
     header.set_size(3 << 20);
     header.set_mode(0o755);
     archive.append_data(&mut header, "etc", io::repeat(0).take(3 << 20)).unwrap();
+
     let long = format!("etc/{}/{}", "a".repeat(200), "b".repeat(200));
     file(&mut archive, &long);
+
     let root = tempfile::tempdir().unwrap();
     unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap();
     assert_eq!(std::fs::read(root.path().join(long)).unwrap(), b"text");
@@ -58,6 +62,7 @@ fn what_aufs_kept_for_itself_is_left_out() {
     for path in [".wh..wh.aufs", ".wh..wh.plnk/12.34", "etc/file"] {
         file(&mut archive, path);
     }
+
     let root = tempfile::tempdir().unwrap();
     unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap();
     let names = std::fs::read_dir(root.path()).unwrap().flatten().map(|entry| entry.file_name());
@@ -73,8 +78,10 @@ fn directories_of_the_oldest_archives_are_known_by_their_names() {
     header.set_mode(0o700);
     header.set_size(0);
     header.set_cksum();
+
     archive.append(&header, io::empty()).unwrap();
     file(&mut archive, "etc/file");
+
     let root = tempfile::tempdir().unwrap();
     unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap();
     let mode = std::fs::metadata(root.path().join("etc")).unwrap().permissions().mode();
@@ -86,6 +93,7 @@ fn an_archive_may_end_without_padding_but_not_within_data_or_a_header() {
     let mut archive = tar::Builder::new(Vec::new());
     file(&mut archive, "first");
     file(&mut archive, "last");
+
     let whole = archive.into_inner().unwrap();
     for (length, is_valid) in [(1540, true), (1600, true), (1539, false), (1536, false), (1400, false)] {
         let root = tempfile::tempdir().unwrap();
@@ -101,10 +109,12 @@ fn hard_links_to_devices_are_left_out_like_the_devices() {
     header.set_size(0);
     header.set_mode(0o666);
     header.set_entry_type(EntryType::Char);
+
     archive.append_data(&mut header, "dev/null", io::empty()).unwrap();
     header.set_entry_type(EntryType::Link);
     archive.append_link(&mut header, "dev/other", "./dev/null").unwrap();
     file(&mut archive, "dev/file");
+
     let root = tempfile::tempdir().unwrap();
     unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap();
     assert_eq!(std::fs::read_dir(root.path().join("dev")).unwrap().count(), 1);

@@ -69,9 +69,11 @@ impl<'a> Tree<'a> {
         if let Some((_, place)) = self.last.as_ref().filter(|(known, _)| known == path) {
             return Ok(place.clone());
         }
+
         let real = self.resolve(path, true)?;
         let place = Rc::new(Place { directory: self.open(&real)?, path: real });
         self.last = Some((path.to_owned(), place.clone()));
+
         Ok(place)
     }
 
@@ -84,6 +86,7 @@ impl<'a> Tree<'a> {
                 return Err(Errno::ELOOP.into());
             }
         }
+
         self.open(real)
     }
 
@@ -107,14 +110,17 @@ impl<'a> Tree<'a> {
                         real = here;
                         continue;
                     };
+
                     links += 1;
                     if links > LINKS_MAX {
                         return Err(Errno::ELOOP.into());
                     }
+
                     rest.extend(Path::new(&target).iter().rev().map(OsStr::to_owned));
                 }
             }
         }
+
         Ok(real)
     }
 
@@ -132,6 +138,7 @@ impl<'a> Tree<'a> {
                 };
             }
         }
+
         let meta = match self.lower(at)? {
             Some(Lower::Directory(found)) => Some(Meta::of_file(&found)?),
             Some(Lower::Other(found, stat)) if kind(&stat) == libc::S_IFLNK => {
@@ -139,12 +146,15 @@ impl<'a> Tree<'a> {
             }
             _ => None,
         };
+
         if !makes {
             return Ok(None);
         }
+
         let (parent, name) = self.split(at)?;
         mkdirat(&parent, name, Mode::from_bits_truncate(0o755))?;
         self.directories.extend(meta.map(|meta| (at.to_owned(), meta)));
+
         Ok(None)
     }
 
@@ -197,6 +207,7 @@ impl<'a> Tree<'a> {
             self.copy_up(&parent, name, &at)?;
             self.copied.insert(at);
         }
+
         Ok((parent, name))
     }
 
@@ -204,6 +215,7 @@ impl<'a> Tree<'a> {
         let Some(Lower::Other(found, stat)) = self.lower(at)? else {
             return Err(io::ErrorKind::NotFound.into());
         };
+
         match kind(&stat) {
             libc::S_IFREG => {
                 let mut file = reopen(&found)?;
@@ -225,21 +237,26 @@ impl<'a> Tree<'a> {
                 _ => Ok(()),
             })
         };
+
         let copied = self.copied.iter().filter(|path| self.is_hidden(path)).cloned().collect();
         each(copied, &mut |path| {
             let (parent, name) = self.split(path)?;
             Ok(unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)?)
         })?;
+
         let hidden = self.hidden.iter().filter(|path| !self.is_in_hidden(path)).cloned().collect();
         each(hidden, &mut |path| self.white_out(path))?;
+
         let emptied = self.emptied.iter().filter(|path| !self.is_hidden(path)).cloned().collect();
         each(emptied, &mut |path| match self.below.find(path)? {
             Some(Lower::Directory(_)) => mark_opaque(self.raise(path)?),
             _ => Ok(()),
         })?;
+
         for (path, meta) in std::mem::take(&mut self.directories).into_iter().rev() {
             each(vec![path], &mut |path| meta.apply(&File::from(self.open(path)?)))?;
         }
+
         Ok(self.depends)
     }
 
@@ -249,6 +266,7 @@ impl<'a> Tree<'a> {
             // A whiteout that hides nothing would show up in directory listings.
             return Ok(());
         }
+
         let parent = self.raise(path.parent().unwrap_or(Path::new("")))?;
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         match mknodat(&parent, name, SFlag::S_IFCHR, Mode::empty(), 0) {

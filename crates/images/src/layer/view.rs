@@ -39,6 +39,7 @@ impl Node {
             .rev()
             .map(|layer| File::open(layer).map(Rc::new))
             .collect::<io::Result<Vec<_>>>()?;
+
         let stat = layers.first().ok_or(io::ErrorKind::NotFound)?.metadata()?;
         Ok(Node { path: PathBuf::new(), stat, layers, ignore: Rc::new(ignore) })
     }
@@ -69,21 +70,26 @@ impl Node {
         let path = self.path.join(name);
         let mut layers = Vec::new();
         let mut top = None;
+
         if path.iter().count() > DEPTH_MAX {
             return Err(Errno::ENAMETOOLONG.into());
         }
+
         for layer in self.layers.iter().filter(|_| self.stat.is_dir()) {
             let stat = match open_real(&**layer, &path, OFlag::O_PATH) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 found => File::from(found?).metadata()?,
             };
+
             let is_whiteout = stat.file_type().is_char_device() && stat.rdev() == 0;
             let is_dir = stat.is_dir();
             if is_whiteout || top.is_some() && !is_dir {
                 break;
             }
+
             layers.push(layer.clone());
             top.get_or_insert(stat);
+
             if !is_dir
                 || self.layers.len() > 1
                     && File::from(open_real(&**layer, &path, OFlag::O_DIRECTORY)?)
@@ -93,10 +99,12 @@ impl Node {
                 break;
             }
         }
+
         let Some(stat) = top else { return Ok(None) };
         let node = Node { path, stat, layers, ignore: self.ignore.clone() };
         let is_seen = !self.ignore.hides(&node.path)
             || self.ignore.may_spare(&node.path) && !node.children()?.is_empty();
+
         Ok(is_seen.then_some(node))
     }
 
@@ -109,6 +117,7 @@ impl Node {
                 names.insert(entry?.file_name());
             }
         }
+
         names.iter().filter_map(|name| self.child(name).transpose()).collect()
     }
 
@@ -142,6 +151,7 @@ impl Node {
                 },
             }
         }
+
         Ok((real, way.pop().unwrap_or_else(|| Some(self.clone()))))
     }
 }

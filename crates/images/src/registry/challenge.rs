@@ -31,17 +31,21 @@ pub fn parse(header: &str) -> Option<Challenge> {
             _ if !part.contains('=') => (Some(part), ""),
             _ => (None, part),
         };
+
         if let Some(next) = begins {
             if let Some(found) = challenge(&scheme, &parameters) {
                 return Some(found);
             }
+
             scheme = next.to_lowercase();
             parameters = Vec::new();
         }
+
         if let Some((name, value)) = rest.split_once('=') {
             parameters.push((name.trim().to_lowercase(), unquoted(value.trim())));
         }
     }
+
     challenge(&scheme, &parameters)
 }
 
@@ -63,6 +67,7 @@ fn parts(header: &str) -> Vec<&str> {
             _ => {}
         }
     }
+
     parts.push(header[from..].trim());
     parts.retain(|part| !part.is_empty());
     parts
@@ -72,11 +77,13 @@ fn unquoted(value: &str) -> String {
     let Some(inner) = value.strip_prefix('"').map(|rest| rest.strip_suffix('"').unwrap_or(rest)) else {
         return value.into();
     };
+
     let mut escaped = false;
     let kept = inner.chars().filter(|c| {
         escaped = *c == '\\' && !escaped;
         !escaped
     });
+
     kept.collect()
 }
 
@@ -102,6 +109,7 @@ mod tests {
             let scope = scope.map(String::from);
             Some(Challenge::Bearer { realm: realm.into(), service, scope })
         };
+
         for (header, meant) in [
             (
                 r#"Bearer realm="https://a/token",service="r.io",scope="repository:x/y:pull,push""#,

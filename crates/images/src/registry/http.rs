@@ -88,10 +88,12 @@ pub async fn download(url: &str, to: &mut File) -> io::Result<()> {
     if !answer.status().is_success() {
         return Err(io::Error::other(format!("the server returned {}", answer.status())));
     }
+
     let mut body = Paced::new(answer.into_body(), url);
     while let Some(piece) = body.piece().await.map_err(io::Error::other)? {
         io::Write::write_all(to, &piece)?;
     }
+
     Ok(())
 }
 
@@ -106,6 +108,7 @@ impl Http {
         let mut straight = HttpConnector::new_with_resolver(resolver.clone());
         straight.enforce_http(false);
         straight.set_connect_timeout(Some(REACH));
+
         let tls = tls(options)?;
         let with_tls =
             || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http().enable_http1();
@@ -113,6 +116,7 @@ impl Http {
         let way = Way { proxies: proxies.clone(), straight, to_proxy };
         let mut builder = Client::builder(TokioExecutor::new());
         let client = builder.pool_timer(TokioTimer::new()).build(with_tls().wrap_connector(way));
+
         Ok(Http { client, proxies, resolver })
     }
 
@@ -152,23 +156,29 @@ impl Http {
                 // Done first, because it may take long and has its own error.
                 None => drop(self.resolver.resolve(&host).await?),
             }
+
             // Google's registry rejects an empty POST without a length.
             if matches!(payload, Payload::Nothing) && matches!(*method, Method::POST | Method::PUT) {
                 request = request.header(CONTENT_LENGTH, 0);
             }
+
             for (name, value) in &headers {
                 request = request.header(name, value);
             }
+
             if let Some(token) = tokens.get(&server(&url)) {
                 request = request.header(AUTHORIZATION, token);
             }
+
             let mut answer =
                 self.once(&url, request, payload).await.inspect_err(|_| self.resolver.forget())?;
             if server(&url) != requested {
                 answer.extensions_mut().insert(Redirected(server(&url)));
             }
+
             let next = answer.headers().get(LOCATION).filter(|_| answer.status().is_redirection());
             let Some(next) = next else { return Ok(answer) };
+
             let next = next.to_str().ok().and_then(|next| follow(&url, next));
             let next = next.ok_or_else(|| RegistryError::Nonsense {
                 at: server(&url),
@@ -180,11 +190,14 @@ impl Http {
                         "refusing to follow a redirect that would send credentials to another server".into();
                     return Err(RegistryError::Nonsense { at: server(&url), why });
                 }
+
                 // Custom headers from hosts.toml may contain credentials too.
                 headers.retain(|(name, _)| [ACCEPT, RANGE, CONTENT_TYPE].contains(name));
             }
+
             url = next;
         }
+
         Err(RegistryError::Nonsense { at: server(&url), why: "too many redirects".into() })
     }
 
@@ -202,6 +215,7 @@ impl Http {
             }
             None => RegistryError::Unreachable { at: server(url), why },
         };
+
         let ask = async |request: Request<Body>| {
             self.client.request(request).await.map_err(|error| unreachable(cause(&error)))
         };
@@ -214,14 +228,18 @@ impl Http {
                     }
                     _ => Empty::new().map_err(|never| match never {}).boxed(),
                 };
+
                 let answer = timeout(SILENCE, ask(request.body(body).map_err(malformed)?)).await;
                 return answer.map_err(|_| unreachable("timed out waiting for a response".into()))?;
             }
         };
+
         let file = open().map_err(|error| unreachable(format!("cannot read the blob: {error}")))?;
         sent.store(0, Ordering::Relaxed);
+
         let (sender, body) = Channel::<Bytes, io::Error>::new(4);
         let request = request.header(CONTENT_LENGTH, size).body(body.boxed()).map_err(malformed)?;
+
         let mut answer = std::pin::pin!(ask(request));
         let mut feeding = std::pin::pin!(feed(file, sender, sent));
         let mut before = 0;
@@ -287,14 +305,17 @@ impl<'a> Paced<'a> {
                     return Err(broken(format!("received less than {LEAST} bytes in {} s", LEAST_IN.as_secs())));
                 }
             };
+
             let frame = frame.transpose().map_err(|error| broken(cause(&error)))?;
             let Some(frame) = frame else { return Ok(None) };
             let Ok(bytes) = frame.into_data() else { continue };
+
             self.came += bytes.len() as u64;
             if self.came >= LEAST {
                 self.came = 0;
                 self.time = Box::pin(sleep(LEAST_IN));
             }
+
             return Ok(Some(bytes));
         }
     }
@@ -311,6 +332,7 @@ pub async fn whole(body: Incoming, at: &str, limit: u64) -> Result<Vec<u8>, Regi
             return Err(RegistryError::Nonsense { at: at.into(), why });
         }
     }
+
     Ok(bytes)
 }
 
@@ -328,12 +350,14 @@ pub fn follow(from: &Uri, to: &str) -> Option<Uri> {
         _ if to.starts_with('/') => format!("{}{to}", server(from)),
         _ => format!("{}{}/{to}", server(from), from.path().rsplit_once('/')?.0),
     };
+
     let next: Uri = next.parse().ok()?;
     let allowed = match next.scheme_str()? {
         "https" => true,
         "http" => from.scheme_str() == Some("http"),
         _ => false,
     };
+
     allowed.then_some(next)
 }
 
@@ -343,6 +367,7 @@ fn cause(error: &dyn std::error::Error) -> String {
     while let Some(source) = deepest.source() {
         deepest = source;
     }
+
     let text = deepest.to_string();
     if text.contains("InvalidContentType") {
         "the server does not use TLS: to use plain HTTP, set an http:// URL in its hosts.toml".into()
@@ -356,6 +381,7 @@ fn cause(error: &dyn std::error::Error) -> String {
 fn tls(options: &Tls) -> Result<ClientConfig, RegistryError> {
     let provider = Arc::new(ring::default_provider());
     let unusable = |why: String| RegistryError::Authority { why };
+
     let mut named = Vec::new();
     for path in &options.authorities {
         let unusable = |error: pem::Error| unusable(format!("{}: {error}", path.display()));
@@ -363,22 +389,27 @@ fn tls(options: &Tls) -> Result<ClientConfig, RegistryError> {
             named.push(certificate.map_err(unusable)?);
         }
     }
+
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     roots.add_parsable_certificates(named.iter().cloned());
+
     // A node without CA certificates can still use plain HTTP.
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build().ok();
     let algorithms = provider.signature_verification_algorithms;
+
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| unusable(error.to_string()))?;
     let trust = Arc::new(Trust { verifier, named, skip_verify: options.skip_verify, algorithms });
     let builder = builder.dangerous().with_custom_certificate_verifier(trust);
     let Some((certificate, key)) = &options.client else { return Ok(builder.with_no_client_auth()) };
+
     let invalid = |path: &Path, error: &dyn Display| unusable(format!("{}: {error}", path.display()));
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
     let chain = chain.map_err(|error| invalid(certificate, &error))?;
     let key = PrivateKeyDer::from_pem_file(key).map_err(|error| invalid(key, &error))?;
+
     builder.with_client_auth_cert(chain, key).map_err(|error| invalid(certificate, &error))
 }
 
@@ -405,10 +436,12 @@ impl ServerCertVerifier for Trust {
         if self.skip_verify {
             return Ok(ServerCertVerified::assertion());
         }
+
         if self.named.contains(certificate) {
             verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
             return Ok(ServerCertVerified::assertion());
         }
+
         let none = "this node has no trusted CA certificates: install the ca-certificates package";
         let verifier = self.verifier.as_ref().ok_or_else(|| rustls::Error::General(none.into()))?;
         verifier.verify_server_cert(certificate, between, name, stapled, now)
@@ -454,6 +487,7 @@ mod tests {
         ] {
             assert_eq!(follow(&from, to).map(|url| url.to_string()).as_deref(), next, "{to}");
         }
+
         let plain: Uri = "http://r.io/".parse().unwrap();
         assert!(follow(&plain, "http://cdn.io/b").is_some());
     }

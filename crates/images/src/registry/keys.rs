@@ -67,6 +67,7 @@ impl Key {
         let parts = registry.split(['.', ':']);
         let is_host = patterns.clone().count() == parts.clone().count()
             && patterns.zip(parts).all(|(pattern, part)| is_like(pattern, part));
+
         is_host
             && path
                 .strip_prefix(prefix)
@@ -88,16 +89,19 @@ fn key(place: &str, entry: Entry) -> Option<Key> {
     if user == TOKEN_USER && identity.is_empty() {
         identity = std::mem::take(&mut password);
     }
+
     if user.is_empty() && identity.is_empty() {
         let both = String::from_utf8(STANDARD.decode(entry.auth.trim()).ok()?).ok()?;
         (user, password) = both.split_once(':').map(|(user, password)| (user.into(), password.into()))?;
     }
+
     let place = place.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
     let place = place.strip_suffix("/v1").or_else(|| place.strip_suffix("/v2")).unwrap_or(place);
     let place = match place.split_once('/').map_or((place, ""), |(host, path)| (host, path)) {
         ("index.docker.io" | "registry-1.docker.io", "") => "docker.io".into(),
         _ => place.to_string(),
     };
+
     Some(Key { place, user, password, identity })
 }
 
@@ -125,6 +129,7 @@ mod tests {
             "identity.io": {"auth": STANDARD.encode("<token>:"), "identitytoken": "long"},
             "helper.io": {"username": "<token>", "password": "long"},
         }});
+
         let keys = Key::of_config(config.to_string().as_bytes()).unwrap();
         for (registry, path, users) in [
             ("docker.io", "library/nginx", vec!["hub"]),
@@ -138,12 +143,15 @@ mod tests {
             let found = keys.iter().filter(|key| key.fits(registry, path)).map(|key| key.user.as_str());
             assert_eq!(found.collect::<Vec<_>>(), users, "{registry}/{path}");
         }
+
         let of_port = keys.iter().find(|key| key.user == "plain").unwrap();
         assert_eq!(of_port.basic(), format!("Basic {}", STANDARD.encode("plain:with:colons")));
+
         for place in ["identity.io", "helper.io"] {
             let key = keys.iter().find(|key| key.fits(place, "x")).unwrap();
             assert_eq!(key.identity(), Some("long"), "{place}");
         }
+
         assert_eq!(of_port.identity(), None);
         assert!(Key::of_config(b"{").is_err());
         assert_eq!(Key::of_old_config(br#"{"a.io": {"username": "u"}}"#).unwrap().len(), 1);

@@ -82,16 +82,19 @@ pub fn places(directory: &Path, registry: &str) -> Result<Vec<Place>, PlacesErro
         Some(places) => return Ok(places),
         None => configured(&default, registry)?,
     };
+
     let is_configured = places.is_some();
     let files = certificate_files(&own).or_else(|| certificate_files(&default).filter(|_| !is_configured));
     let plain = || {
         of_file("", directory, registry).map_err(|why| PlacesError::Malformed { path: directory.into(), why })
     };
     let mut places = places.map_or_else(plain, Ok)?;
+
     if let Some((files, server)) = files.zip(places.last_mut()) {
         server.tls.authorities.extend(files.authorities);
         server.tls.client = files.client.or(server.tls.client.take());
     }
+
     Ok(places)
 }
 
@@ -111,6 +114,7 @@ fn configured(folder: &Path, registry: &str) -> Result<Option<Vec<Place>>, Place
 fn certificate_files(folder: &Path) -> Option<Tls> {
     let mut files: Vec<PathBuf> = folder.read_dir().ok()?.flatten().map(|entry| entry.path()).collect();
     files.sort();
+
     let ending = |extension: &'static str| {
         files.iter().filter(move |file| file.extension() == Some(extension.as_ref()))
     };
@@ -119,6 +123,7 @@ fn certificate_files(folder: &Path) -> Option<Tls> {
         (certificate.clone(), key.unwrap_or_else(|| certificate.clone()))
     });
     let tls = Tls { authorities: ending("crt").cloned().collect(), skip_verify: false, client };
+
     (tls != Tls::default()).then_some(tls)
 }
 
@@ -135,6 +140,7 @@ fn of_file(text: &str, folder: &Path, registry: &str) -> Result<Vec<Place>, Stri
         let options: Options = options.try_into().map_err(|error| format!("host {url:?}: {error}"))?;
         places.push(place(&url, options, folder, true)?);
     }
+
     let server = file.server.unwrap_or_else(|| own_server(registry));
     places.push(place(&server, file.own, folder, false)?);
     Ok(places)
@@ -145,15 +151,18 @@ fn place(url: &str, options: Options, folder: &Path, is_mirror: bool) -> Result<
     if !url.starts_with("https://") && !url.starts_with("http://") {
         return Err(format!("{url:?} must begin with https:// or http://"));
     }
+
     let url = url.trim_end_matches('/');
     let base = if options.override_path || url.ends_with("/v2") { url.into() } else { format!("{url}/v2") };
     let can = |what: &str| options.capabilities.as_ref().is_none_or(|all| all.iter().any(|one| one == what));
+
     let authorities = match &options.ca {
         None => Vec::new(),
         Some(Value::String(one)) => vec![folder.join(one)],
         Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).map(|one| folder.join(one)).collect(),
         Some(_) => return Err("ca must be a file name or a list of file names".into()),
     };
+
     let mut headers = Vec::new();
     for (name, value) in &options.header {
         let invalid = || format!("header {name:?} must have a valid name, and a string or a list of strings");
@@ -161,9 +170,11 @@ fn place(url: &str, options: Options, folder: &Path, is_mirror: bool) -> Result<
             headers.push((name.parse().map_err(|_| invalid())?, value.as_str().ok_or_else(invalid)?.into()));
         }
     }
+
     for name in options.unknown.keys() {
         tracing::warn!(folder = %folder.display(), name, "hosts.toml has an unsupported setting, which has no effect");
     }
+
     let client = options.client.map(|client| client_files(&client, folder)).transpose()?.flatten();
     Ok(Place {
         base,
@@ -186,6 +197,7 @@ fn client_files(client: &Value, folder: &Path) -> Result<Option<(PathBuf, PathBu
     if !more.is_empty() {
         tracing::warn!(folder = %folder.display(), "hosts.toml lists several client certificates: using the first");
     }
+
     match one_or_many(first).iter().map(Value::as_str).collect::<Vec<_>>()[..] {
         [Some(both)] | [Some(both), Some("")] => Ok(Some((folder.join(both), folder.join(both)))),
         [Some(certificate), Some(key)] => Ok(Some((folder.join(certificate), folder.join(key)))),
@@ -237,6 +249,7 @@ mod tests {
             [host."https://only-push.io"]
             capabilities = ["push"]
         "#;
+
         let places = of_file(text, "/c".as_ref(), "r.io").unwrap();
         let can = |p: &Place| [p.resolves, p.pulls, p.pushes];
         let all: Vec<_> =
@@ -250,6 +263,7 @@ mod tests {
                 ("http://10.0.0.1:5000/v2", false, [true; 3], true),
             ]
         );
+
         assert_eq!(places[0].tls.authorities, [PathBuf::from("/c/z.crt")]);
         assert_eq!(places[1].tls.authorities, [PathBuf::from("/a"), PathBuf::from("/c/b")]);
     }

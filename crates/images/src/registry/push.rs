@@ -49,9 +49,11 @@ impl Registry {
         let mut places = places(configured, reference.registry())?;
         places.retain(|place| place.pushes);
         places.truncate(1);
+
         if places.is_empty() {
             return Err(RegistryError::NothingPushed { registry: reference.registry().into() });
         }
+
         Ok(Registry { pushes: true, neighbours, ..Registry::of(reference, places, keys)? })
     }
 
@@ -93,6 +95,7 @@ impl Registry {
             // The registry may accept the upload even if it rejects the existence check.
             Err(_) => {}
         }
+
         let mut begun = None;
         if let Some(other) = blob.perhaps_of {
             let mount = format!("blobs/uploads/?mount={}&from={}", blob.digest, escaped(other));
@@ -103,21 +106,25 @@ impl Registry {
                 answer => begun = answer.ok(),
             }
         }
+
         let begun = match begun {
             Some(begun) => begun,
             None => self.tell(&Method::POST, "blobs/uploads/", Payload::Nothing, None).await?,
         };
         let server = self.server()?;
+
         let at: Uri = self.url(server, "").parse().map_err(|_| self.nonsense("invalid URL"))?;
         let place = begun.headers().get(LOCATION).and_then(|place| http::follow(&at, place.to_str().ok()?));
         let place =
             place.ok_or_else(|| self.nonsense("the upload response has no Location header"))?.to_string();
         let separator = if place.contains('?') { '&' } else { '?' };
         let url = format!("{place}{separator}digest={}", blob.digest);
+
         let payload = Payload::Blob { open: blob.open, size: blob.size, sent: blob.sent };
         let headers = [(CONTENT_TYPE, "application/octet-stream".to_string())];
         let question = Question { method: &Method::PUT, what: &what, headers: &headers, payload };
         self.ask_at(server, &url, &question).await?;
+
         Ok(Sent::Uploaded)
     }
 
@@ -141,8 +148,10 @@ impl Registry {
             Reference::parse(&format!("{registry}/any")).map_err(|why| nonsense(&why.to_string()))?;
         let mut places = places(configured, registry)?;
         places.retain(|place| !place.is_mirror);
+
         let all = Registry { path: String::new(), ..Registry::of(&reference, places, &[])? };
         let server = all.server()?;
+
         let url = format!("{}/", server.place.base);
         let send = |headers| {
             server.http.send(
@@ -152,6 +161,7 @@ impl Registry {
                 &Payload::Nothing,
             )
         };
+
         let answer = send(Vec::new()).await?;
         if answer.status() != StatusCode::UNAUTHORIZED {
             return all.checked(server, answer, "").await.map(drop);
@@ -159,6 +169,7 @@ impl Registry {
         if let Some(Redirected(to)) = answer.extensions().get() {
             return Err(RegistryError::RedirectDenied { registry: name.clone(), to: to.clone() });
         }
+
         let challenge = challenge::of(answer.headers())
             .ok_or_else(|| nonsense("the response has no supported authentication challenge"))?;
         let refused = |error: RegistryError| {
@@ -167,6 +178,7 @@ impl Registry {
         let authorization = all.authorization(server, &challenge, Some(key)).await.map_err(refused)?;
         let headers = authorization.map(|value| (hyper::header::AUTHORIZATION, value));
         let answer = send(headers.into_iter().collect()).await?;
+
         all.checked(server, answer, "").await.map(drop).map_err(refused)
     }
 

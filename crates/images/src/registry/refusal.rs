@@ -24,6 +24,7 @@ impl Registry {
         let message =
             ["/errors/0/message", "/details"].iter().find_map(|pointer| json.pointer(pointer)?.as_str());
         let said = one_line(message.unwrap_or(&String::from_utf8_lossy(&body)));
+
         match (head.status, head.extensions.get::<Redirected>()) {
             // A CDN takes no login, and a registry responds in JSON.
             (StatusCode::FORBIDDEN, Some(Redirected(at))) => RegistryError::Blocked { at: at.clone(), said },

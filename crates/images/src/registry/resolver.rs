@@ -25,11 +25,13 @@ impl Resolver {
         if let Some(addresses) = known().get(name) {
             return Ok(addresses.clone());
         }
+
         let unresolved = |why: String| RegistryError::Unresolved { host: host.into(), why };
         let found = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((name, 0))).await;
         let found = found.map_err(|_| unresolved("the DNS lookup timed out".into()))?;
         let addresses: Vec<SocketAddr> = found.map_err(|error| unresolved(error.to_string()))?.collect();
         known().insert(name.into(), addresses.clone());
+
         Ok(addresses)
     }
 

@@ -50,6 +50,7 @@ fn respond(request: &str, port: u16) -> Vec<u8> {
         lines.into_iter().find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     };
     let manifest_path = format!("/v2/team/app/manifests/{}", Digest::of(&manifest()));
+
     if let Some(query) = path.strip_prefix("/token?") {
         assert_eq!(query, "scope=repository:team/app:pull&service=a,%20b");
         return if header("authorization") == Some("Basic dXNlcjpzZWNyZXQ=") {
@@ -58,6 +59,7 @@ fn respond(request: &str, port: u16) -> Vec<u8> {
             answer("401 Unauthorized", b"")
         };
     }
+
     if path == "/store" {
         assert_eq!(header("authorization"), None);
         return match header("range") {
@@ -68,13 +70,16 @@ fn respond(request: &str, port: u16) -> Vec<u8> {
             }
         };
     }
+
     if path.starts_with("/v2/round") {
         return answer(&format!("302 Found\r\nLocation: {path}"), b"");
     }
+
     if header("authorization") != Some("Bearer T") {
         let asks = format!("Bearer realm=\"http://127.0.0.1:{port}/token\",service=\"a, b\"");
         return answer(&format!("401 Unauthorized\r\nWWW-Authenticate: {asks}"), b"");
     }
+
     match path {
         "/v2/team/app/manifests/1" => answer("200 OK", &index()),
         _ if path == manifest_path => answer("200 OK", &manifest()),
@@ -100,6 +105,7 @@ async fn serve(listener: TcpListener) {
                 Err(_) => break,
             }
         }
+
         // The client may connect without sending a request.
         if !request.is_empty() {
             let _ = stream.write_all(&respond(&String::from_utf8(request).unwrap(), port)).await;
@@ -138,17 +144,22 @@ fn an_image_for_this_machine_comes_by_token_redirect_and_a_broken_line() {
     with_registry(async |port| {
         let registry = image(port, "team/app:1", &keys(port));
         assert_eq!(registry.digest().await.unwrap(), Digest::of(&index()));
+
         let found = registry.find(&[api::ARCHITECTURE.into()]).await.unwrap().remove(0);
         assert_eq!((found.manifest, found.index), (Digest::of(&manifest()), Some(Digest::of(&index()))));
+
         let (digest, size) = found.blobs[1];
         assert_eq!((digest, size), (Digest::of(LAYER), LAYER.len() as u64));
+
         let (sender, mut pieces) = mpsc::channel(16);
         registry.blob(&digest, size, &sender, &AtomicU64::new(0)).await.unwrap();
         drop(sender);
+
         let mut bytes = Vec::new();
         while let Some(piece) = pieces.recv().await {
             bytes.extend_from_slice(&piece);
         }
+
         assert_eq!(bytes, LAYER);
     });
 }
@@ -171,6 +182,7 @@ fn a_registry_that_gives_nothing_is_told_with_its_reason() {
             assert_eq!(error.is_settled(), settled, "{error}");
         }
     });
+
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let error = runtime.block_on(image(closed, "a:1", &[]).find(&[api::ARCHITECTURE.into()])).unwrap_err();
@@ -183,6 +195,7 @@ fn what_keeps_a_mirror_from_helping_is_told() {
     let configured = tempfile::tempdir().unwrap();
     let folder = configured.path().join(closed.to_string());
     std::fs::create_dir(&folder).unwrap();
+
     with_registry(async |port| {
         std::fs::write(folder.join("hosts.toml"), format!("[host.\"http://127.0.0.1:{port}\"]")).unwrap();
         let reference = Reference::parse(&format!("{closed}/team/app:none")).unwrap();
@@ -190,15 +203,18 @@ fn what_keeps_a_mirror_from_helping_is_told() {
             let registry = Registry::new(&reference, configured.path(), keys).unwrap();
             registry.find(&[api::ARCHITECTURE.into()]).await.unwrap_err()
         };
+
         let refused = ask(&[]).await;
         let text = refused.to_string();
         assert!(text.contains("Connection refused") && !refused.is_settled(), "{text}");
+
         assert!(
             text.contains(&format!(
                 "mirror was tried first: registry 127.0.0.1:{port} requires authentication"
             )),
             "{text}"
         );
+
         // A mirror that merely lacks the image is not mentioned in the error.
         let text = ask(&keys(port)).await.to_string();
         assert!(text.contains("Connection refused") && !text.contains("mirror"), "{text}");
@@ -211,6 +227,7 @@ fn a_registry_that_speaks_tls_is_not_asked_in_plain_text() {
     let error = runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let registry = image(listener.local_addr().unwrap().port(), "a:1", &[]);
+
         let serve = async {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();
@@ -219,10 +236,12 @@ fn a_registry_that_speaks_tls_is_not_asked_in_plain_text() {
                 let _ = stream.write_all(b"\x15\x03\x01\x00\x02\x02\x46").await;
             }
         };
+
         tokio::select! {
             found = async { registry.find(&[api::ARCHITECTURE.into()]).await } => found.unwrap_err(),
             () = serve => unreachable!(),
         }
     });
+
     assert!(error.to_string().contains("set an https:// URL"), "{error}");
 }

@@ -29,6 +29,7 @@ impl Registry {
         if server.place.base.starts_with("https://") && !realm.starts_with("https://") {
             return Err(self.nonsense("refusing to send credentials over plain HTTP"));
         }
+
         let scopes = self.scopes(scope.as_deref());
         let service = service.iter().map(|service| format!("service={}", escaped(service)));
         let answer = if let Some(identity) = key.and_then(Key::identity) {
@@ -38,6 +39,7 @@ impl Registry {
                 format!("refresh_token={}", escaped(identity)),
                 format!("scope={}", escaped(&scopes.join(" "))),
             ];
+
             let form = form.into_iter().chain(service).collect::<Vec<_>>().join("&");
             let headers = vec![(CONTENT_TYPE, "application/x-www-form-urlencoded".into())];
             server.http.send(&Method::POST, realm, headers, &Payload::Secret(form.as_bytes())).await?
@@ -48,6 +50,7 @@ impl Registry {
             let headers = key.map(|key| (AUTHORIZATION, key.basic())).into_iter().collect();
             server.http.send(&Method::GET, &url, headers, &Payload::Nothing).await?
         };
+
         let answer = self.checked(server, answer, "token").await?;
         let bytes = http::whole(answer.into_body(), realm, ANSWER_MAX).await?;
         let token: Token = serde_json::from_slice(&bytes).unwrap_or_default();
@@ -57,6 +60,7 @@ impl Registry {
             .filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic()));
         let token =
             token.ok_or_else(|| self.nonsense(&format!("the token service {realm} returned no token")))?;
+
         Ok(Some(format!("Bearer {token}")))
     }
 }

@@ -51,6 +51,7 @@ impl Proxies {
                 return Err(RegistryError::Proxy { variable });
             }
         }
+
         Ok(Proxies(Arc::new(Matcher::builder().https(https.1).http(http.1).no(no).build())))
     }
 
@@ -99,10 +100,12 @@ impl Service<Uri> for Way {
             let line = self.to_proxy.call(proxy.uri().clone());
             return Box::pin(async { Ok(Line { stream: line.await?, asks_proxy: true }) });
         }
+
         let mut tunnel = Tunnel::new(proxy.uri().clone(), self.to_proxy.clone());
         if let Some(authorization) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(authorization.clone());
         }
+
         let line = tunnel.call(server);
         Box::pin(async { Ok(Line { stream: line.await?, asks_proxy: false }) })
     }

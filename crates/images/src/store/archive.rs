@@ -128,17 +128,21 @@ impl ImageStore {
             [b'B', b'Z', b'h', ..] => return Err(ArchiveError::Packed("bzip2")),
             _ => {}
         }
+
         let mut load = Load { store: self, staged: BTreeMap::new(), files: BTreeMap::new() };
         load.read(decompress(reader).map_err(ArchiveError::Damaged)?)?;
+
         let mut images = load.images(architectures)?;
         let is_one = images.iter().all(|image| image.blobs[0] == images[0].blobs[0]);
         if let Some(name) = name.filter(|_| is_one) {
             images.truncate(1);
             images[0].name = Some(name.into());
         }
+
         if let Some(why) = images.iter().find_map(|image| refuses(image.name.as_deref())) {
             return Err(ArchiveError::BadName(why));
         }
+
         load.publish(&images)?;
         Ok(images)
     }
@@ -166,12 +170,15 @@ impl Load<'_> {
             if count >= ENTRIES_MAX {
                 return Err(ArchiveError::TooManyEntries);
             }
+
             let mut entry = entry.map_err(ArchiveError::Damaged)?;
             left.set(None);
+
             let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
             if path.starts_with('/') || path.split('/').any(|part| part == "..") {
                 return Err(ArchiveError::Escapes(path));
             }
+
             let path = path.trim_start_matches("./").to_string();
             let kind = entry.header().entry_type();
             if path.len() > PATH_MAX {
@@ -188,10 +195,12 @@ impl Load<'_> {
                 let target = resolved(from, &target);
                 self.files.insert(path, Entry::Link(target));
             }
+
             // Drain the remaining data, so that it does not count against the next entry's header limit.
             io::copy(&mut entry, &mut io::sink()).map_err(ArchiveError::Damaged)?;
             left.set(Some(BEFORE_DATA_MAX));
         }
+
         Ok(())
     }
 
@@ -203,10 +212,12 @@ impl Load<'_> {
             let cut = io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of file");
             return Err(ArchiveError::Damaged(cut));
         }
+
         let named = path.strip_prefix("blobs/sha256/").and_then(|hex| Digest::from_hex(hex).ok());
         if let Some(digest) = named.filter(|digest| *digest != got) {
             return Err(ArchiveError::WrongDigest { digest, got });
         }
+
         self.staged.insert(got, (staged, size));
         Ok(got)
     }
@@ -220,6 +231,7 @@ impl Load<'_> {
                 Entry::Link(target) => path = target,
             }
         }
+
         None
     }
 
@@ -236,6 +248,7 @@ impl Load<'_> {
             None => (docker::index(self)?.ok_or(ArchiveError::NotAnArchive)?, BTreeMap::new()),
         };
         let mut images: Vec<Loaded> = Vec::new();
+
         for entry in &index.manifests {
             let Some(image) = self.variants(entry, architectures)? else { continue };
             let names = &entry.annotations;
@@ -243,15 +256,18 @@ impl Load<'_> {
                 (None, Some(tags)) => tags.iter().cloned().map(Some).collect(),
                 (full, _) => vec![full.or_else(|| names.get(NAME)).cloned()],
             };
+
             for name in names {
                 if !images.iter().any(|known| known.name == name && known.manifest == image.manifest) {
                     images.push(Loaded { name, ..image.clone() });
                 }
             }
         }
+
         if images.is_empty() {
             return Err(ArchiveError::WrongPlatform(architectures.join(", linux/")));
         }
+
         Ok(images)
     }
 
@@ -265,6 +281,7 @@ impl Load<'_> {
             else {
                 continue;
             };
+
             let image = match self.image(&manifest) {
                 Err(ArchiveError::MissingBlob(digest)) => {
                     missing = Some(ArchiveError::MissingBlob(digest));
@@ -272,15 +289,18 @@ impl Load<'_> {
                 }
                 blobs => Loaded::new(manifest.digest, blobs?),
             };
+
             if !entry.is_index() {
                 return Ok(Some(image));
             }
+
             found.push(Loaded {
                 index: Some(entry.digest),
                 architecture: Some(architecture.clone()),
                 ..image
             });
         }
+
         let mut found = found.into_iter();
         match found.next() {
             Some(first) => Ok(Some(Loaded { others: found.collect(), ..first })),
@@ -299,6 +319,7 @@ impl Load<'_> {
             if !candidate.is_index() {
                 return Ok(Some(candidate.clone()));
             }
+
             let depth = depth.checked_sub(1).ok_or(ArchiveError::TooDeep)?;
             let index: Index = serde_json::from_slice(&self.document(candidate)?)
                 .map_err(|source| ManifestError::Malformed { digest: candidate.digest, source })?;
@@ -306,23 +327,27 @@ impl Load<'_> {
                 return Ok(Some(chosen));
             }
         }
+
         Ok(None)
     }
 
     fn image(&self, descriptor: &Descriptor) -> Result<Vec<(Digest, u64)>, ArchiveError> {
         let digest = descriptor.digest;
         let manifest = Manifest::parse(&digest, &self.document(descriptor)?)?;
+
         let config = ImageConfig::parse(&manifest.config.digest, &self.document(&manifest.config)?)?;
         let layers = manifest.layers.len();
         let diff_ids = config.diff_ids.len();
         if layers != diff_ids {
             return Err(ManifestError::LayerCount { digest, layers, diff_ids }.into());
         }
+
         let mut blobs = vec![(digest, descriptor.size)];
         for blob in manifest.blobs() {
             self.check_size(blob)?;
             blobs.push((blob.digest, blob.size));
         }
+
         Ok(blobs)
     }
 
@@ -360,6 +385,7 @@ impl Load<'_> {
                 synced.and_then(|()| self.store.publish(&staged.0, digest)).map_err(ArchiveError::Store)?;
             }
         }
+
         Ok(())
     }
 }
@@ -374,6 +400,7 @@ fn resolved(folder: &str, target: &str) -> String {
             part => parts.push(part),
         }
     }
+
     parts.join("/")
 }
 
@@ -389,10 +416,12 @@ fn copy_hashed(reader: &mut impl Read, path: &Path) -> Result<(Digest, u64), Arc
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => return Err(ArchiveError::Damaged(error)),
         };
+
         hasher.update(&buffer[..count]);
         file.write_all(&buffer[..count]).map_err(ArchiveError::Store)?;
         size += count as u64;
     }
+
     Ok((Digest::from_bytes(hasher.finalize().into()), size))
 }
 

@@ -31,6 +31,7 @@ impl ImageStore {
         if entries.is_empty() {
             return Ok(None);
         }
+
         let mut upload = self.upload()?;
         let mut diff = Sha256::new();
         let mut gzip = GzEncoder::new(Sink(|bytes: &[u8]| upload.write(bytes)), Compression::fast());
@@ -38,8 +39,10 @@ impl ImageStore {
             diff.update(bytes);
             gzip.write_all(bytes)
         });
+
         pack::write(entries, BufWriter::with_capacity(128 << 10, both))?.flush()?;
         gzip.finish()?;
+
         let blob = upload.digest();
         let size = upload.finish(&blob).map_err(io::Error::other)?;
         Ok(Some(Layer { blob, size, diff: Digest::from_bytes(diff.finalize().into()) }))
@@ -50,9 +53,11 @@ impl ImageStore {
         let bytes = serde_json::to_vec(document)?;
         let digest = Digest::of(&bytes);
         let size = bytes.len() as u64;
+
         if !self.renew(&digest) {
             self.put(&digest, size, bytes.as_slice()).map_err(io::Error::other)?;
         }
+
         Ok((digest, size))
     }
 

@@ -46,23 +46,27 @@ impl ImageStore {
                 }
                 entry
             };
+
             if names.is_empty() {
                 index.push(described(None));
             } else {
                 index.extend(names.iter().map(|name| described(Some(name))));
             }
+
             let layers: Vec<String> = manifest.layers.iter().map(|layer| path(&layer.digest)).collect();
             listed
                 .push(json!({"Config": path(&manifest.config.digest), "RepoTags": names, "Layers": layers}));
             blobs.insert(*digest, document.len() as u64);
             blobs.extend(manifest.blobs().map(|blob| (blob.digest, blob.size)));
         }
+
         let written = |value: Value| value.to_string().into_bytes();
         let documents = vec![
             ("oci-layout", written(json!({"imageLayoutVersion": "1.0.0"}))),
             ("index.json", written(json!({"schemaVersion": 2, "manifests": index}))),
             ("manifest.json", written(json!(listed))),
         ];
+
         Ok(Saving { documents, blobs })
     }
 }
@@ -81,10 +85,12 @@ impl Saving {
         for (name, bytes) in &self.documents {
             tar.append_data(&mut header(bytes.len() as u64), name, bytes.as_slice())?;
         }
+
         for (digest, size) in &self.blobs {
             let file = store.read(digest).map_err(io::Error::other)?;
             let mut bytes = Hashing { file: file.take(*size), hasher: Sha256::new() };
             tar.append_data(&mut header(*size), path(digest), &mut bytes)?;
+
             if Digest::from_bytes(bytes.hasher.finalize().into()) != *digest {
                 store.verify(digest);
                 return Err(io::Error::new(
@@ -93,6 +99,7 @@ impl Saving {
                 ));
             }
         }
+
         tar.into_inner()?.flush()
     }
 }

@@ -51,11 +51,13 @@ impl ImageStore {
     pub fn unpacked(&self, manifest: &Digest) -> Result<(Vec<PathBuf>, ImageConfig), UnpackError> {
         let document = self.manifest(manifest)?;
         let config = self.config(&document)?;
+
         let layers = document.layers.len();
         let diff_ids = config.diff_ids.len();
         if layers != diff_ids {
             return Err(ManifestError::LayerCount { digest: *manifest, layers, diff_ids }.into());
         }
+
         let mut directories: Vec<PathBuf> = Vec::new();
         for (layer, ids) in document.layers.iter().zip(layer_ids(&config.diff_ids)) {
             let directory = match self.known_layer(&ids) {
@@ -65,11 +67,13 @@ impl ImageStore {
                     unpacked.map_err(|error| self.blamed(error))?
                 }
             };
+
             // The kernel rejects duplicate directories. For a repeated layer, the upper occurrence covers the
             // lower.
             directories.retain(|known| *known != directory);
             directories.push(directory);
         }
+
         Ok((directories, config))
     }
 
@@ -97,24 +101,30 @@ impl ImageStore {
         let lock = self.unpacking().entry(diff_id).or_default().clone();
         let _one = lock.lock();
         let _last = Forget { store: self, diff_id: &diff_id, lock: &lock };
+
         if let Some(directory) = self.known_layer(ids) {
             return Ok(directory);
         }
+
         let staged = StagedTree(self.stage());
         let store = |source| UnpackError::Store { blob, source };
         files::open_dir(&staged.0).map_err(store)?;
+
         let file = fs::File::open(self.blob(&blob)).map_err(|_| UnpackError::MissingBlob(blob))?;
         let damaged = |error| UnpackError::Layer { blob, source: LayerError::Damaged(error) };
         let reader = decompress(io::BufReader::with_capacity(128 << 10, file)).map_err(damaged)?;
         let mut hashed = Hashed { reader, hasher: Sha256::new() };
         let depends = unpack(&mut hashed, &staged.0, below);
         let depends = depends.map_err(|source| UnpackError::Layer { blob, source })?;
+
         // The digest also covers any data after the archive's end marker.
         io::copy(&mut hashed, &mut io::sink()).map_err(damaged)?;
+
         let got = Digest::from_bytes(hashed.hasher.finalize().into());
         if got != diff_id {
             return Err(UnpackError::WrongDiffId { blob, diff_id, got });
         }
+
         self.settle(&staged, ids, depends).map_err(store)
     }
 
@@ -126,6 +136,7 @@ impl ImageStore {
         let [alone, dependent, old] = ids.names().map(|name| self.layers.join(name));
         let directory = if depends { dependent } else { alone };
         let layers = fs::File::open(&self.layers)?;
+
         // A directory with the legacy name may be in use by a running container. Its contents are the same,
         // so rename it instead of storing the layer twice.
         if !depends && old.is_dir() {
@@ -134,6 +145,7 @@ impl ImageStore {
             nix::unistd::syncfs(&layers)?;
             fs::rename(&staged.0, &directory)?;
         }
+
         layers.sync_all()?;
         Ok(directory)
     }

@@ -23,6 +23,7 @@ fn store_image(store: &ImageStore, layers: &[Vec<u8>]) -> Digest {
         store.put(&digest, bytes.len() as u64, bytes).unwrap();
         json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest, "size": bytes.len()})
     };
+
     let diff_ids: Vec<Digest> = layers.iter().map(|layer| Digest::of(layer)).collect();
     let config = json!({"rootfs": {"type": "layers", "diff_ids": diff_ids}}).to_string();
     let manifest = json!({
@@ -30,6 +31,7 @@ fn store_image(store: &ImageStore, layers: &[Vec<u8>]) -> Digest {
         "config": put("config.v1+json", config.as_bytes()),
         "layers": layers.iter().map(|layer| put("layer.v1.tar", layer)).collect::<Vec<_>>(),
     });
+
     let manifest = manifest.to_string();
     put("manifest.v1+json", manifest.as_bytes());
     Digest::of(manifest.as_bytes())
@@ -44,9 +46,11 @@ impl Mounted {
         for directory in [&root, &top] {
             std::fs::create_dir_all(directory).unwrap();
         }
+
         let layers = layers.iter().rev().map(|layer| format!(":{}", layer.display())).collect::<String>();
         let options = format!("lowerdir={}{layers}", top.display());
         mount(Some("overlay"), &root, Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str())).unwrap();
+
         Mounted(root)
     }
 }
@@ -86,6 +90,7 @@ fn layers_show_what_the_same_archives_do_in_order() {
 fn what_an_archive_leaves_to_the_layers_below_is_theirs() {
     let place = in_own_mounts();
     let store = ImageStore::open(&place.path().join("data")).unwrap();
+
     let capability = b"\x01\0\0\x02\0\x20\0\0\0\0\0\0\0\0\0\0\0\0\0\0".as_slice();
     let base = vec![
         entry("tmp", What::Directory).mode(0o1777).xattr("user.kept", b"yes"),
@@ -94,16 +99,19 @@ fn what_an_archive_leaves_to_the_layers_below_is_theirs() {
         entry("lib", What::Symlink("usr/lib".into())),
         entry("bin/ping", What::File("ping".into())).mode(0o4755).xattr("security.capability", capability),
     ];
+
     let upper = vec![
         entry("tmp/new", What::File("new".into())),
         entry("srv/data/deep/er", What::File("deep".into())),
         entry("lib/libnew.so", What::File("library".into())),
         entry("sbin/ping", What::Link("bin/ping".into())),
     ];
+
     let mut model = Model::new();
     let layers = [model.layer(&base), model.layer(&upper)];
     let found = seen(place.path(), &store, &layers);
     model::compare(&found, &model.seen(), "the image");
+
     // Explicit checks, so that the test does not rely on the model alone.
     assert_eq!(found["tmp"].mode, 0o1777);
     assert_eq!(found["tmp"].xattrs["user.kept"], b"yes");
@@ -124,6 +132,7 @@ fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
     let store = ImageStore::open(&place.path().join("data")).unwrap();
     let from = place.path().join("from");
     std::fs::create_dir(&from).unwrap();
+
     let long = "n".repeat(120);
     let sparse = from.join(&long);
     let odd = from.join("odd");
@@ -132,26 +141,32 @@ fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
     file.write_all_at(b"middle", 20 << 20).unwrap();
     file.set_len(64 << 20).unwrap();
     std::fs::write(&odd, "odd").unwrap();
+
     // The capability mask `CAP_FOWNER | CAP_DAC_OVERRIDE` is 0x0a, a newline.
     let values = [
         ("user.lines", b"a\n\n=b\n".as_slice()),
         ("security.capability", b"\x01\0\0\x02\n\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"),
     ];
+
     for (name, value) in values.iter() {
         xattr::set(&odd, name, value).unwrap();
     }
+
     for (format, more) in [("gnu", None), ("posix", Some("--xattrs-include=*"))] {
         let mut tar = std::process::Command::new("tar");
         tar.args(["--sparse", &format!("--format={format}"), "-c", "."]).args(more);
         let archive = tar.current_dir(&from).output().unwrap();
         assert!(archive.status.success(), "{}", String::from_utf8_lossy(&archive.stderr));
         assert!(archive.stdout.len() < 1 << 20);
+
         let (directories, _) = store.unpacked(&store_image(&store, &[archive.stdout])).unwrap();
         let unpacked = directories[0].join(&long);
         assert!(std::fs::read(&unpacked).unwrap() == std::fs::read(&sparse).unwrap(), "{format}");
+
         let found = unpacked.metadata().unwrap();
         let wanted = sparse.metadata().unwrap();
         assert!(found.blocks() * 512 < 1 << 20, "{format}: {} blocks", found.blocks());
+
         if more.is_some() {
             assert_eq!(found.modified().unwrap(), wanted.modified().unwrap());
             for (name, value) in values {
@@ -166,6 +181,7 @@ fn only_images_with_the_same_below_share_what_depends_on_it() {
     let place = in_own_mounts();
     let data = place.path().join("data");
     let store = ImageStore::open(&data).unwrap();
+
     let base = |mode: u32| Model::new().layer(&[entry("tmp", What::Directory).mode(mode)]);
     let named = Model::new().layer(&[entry("etc", What::Directory), entry("etc/a", What::File("a".into()))]);
     let unnamed = Model::new().layer(&[entry("tmp/a", What::File("a".into()))]);
@@ -177,15 +193,19 @@ fn only_images_with_the_same_below_share_what_depends_on_it() {
         // The kernel rejects duplicate directories.
         vec![named.clone(), base(0o1777), named.clone(), unnamed.clone()],
     ];
+
     let modes = images.each_ref().map(|layers| seen(place.path(), &store, layers)["tmp"].mode);
     assert_eq!(modes, [0o1777, 0o700, 0o755, 0o1777]);
+
     let layers = || std::fs::read_dir(data.join("layers")).unwrap().count();
     assert_eq!(layers(), 7, "two bases, the one named, and the other over each of four");
+
     let live = BTreeSet::from([store_image(&store, &images[1])]);
     let far = i64::MAX;
     store.collect_garbage(&live, Duration::ZERO, far).unwrap();
     assert_eq!(layers(), 3);
     assert_eq!(seen(place.path(), &store, &images[1])["tmp"].mode, 0o700);
+
     store.collect_garbage(&BTreeSet::new(), Duration::ZERO, far).unwrap();
     assert_eq!(layers(), 0);
 }
@@ -199,6 +219,7 @@ fn layers_of_the_first_release_are_taken_over_under_the_containers_that_use_them
         Model::new().layer(&[entry("tmp", What::Directory).mode(0o1777), entry("a", What::File("a".into()))]),
         Model::new().layer(&[entry("tmp/b", What::File("b".into()))]),
     ];
+
     // The legacy layout: directories are named by diff ID only, and the second does not inherit the mode of /tmp.
     let old = layers.each_ref().map(|layer| data.join("layers").join(Digest::of(layer).hex()));
     std::fs::create_dir_all(old[0].join("tmp")).unwrap();
@@ -206,12 +227,15 @@ fn layers_of_the_first_release_are_taken_over_under_the_containers_that_use_them
     std::fs::write(old[0].join("a"), "a").unwrap();
     std::fs::create_dir_all(old[1].join("tmp")).unwrap();
     std::fs::write(old[1].join("tmp/b"), "b").unwrap();
+
     let running = Mounted::new(&place.path().join("old"), &old);
     let found = seen(place.path(), &store, &layers);
     assert_eq!((found["tmp"].mode, found.contains_key("tmp/b")), (0o1777, true));
     assert!(!old[0].exists(), "it has the new name");
+
     let live = BTreeSet::from([store_image(&store, &layers)]);
     store.collect_garbage(&live, Duration::ZERO, i64::MAX).unwrap();
+
     for file in ["a", "tmp/b"] {
         assert!(std::fs::read(running.0.join(file)).is_ok(), "{file} is still there for who runs");
     }

@@ -76,6 +76,7 @@ pub fn seen(root: &Path) -> Seen {
             let path = entry.path();
             let data = path.symlink_metadata().unwrap_or_else(|error| panic!("{path:?}: {error}"));
             let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
+
             let what = if data.is_dir() {
                 rest.push(path.clone());
                 What::Directory
@@ -84,23 +85,28 @@ pub fn seen(root: &Path) -> Seen {
             } else {
                 What::File(std::fs::read_to_string(&path).unwrap())
             };
+
             let value = |name: &std::ffi::OsStr| xattr::get(&path, name).unwrap().unwrap_or_default();
             let xattrs = xattr::list(&path).unwrap().filter(|name| !name.as_bytes().starts_with(b"trusted."));
             let xattrs = xattrs.map(|name| (name.to_str().unwrap().to_owned(), value(&name))).collect();
             let first: &mut String = names.entry(data.ino()).or_insert_with(|| name.clone());
             *first = name.clone().min(first.clone());
+
             let mode = if data.is_symlink() { 0 } else { data.mode() & 0o7777 };
             let time = u64::try_from(data.mtime()).unwrap();
             let time = if time > 1_000_000 { 0 } else { time };
             let first_name = data.ino().to_string();
             let node = Node { what, mode, owner: data.uid(), time, xattrs, first_name };
             assert_eq!(data.uid(), data.gid());
+
             found.insert(name, node);
         }
     }
+
     for node in found.values_mut() {
         node.first_name = names[&node.first_name.parse().unwrap()].clone();
     }
+
     found
 }
 
@@ -149,6 +155,7 @@ impl Model {
             let what = if random.below(3) == 0 { What::Opaque } else { What::Whiteout };
             entries.push(entry(&random.path(), what));
         }
+
         for _ in 0..random.below(8) {
             let text = random.below(1000).to_string();
             let what = match random.below(8) {
@@ -157,6 +164,7 @@ impl Model {
                 5 => What::Symlink(["", "/", "../"][random.below(3)].to_owned() + &random.path()),
                 _ => What::Link(random.path()),
             };
+
             let next = entry(&random.path(), what).mode([0o755, 0o1777, 0o640][random.below(3)]);
             let next = Entry { time: random.below(1000) as u64, ..next.owner([0, 7][random.below(2)]) };
             entries.push(if matches!(next.what, What::File(_) | What::Directory) && random.below(2) == 0 {
@@ -165,6 +173,7 @@ impl Model {
                 next
             });
         }
+
         let mut paths: Vec<String> = Vec::new();
         entries.retain(|entry| {
             let clashes = |known: &String| {
@@ -173,14 +182,17 @@ impl Model {
             let fits = !paths.iter().any(clashes) || matches!(entry.what, What::Whiteout | What::Opaque);
             let before = (self.names.clone(), self.files.len(), self.own.clone());
             let applied = fits && self.apply(entry);
+
             if !applied {
                 self.names = before.0;
                 self.own = before.2;
                 self.files.truncate(before.1);
             }
+
             paths.extend(Some(entry.path.clone()).filter(|_| applied && entry.what != What::Directory));
             applied
         });
+
         archive(&entries)
     }
 
@@ -189,12 +201,14 @@ impl Model {
         let (parent, name) = entry.path.rsplit_once('/').unwrap_or(("", &entry.path));
         let before = self.names.clone();
         let Some(parent) = self.resolve(parent) else { return false };
+
         let path = join(&parent, name);
         if matches!(entry.what, What::Whiteout | What::Opaque) && !self.names.contains_key(&path) {
             // There is nothing to hide.
             self.names = before;
             return true;
         }
+
         let node = |what: What| Node {
             mode: if matches!(what, What::Symlink(_)) { 0 } else { entry.mode },
             what,
@@ -203,6 +217,7 @@ impl Model {
             xattrs: entry.xattrs.clone(),
             first_name: String::new(),
         };
+
         match &entry.what {
             What::Whiteout => self.remove(&path, true),
             What::Opaque => {
@@ -223,17 +238,21 @@ impl Model {
             What::Link(target) => {
                 let (parent, name) = target.rsplit_once('/').unwrap_or(("", target));
                 let Some(parent) = self.resolve(parent) else { return false };
+
                 let target = join(&parent, name);
                 let id = self.names.get(&target).copied();
                 let Some(id) = id.filter(|id| self.files[*id].what != What::Directory) else { return false };
+
                 if Path::new(&target).starts_with(&path) {
                     return false;
                 }
+
                 if !self.own.contains(&target) {
                     // As in overlayfs, copying a file up breaks its other hard links.
                     let node = self.files[id].clone();
                     self.insert(&target, node);
                 }
+
                 let id = self.names[&target];
                 self.remove(&path, true);
                 self.names.insert(path.clone(), id);
@@ -245,6 +264,7 @@ impl Model {
                 self.own.insert(path);
             }
         }
+
         true
     }
 
@@ -270,10 +290,12 @@ impl Model {
             if name.is_empty() {
                 continue;
             }
+
             if name == ".." {
                 real = real.rsplit_once('/').map_or(String::new(), |(parent, _)| parent.into());
                 continue;
             }
+
             let here = join(&real, &name);
             match self.at(&here).map(|node| node.what.clone()) {
                 Some(What::Directory) => real = here,
@@ -285,6 +307,7 @@ impl Model {
                     if target.starts_with('/') {
                         real.clear();
                     }
+
                     rest.extend(target.split('/').rev().map(String::from));
                 }
                 Some(_) if self.own.contains(&here) => return None,
@@ -297,6 +320,7 @@ impl Model {
                 }
             }
         }
+
         Some(real)
     }
 }
@@ -314,12 +338,14 @@ fn archive(entries: &[Entry]) -> Vec<u8> {
         header.set_gid(entry.owner.into());
         header.set_mtime(entry.time);
         header.set_size(0);
+
         let xattrs = entry.xattrs.iter().map(|(name, value)| (format!("SCHILY.xattr.{name}"), value));
         let xattrs: Vec<_> = xattrs.collect();
         if !xattrs.is_empty() {
             let xattrs = xattrs.iter().map(|(name, value)| (name.as_str(), value.as_slice()));
             archive.append_pax_extensions(xattrs).unwrap();
         }
+
         let (parent, name) = entry.path.rsplit_once('/').unwrap_or(("", &entry.path));
         match &entry.what {
             What::File(text) => {
@@ -348,6 +374,7 @@ fn archive(entries: &[Entry]) -> Vec<u8> {
             }
         }
     }
+
     archive.into_inner().unwrap()
 }
 

@@ -94,9 +94,11 @@ impl History {
         self.issued_at.retain(|time| now < time + period);
         self.issued_at.push(now);
         self.delay(now, 0);
+
         if let Some(oldest) = self.issued_at.iter().nth_back(MAX_DUPLICATES - 1) {
             self.retry_at = oldest + period;
         }
+
         self.failed_orders = 0;
         self.retry_after = 0;
         self.reason = format!(

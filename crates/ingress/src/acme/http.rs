@@ -52,6 +52,7 @@ impl Proxies {
                 .into());
             }
         }
+
         let matcher = Matcher::builder().https(variable("HTTPS_PROXY")).http(variable("HTTP_PROXY"));
         Ok(Proxies(Arc::new(matcher.no(variable("NO_PROXY")).build())))
     }
@@ -91,6 +92,7 @@ impl Http {
         let through = proxy.as_ref().and_then(|proxy| proxy.uri().authority());
         let through = through.map(|proxy| format!(" (through the proxy {proxy})")).unwrap_or_default();
         let response = tokio::time::timeout(REQUEST_TIMEOUT, self.send_through(proxy, request)).await;
+
         response.unwrap_or_else(|_| Err("timed out".into())).map_err(|error| {
             let first: &(dyn Error + 'static) = &*error;
             let cause = std::iter::successors(Some(first), |cause| (*cause).source()).last().unwrap_or(first);
@@ -107,12 +109,15 @@ impl Http {
         request.headers_mut().insert(HOST, url.authority().ok_or("invalid URL")?.as_str().parse()?);
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static("skein"));
         *request.uri_mut() = url.path_and_query().map_or("/", |path| path.as_str()).parse()?;
+
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+
         let Some(proxy) = proxy else {
             return exchange(with_tls(self.tls.clone(), tcp).call(url).await?, request).await;
         };
+
         let is_secure = proxy.uri().scheme_str() == Some("https");
         let mut to_proxy = with_tls(if is_secure { tls("").await? } else { self.tls.clone() }, tcp);
         if url.scheme_str() == Some("http") {
@@ -122,10 +127,12 @@ impl Http {
             *request.uri_mut() = url;
             return exchange(to_proxy.call(proxy.uri().clone()).await?, request).await;
         }
+
         let mut tunnel = Tunnel::new(proxy.uri().clone(), to_proxy);
         if let Some(value) = proxy.basic_auth() {
             tunnel = tunnel.with_auth(value.clone());
         }
+
         exchange(with_tls(self.tls.clone(), tunnel).call(url).await?, request).await
     }
 }
@@ -150,6 +157,7 @@ async fn tls(bundle: &str) -> Result<ClientConfig, Failure> {
         "" => clock::blocking(|| rustls_native_certs::load_native_certs().certs).await.unwrap_or_default(),
         _ => CertificateDer::pem_slice_iter(&STANDARD.decode(bundle)?).collect::<Result<_, _>>()?,
     });
+
     let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
     Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth())
 }

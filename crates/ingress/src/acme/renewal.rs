@@ -34,12 +34,14 @@ impl Certificate {
         let issuer = secret.annotation(crate::signing::SPEC_DIGEST).or(secret.annotation(SERVER));
         let pair = certificates::of(secret).ok().filter(|_| issuer.is_none_or(|issuer| issuer == server))?;
         let (_, certificate) = x509_parser::parse_x509_certificate(pair.cert.first()?).ok()?;
+
         let listed = &certificate.subject_alternative_name().ok()??.value.general_names;
         let has =
             |name: &str| listed.iter().any(|one| matches!(one, GeneralName::DNSName(one) if *one == name));
         let covers = |name: &String| {
             has(name) || name.split_once('.').is_some_and(|(_, domain)| has(&format!("*.{domain}")))
         };
+
         let key = certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
             ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
             _ => None,
@@ -47,6 +49,7 @@ impl Certificate {
         let id = issuer
             .and(key)
             .map(|key| [key.0, certificate.raw_serial()].map(|part| URL_SAFE_NO_PAD.encode(part)).join("."));
+
         names.iter().all(covers).then(|| Certificate {
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
@@ -71,9 +74,11 @@ impl Certificate {
         let Some(window) = window else { return self.not_after - self.margin() };
         let start = window.start.as_second();
         let end = window.end.as_second();
+
         // Serial numbers are random, so this spreads renewals, and every leader picks the same time.
         let id = self.id.as_deref().unwrap_or("").bytes();
         let offset = id.fold(0, |offset, byte| (offset * 131 + i64::from(byte)) % (end - start).max(1));
+
         (start + offset).min(self.overdue_at())
     }
 }
@@ -101,18 +106,21 @@ impl RenewalInfo {
             renewal_info: Option<String>,
             suggested_window: Option<Window>,
         }
+
         let mut requested = None;
         let mut get = async |url: &str| {
             let response = http.get(url).await.ok()?;
             requested = retry_after(&response, now);
             serde_json::from_slice::<Document>(response.body()).ok().filter(|_| response.status() == 200)
         };
+
         let document = match get(server).await {
             Some(Document { renewal_info: Some(url), .. }) => {
                 get(&format!("{}/{id}", url.trim_end_matches('/'))).await
             }
             directory => directory,
         };
+
         let default = now + if document.is_some() { 6 * HOUR } else { HOUR };
         RenewalInfo {
             window: document

@@ -40,17 +40,21 @@ pub async fn self_check(http: &Http, name: &str, token: &str, expected: &[u8]) -
                 }
                 why => unreachable(why),
             })?;
+
             let status = response.status();
             if status == 200 && response.body().trim_ascii_end() == expected {
                 return Ok(());
             }
+
             let location = response.headers().get(LOCATION).filter(|_| status.is_redirection());
             url = location.and_then(|location| follow(&url, location.to_str().ok()?, token)).ok_or_else(
                 || SelfCheckError::WrongResponse { name: name.into(), status: status.as_u16() },
             )?;
         }
+
         Err(unreachable("too many redirects".into()))
     };
+
     tokio::time::timeout(TIMEOUT, checking).await.unwrap_or_else(|_| Err(unreachable("timed out".into())))
 }
 
@@ -63,8 +67,10 @@ fn follow(from: &str, location: &str, token: &str) -> Option<String> {
         [b'/', ..] => format!("{}://{}{location}", from.scheme()?, from.authority()?),
         _ => location.into(),
     };
+
     let url: Uri = next.parse().ok()?;
     let is_standard =
         matches!((url.scheme_str()?, url.port_u16()), ("http" | "https", None | Some(80 | 443)));
+
     (is_standard && url.path().strip_suffix(token) == Some(CHALLENGES)).then_some(next)
 }

@@ -36,10 +36,12 @@ impl Mock {
         let tls = rustls::ServerConfig::builder().with_no_client_auth();
         let tls = Arc::new(tls.with_single_cert(vec![pair.cert.der().clone()], key).unwrap()).into();
         let mock = Mock { respond, tls, seen: Arc::default() };
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://user:pw@{}", listener.local_addr().unwrap());
         let proxies =
             Proxies::of(|name| if name == "NO_PROXY" { String::new() } else { url.clone() }).unwrap();
+
         let proxy = mock.clone();
         clock::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -50,6 +52,7 @@ impl Mock {
                 );
             }
         });
+
         (Http::trusting(proxies, &STANDARD.encode(pair.cert.pem())).await.unwrap(), mock)
     }
 
@@ -58,6 +61,7 @@ impl Mock {
         if request.method() != Method::CONNECT {
             return self.answer(&request);
         }
+
         let mock = self.clone();
         clock::spawn(async move {
             let stream =
@@ -65,6 +69,7 @@ impl Mock {
             let service = service_fn(move |request| std::future::ready(mock.answer(&request)));
             http1::Builder::new().serve_connection(TokioIo::new(stream), service).await
         });
+
         Ok(Response::default())
     }
 
@@ -73,9 +78,11 @@ impl Mock {
         let mut seen = self.seen.lock();
         let (status, headers, body) = (self.respond)(&target, &seen);
         seen.push(target);
+
         let response = Response::builder().status(status).header("replay-nonce", "n");
         let response =
             headers.into_iter().fold(response, |response, (name, value)| response.header(name, value));
+
         Ok(response.body(body.into()).unwrap())
     }
 
@@ -117,8 +124,10 @@ fn failing_orders_stay_below_the_limits_of_lets_encrypt() {
         history = serde_json::from_str(&json!(history).to_string()).unwrap();
         times.push(now);
     }
+
     assert_eq!(times[..4], [0, 60, 660, 6660]);
     assert!(times.len() <= 365 + 4);
+
     history.order_started(Some(&lasting(1)), DAY / 2);
     assert!(history.next_order_at() < DAY, "a short-lived certificate is retried before it expires");
 }
@@ -131,6 +140,7 @@ fn new_settings_end_the_back_off_but_not_the_delay_of_the_ca() {
         history.clone().continued(names.into(), settings.into(), now).next_order_at()
     };
     assert_eq!([next(&history, "names", "a", DAY), next(&history, "names", "b", DAY)], [DAY + 60, 0]);
+
     history.explain(String::new(), Some(2 * DAY), DAY);
     assert_eq!([next(&history, "names", "b", DAY), next(&history, "others", "a", DAY)], [2 * DAY, 0]);
     assert_eq!(next(&history, "names", "a", 0), 0, "the clock was wrong");
@@ -145,6 +155,7 @@ fn duplicates_are_limited_and_regular_renewals_are_not() {
         duplicates.issued(&lasting(90), count);
         regular.issued(&lasting(6), count * 3 * DAY);
     }
+
     assert_eq!((duplicates.next_order_at(), regular.next_order_at()), (7 * DAY, 6 * DAY));
 }
 
@@ -157,9 +168,11 @@ fn only_an_overdue_certificate_is_ordered_without_a_self_check_and_only_three_ti
         [74, 75, 90].map(|day| history.may_order_unchecked(Some(&current), day * DAY)),
         [false, true, false]
     );
+
     for _ in 0..3 {
         history.order_started(Some(&current), 75 * DAY);
     }
+
     assert!(!history.may_order_unchecked(Some(&current), 80 * DAY));
     assert!(history.retention_s(Some(&current), 75 * DAY) as i64 > 15 * DAY);
 }
@@ -171,11 +184,13 @@ fn the_identifier_of_a_certificate_keeps_the_sign_byte_of_its_serial_number() {
     fields.serial_number = Some(vec![0x87, 0x65, 0x43, 0x21].into());
     fields.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(b"key".into());
     fields.use_authority_key_identifier_extension = true;
+
     let [chain, key] =
         [fields.self_signed(&key).unwrap().pem(), key.serialize_pem()].map(|pem| STANDARD.encode(pem));
     let mut secret = Object(json!({"metadata": {}, "data": {"tls.crt": chain, "tls.key": key}}));
     let id = |secret: &Object| Certificate::of(secret, &["a.test".into()].into(), DIRECTORY).unwrap().id;
     assert_eq!(id(&secret), None, "the CA is not asked about a foreign certificate");
+
     secret.set_annotation(SERVER, DIRECTORY);
     assert_eq!(id(&secret).unwrap(), "a2V5.AIdlQyE");
 }
@@ -212,6 +227,7 @@ async fn renewal_information_is_used_if_valid_and_polled_as_the_ca_requests() {
         }
     }))
     .await;
+
     for (server, id, window, refresh_at) in [
         (DIRECTORY, "valid", Some(window(DAY, 2 * DAY)), 2 * HOUR),
         (DIRECTORY, "reversed", None, 60),
@@ -239,6 +255,7 @@ async fn an_order_is_repeated_without_replaces_unless_the_ca_throttles() {
         }
     }))
     .await;
+
     let issuer = json!({"server": DIRECTORY});
     for orders in [2, 3] {
         let session = Session::new(http.clone());
@@ -266,9 +283,11 @@ async fn the_self_check_needs_the_proof_and_follows_only_redirects_to_the_challe
         }
     }))
     .await;
+
     for name in ["a.test", "secure.test"] {
         assert_eq!(self_check(&http, name, "t", b"proof").await, Ok(()));
     }
+
     for (name, expected) in [
         ("loop.test", "too many redirects"),
         ("path.test", "status 301"),
@@ -279,5 +298,6 @@ async fn the_self_check_needs_the_proof_and_follows_only_redirects_to_the_challe
         let error = self_check(&http, name, "t", b"proof").await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
+
     assert_eq!(mock.count("http://ca.test/admin"), 0);
 }

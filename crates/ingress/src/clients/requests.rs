@@ -150,6 +150,7 @@ mod tests {
     async fn an_unread_http2_stream_is_reset_and_a_quiet_one_beside_it_is_not() {
         let limit = Duration::from_millis(100);
         let (client, server) = tokio::io::duplex(1 << 16);
+
         let requests = Requests::default();
         let counted = requests.clone();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {
@@ -158,11 +159,14 @@ mod tests {
         });
         let builder = hyper::server::conn::http2::Builder::new(Streams { unread: Some(limit) });
         clock::spawn(builder.serve_connection(TokioIo::new(server), service));
+
         let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client));
         let (mut sender, connection) = handshake.await.unwrap();
         clock::spawn(connection);
+
         let get = |chunks| Request::get(format!("http://x/{chunks}")).body(Empty::<Bytes>::new()).unwrap();
         let quiet = sender.send_request(get(1)).await.unwrap();
+
         let unread = sender.send_request(get(10_000)).await.unwrap();
         let reset = async {
             while requests.0.finished.load(Relaxed) == 0 {

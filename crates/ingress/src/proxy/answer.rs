@@ -38,11 +38,13 @@ pub fn own(status: StatusCode, header: Option<(HeaderName, HeaderValue)>) -> Res
         504 => ": the service did not respond, or a NetworkPolicy blocks the proxy",
         _ => "",
     };
+
     let mut response = Response::new(Source::Own(format!("{status}{why}\n").into()));
     *response.status_mut() = status;
     response
         .headers_mut()
         .extend(header.into_iter().chain([(CONTENT_TYPE, HeaderValue::from_static("text/plain"))]));
+
     response
 }
 
@@ -70,11 +72,13 @@ impl Body for Download {
                                 .as_mut()
                                 .poll(cx)
                         );
+
                         return Poll::Ready(Some(Err("the backend timed out".into())));
                     }
                 }
             }
         };
+
         self.entry.bytes += frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len);
         Poll::Ready(frame.map(Ok))
     }

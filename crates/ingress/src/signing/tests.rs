@@ -23,10 +23,12 @@ fn a_certificate_is_kept_until_its_spec_or_its_ca_changes() {
     let leaf = issued(&spec, Some(&authority(&middle)), None, NOW);
     assert_eq!(Credential::of(&leaf).unwrap().chain.len(), 2, "the root is not sent");
     assert_eq!(leaf.0["data"]["ca.crt"], root.0["data"]["tls.crt"]);
+
     let check = |spec: &Value, ca: Option<&Object>| {
         current(CertificateSpec::new(spec), ca.map(authority).as_ref(), &leaf)
     };
     assert_eq!(check(&spec, Some(&middle)).unwrap().renews_at, NOW + 7200);
+
     let with = |field: &str, value: Value| {
         let mut spec = spec.clone();
         spec[field] = value;
@@ -35,11 +37,13 @@ fn a_certificate_is_kept_until_its_spec_or_its_ca_changes() {
     assert_eq!(with("renewBefore", json!("2h")).unwrap().renews_at, NOW + 3600);
     assert_eq!(with("usages", json!(["client auth"])), None);
     assert_eq!(with("dnsNames", json!(["b.test"])), None);
+
     let same_name =
         issued(&json!({"isCA": true, "commonName": "middle"}), Some(&authority(&root)), None, NOW);
     for other in [None, Some(&root), Some(&same_name)] {
         assert_eq!(check(&spec, other), None);
     }
+
     assert!(Credential::authority(&leaf, NOW).is_err() && Credential::authority(&root, 2 * NOW).is_err());
 }
 

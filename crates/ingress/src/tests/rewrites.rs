@@ -51,9 +51,11 @@ fn one_regular_expression_enables_them_for_its_host() {
         for ingress in order {
             assert_eq!(add(&mut routes, ingress), "");
         }
+
         for path in ["/v12", "/a+b", "/X1", "/y"] {
             assert!(routes.find("a.test", path).is_some(), "{path}");
         }
+
         assert!(routes.find("b.test", "/v12").is_none() && routes.find("a.test", "/y/z").is_none());
     }
 }

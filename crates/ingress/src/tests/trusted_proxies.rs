@@ -23,10 +23,12 @@ async fn exchange(front: &Front, parts: &[&[u8]]) -> String {
     let mut stream = front.send("").await;
     let mut response = String::new();
     stream.set_nodelay(true).unwrap();
+
     for part in parts {
         let _ = stream.write_all(part).await;
         tokio::task::yield_now().await;
     }
+
     let _ = stream.read_to_string(&mut response).await;
     response
 }
@@ -69,6 +71,7 @@ async fn the_client_is_the_last_untrusted_forwarded_address() {
         let response = front.expect("GET /", &format!("{headers}|"), "200 OK").await;
         assert!(expected.iter().all(|header| response.contains(header)), "{headers}: {response}");
     }
+
     let log = String::from_utf8(front.proxy.logged().await).unwrap();
     assert!(log.contains("\n2001:db8::1 - - ["), "{log}");
 }
@@ -81,6 +84,7 @@ async fn redirects_and_source_ranges_believe_only_trusted_proxies() {
         behind("127.0.0.2", true, true, &annotations).await,
         behind("127.0.0.1", false, false, &annotations).await,
     ];
+
     for (headers, expected) in [
         ("X-Forwarded-Proto: https||", "200 OK"),
         ("X-Forwarded-Host: b.test:81||", "Location: https://b.test/\r"),
@@ -93,6 +97,7 @@ async fn redirects_and_source_ranges_believe_only_trusted_proxies() {
             other.expect("GET /", headers, "Location: https://a.test/\r").await;
         }
     }
+
     for other in &others {
         assert!(exchange(other, &[V1, GET]).await.starts_with("HTTP/1.1 400"));
     }
@@ -150,6 +155,7 @@ async fn a_missing_malformed_or_slow_header_closes_the_connection() {
         let error = parse(&[&header, GET].concat()).unwrap_err();
         assert!(error.to_string().contains(expected), "{header:?}: {error}");
     }
+
     let mut slow = front.send("PROXY TCP4").await;
     assert!(exchange(&front, &[V1, GET]).await.contains("200 OK"));
     assert!(tokio::time::timeout(std::time::Duration::from_secs(30), slow.read_u8()).await.unwrap().is_err());
@@ -167,6 +173,7 @@ async fn a_full_proxy_sheds_the_heaviest_client_behind_the_load_balancer() {
         stream.read_u8().await.unwrap();
         streams.push(stream);
     }
+
     assert!(exchange(&front, &[V1, GET]).await.contains("200 OK"));
     let mut rest = String::new();
     streams[0].write_all(GET).await.unwrap();

@@ -78,6 +78,7 @@ pub(super) fn capabilities(security: &Security, host: &HostFacts) -> Result<Capa
     if security.privileged {
         return Ok(ALL.into_iter().filter(held).collect());
     }
+
     let mknod = (security.may_create_devices && host.filters_devices).then_some(Cap::Mknod);
     let mut set: Capabilities = DEFAULT.iter().copied().chain(mknod).filter(held).collect();
     for name in &security.drop_capabilities {
@@ -86,6 +87,7 @@ pub(super) fn capabilities(security: &Security, host: &HostFacts) -> Result<Capa
             _ => drop(set.remove(&parse(name)?)),
         }
     }
+
     for name in &security.add_capabilities {
         match name.to_ascii_uppercase().as_str() {
             "ALL" => set.extend(ALL.into_iter().filter(held)),
@@ -98,6 +100,7 @@ pub(super) fn capabilities(security: &Security, host: &HostFacts) -> Result<Capa
             }
         }
     }
+
     Ok(set)
 }
 

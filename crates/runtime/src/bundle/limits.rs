@@ -42,6 +42,7 @@ pub(crate) fn highest_rlimits(may_raise: bool) -> BTreeMap<&'static str, u64> {
         (true, ..) if resource != Resource::RLIMIT_NOFILE => u64::MAX,
         _ => getrlimit(resource).map_or(1024, |(_, hard)| hard),
     };
+
     RLIMITS.iter().map(|(name, resource, _)| (*name, highest(*resource))).collect()
 }
 
@@ -60,11 +61,13 @@ impl HostFacts {
                 self.highest(&limit.name)
             )
         });
+
         let swap = (wanted.swap_bytes > 0 && !self.swap_accounting)
             .then(|| "Swap is not limited, because this node's kernel does not account for it".into());
         let reservation = (wanted.memory_reservation_bytes.is_some() && !self.unified_cgroups).then(|| {
             "The memory reservation may have no effect: recent kernels ignore it on cgroup v1".into()
         });
+
         lowered.chain(swap).chain(reservation).collect()
     }
 }
@@ -72,12 +75,14 @@ impl HostFacts {
 pub(super) fn rlimits(wanted: &Resources, host: &HostFacts) -> Result<Vec<PosixRlimit>, BundleError> {
     let mut all = BTreeMap::from([("nofile", (NOFILE, NOFILE))]);
     all.extend(wanted.rlimits.iter().map(|limit| (limit.name.as_str(), (limit.soft, limit.hard))));
+
     let rlimit = |(name, (soft, hard)): (&str, (u64, u64))| {
         let found = RLIMITS.iter().find(|(known, ..)| *known == name);
         let (.., kind) = found.ok_or_else(|| BundleError::UnknownRlimit(name.into()))?;
         let hard = hard.min(host.highest(name));
         Ok(PosixRlimitBuilder::default().typ(*kind).soft(soft.min(hard)).hard(hard).build()?)
     };
+
     all.into_iter().map(rlimit).collect()
 }
 
@@ -87,6 +92,7 @@ pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleErr
     let signed = |limit: u64| i64::try_from(limit).unwrap_or(i64::MAX);
     let mut resources = LinuxResources::default();
     resources.set_devices(Some(device_rules(input)?));
+
     if wanted.memory_limit_bytes.or(wanted.memory_reservation_bytes).is_some() {
         // On v2 the agent sets the swap limit itself, because its file may be missing.
         let swap = if host.unified_cgroups { 0 } else { wanted.swap_bytes };
@@ -96,9 +102,11 @@ pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleErr
         memory
             .set_limit(wanted.memory_limit_bytes.map(signed))
             .set_swap(total.filter(|_| host.swap_accounting));
+
         memory.set_reservation(wanted.memory_reservation_bytes.map(signed));
         resources.set_memory(Some(memory));
     }
+
     if wanted.cpu_shares.is_some() || wanted.cpu_quota_millis.is_some() || wanted.cpuset.is_some() {
         // The kernel rejects a quota below one millisecond.
         let quota = wanted.cpu_quota_millis.map(|millis| signed((millis * PERIOD_MICROS / 1000).max(1000)));
@@ -108,9 +116,11 @@ pub(super) fn resources(input: &BundleInput) -> Result<LinuxResources, BundleErr
         cpu.set_cpus(wanted.cpuset.as_deref().map(|list| cpuset(list, &host.online_cpus)).transpose()?);
         resources.set_cpu(Some(cpu));
     }
+
     if let Some(limit) = wanted.pids_limit {
         resources.set_pids(Some(LinuxPidsBuilder::default().limit(signed(limit)).build()?));
     }
+
     Ok(resources)
 }
 
@@ -126,6 +136,7 @@ fn device_rules(input: &BundleInput) -> Result<Vec<LinuxDeviceCgroup>, OciSpecEr
             .access(&granted.permissions)
             .build()
     });
+
     [all].into_iter().chain(granted).collect()
 }
 
@@ -136,6 +147,7 @@ fn cpuset(list: &str, online: &str) -> Result<String, BundleError> {
             first.parse().ok().zip(last.parse().ok()).filter(|(first, last)| first <= last)
         })
     }
+
     let is_online = |(first, last)| ranges(online).flatten().any(|(from, to)| from <= first && last <= to);
     if online.is_empty() || ranges(list).all(|range| range.is_some_and(is_online)) {
         Ok(list.into())

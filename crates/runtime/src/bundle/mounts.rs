@@ -95,9 +95,11 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
         system("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
         system("/sys", "sysfs", &["nosuid", "noexec", "nodev", mode]),
     ];
+
     if input.host.unified_cgroups {
         mounts.push(system(CGROUPS, "cgroup", &["nosuid", "noexec", "nodev", "relatime", mode]));
     }
+
     for bind in binds(input)?.into_iter().filter(|bind| !bind.is_withheld()) {
         let mut options = vec!["rbind", "rslave", "nosuid", if bind.read_only { "ro" } else { "rw" }];
         options.extend((!allows_devices(input, bind)).then_some("rnodev"));
@@ -106,6 +108,7 @@ pub(super) fn mounts(input: &BundleInput) -> Result<Vec<Mount>, BundleError> {
         options.extend(tmpfs.flat_map(|tmpfs| &tmpfs.flags).map(String::as_str));
         mounts.push(mount(&bind.target, "bind", &bind.source, &options));
     }
+
     mounts.extend(v1_cgroups(input, mode));
     Ok(mounts)
 }
@@ -125,6 +128,7 @@ pub(crate) fn late_mounts(input: &BundleInput) -> Result<LateMounts, BundleError
             late.private.push((bind.target.clone(), recursive));
         }
     }
+
     Ok(late)
 }
 
@@ -138,6 +142,7 @@ fn binds<'a>(input: &BundleInput<'a>) -> Result<Vec<&'a BindMount>, BundleError>
         if bind.propagation == Propagation::Bidirectional && !input.spec.security.privileged {
             return Err(BundleError::SharedWithoutPrivilege(bind.target.clone()));
         }
+
         match input.binds.iter().find(|outer| outer.is_shared() && bind.is_below(outer)) {
             None => valid.push(bind),
             Some(_) if bind.origin == Origin::Implicit => {}
@@ -148,6 +153,7 @@ fn binds<'a>(input: &BundleInput<'a>) -> Result<Vec<&'a BindMount>, BundleError>
             }
         }
     }
+
     Ok(valid)
 }
 
@@ -166,10 +172,12 @@ fn v1_cgroups(input: &BundleInput, mode: &str) -> Vec<Mount> {
     if input.v1_cgroups.is_empty() || input.binds.iter().any(overlaps) {
         return Vec::new();
     }
+
     let root = mount(CGROUPS, "tmpfs", "tmpfs", &["nosuid", "noexec", "nodev", "mode=755", "size=64k"]);
     let options = ["rbind", "rprivate", "nosuid", "noexec", "nodev", mode];
     let own = input.v1_cgroups.iter();
     let own = own.map(|(name, source)| mount(&format!("{CGROUPS}/{name}"), "bind", source, &options));
+
     [root].into_iter().chain(own).collect()
 }
 

@@ -22,10 +22,12 @@ pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
     let image = input.image;
     let security = &spec.security;
     let user = user::resolve(input.root, security, &image.user)?;
+
     // The kernel reads the highest ID as "unchanged", which would leave the process as root.
     if security.non_root && matches!(user.uid, 0 | u32::MAX) {
         return Err(BundleError::Root);
     }
+
     let mut process = ProcessBuilder::default()
         .terminal(spec.tty)
         .user(oci_user(&user)?)
@@ -35,11 +37,14 @@ pub(super) fn process(input: &BundleInput) -> Result<Process, BundleError> {
         .capabilities(capabilities::sets(&capabilities::capabilities(security, input.host)?)?)
         .rlimits(limits::rlimits(&spec.resources, input.host)?)
         .build()?;
+
     // Absent, not false: libcontainer then installs the seccomp filter while it still has the privilege to.
     process.set_no_new_privileges((security.no_new_privileges && !security.privileged).then_some(true));
+
     let score = spec.resources.oom_score_adj.map(|score| score.clamp(input.host.oom_score_adj_min, 1000));
     process.set_oom_score_adj(score);
     process.set_apparmor_profile(input.apparmor_profile.clone());
+
     Ok(process)
 }
 
@@ -57,15 +62,18 @@ pub(crate) fn exec_process(mut process: Process, exec: &ExecSpec) -> Result<Proc
     if exec.args.is_empty() {
         return Err(BundleError::NoCommand);
     }
+
     process.set_args(Some(without_zeroes("args", &exec.args)?.to_vec())).set_terminal(Some(exec.tty));
     let env = process.env_mut().get_or_insert_default();
     if exec.tty && !env.iter().any(|line| line.starts_with("TERM=")) {
         env.push(TERM.to_owned());
     }
+
     merge(env, &exec.env)?;
     if let Some(cwd) = &exec.cwd {
         process.set_cwd(cwd.into());
     }
+
     Ok(process)
 }
 
@@ -88,10 +96,12 @@ pub(super) fn command(spec: &ContainerSpec, image: &ImageConfig) -> Result<Vec<S
         (None, Some(args)) => (&image.entrypoint, args),
         (None, None) => (&image.entrypoint, &image.command),
     };
+
     let all: Vec<String> = head.iter().chain(tail).cloned().collect();
     if all.is_empty() {
         return Err(BundleError::NoCommand);
     }
+
     Ok(without_zeroes("command", &all)?.to_vec())
 }
 
@@ -103,9 +113,11 @@ fn environment(
 ) -> Result<Vec<String>, BundleError> {
     let mut env = vec![format!("PATH={PATH}"), format!("HOSTNAME={hostname}"), format!("HOME={home}")];
     let pair = |line: &String| line.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+
     if spec.tty {
         env.push(TERM.to_owned());
     }
+
     merge(&mut env, &image.env.iter().filter_map(pair).collect::<Vec<_>>())?;
     merge(&mut env, &spec.env)?;
     Ok(env)
@@ -118,12 +130,14 @@ fn merge(env: &mut Vec<String>, additions: &[(String, String)]) -> Result<(), Bu
         if line.contains('\0') {
             return Err(BundleError::ZeroByte { what: "env" });
         }
+
         let same = |old: &&mut String| old.split_once('=').is_some_and(|(known, _)| known == name);
         match env.iter_mut().find(same) {
             Some(old) => *old = line,
             None => env.push(line),
         }
     }
+
     Ok(())
 }
 

@@ -107,10 +107,12 @@ pub(super) fn profile(capabilities: &Capabilities) -> Result<LinuxSeccomp, OciSp
             rules.push(deny(names, EPERM).build());
         }
     }
+
     if !capabilities.contains(&Cap::SysAdmin) {
         rules.push(deny(&["clone3"], ENOSYS).build());
         rules.extend(NAMESPACE_FLAGS.map(|flag| deny_when("clone", 0, flag, flag)));
     }
+
     rules.extend([AF_ALG, AF_VSOCK].map(|family| deny_when("socket", 0, 0xffff_ffff, family)));
     rules.extend([TIOCSTI, TIOCLINUX].map(|request| deny_when("ioctl", 1, 0xffff_ffff, request)));
     LinuxSeccompBuilder::default()

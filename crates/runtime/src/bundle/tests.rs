@@ -27,18 +27,21 @@ fn config_of(change: impl FnOnce(&mut ContainerSpec, &mut HostFacts)) -> Result<
     let mut host = host();
     let mut spec = ContainerSpec::new(ContainerName::new("c").unwrap(), Digest::of(b""));
     change(&mut spec, &mut host);
+
     let image = ImageConfig {
         env: vec!["A=image".into(), "PATH=/image".into()],
         entrypoint: vec!["entry".into()],
         command: vec!["cmd".into()],
         ..ImageConfig::default()
     };
+
     // A directory without /etc: the image has no user database.
     let root = OwnedFd::from(std::fs::File::open("/proc/self/ns").unwrap());
     let propagation = Propagation::default();
     let origin = Origin::HostPath;
     let binds =
         [BindMount { source: "/src".into(), target: "/dst".into(), read_only: true, propagation, origin }];
+
     let config = config(&BundleInput {
         spec: &spec,
         image: &image,
@@ -55,6 +58,7 @@ fn config_of(change: impl FnOnce(&mut ContainerSpec, &mut HostFacts)) -> Result<
         v1_cgroups: &[],
         apparmor_profile: None,
     })?;
+
     Ok(json!(config))
 }
 
@@ -71,6 +75,7 @@ fn command_and_args_follow_kubernetes() {
         let config = config_of(|spec, _| (spec.command, spec.args) = (command, args)).unwrap();
         assert_eq!(config["process"]["args"], json!(expected));
     }
+
     let empty = config_of(|spec, _| spec.command = words(&[]));
     assert!(matches!(empty, Err(BundleError::NoCommand)));
 }
@@ -92,6 +97,7 @@ fn requested_limits_are_clamped_to_the_allowed_range() {
         spec.resources.oom_score_adj = Some(-900);
     })
     .unwrap();
+
     let resources = &config["linux"]["resources"];
     assert_eq!(resources["memory"], json!({ "limit": 1 << 20, "swap": 1 << 20 }));
     assert_eq!(resources["cpu"], json!({ "quota": 150_000, "period": 100_000, "shares": 2 }));
@@ -114,6 +120,7 @@ fn swap_ulimits_and_cpus_follow_the_spec_and_the_host() {
             assert_eq!(host.unmet_limits(&spec.resources).len(), 2);
         })
     };
+
     let config = limited(50, "1-2,6").unwrap();
     let rlimit = |name: &str, hard: u64| json!({"type": name, "soft": 5, "hard": hard});
     assert_eq!(
@@ -122,6 +129,7 @@ fn swap_ulimits_and_cpus_follow_the_spec_and_the_host() {
     );
     assert_eq!(config["linux"]["resources"]["memory"], json!({"limit": 100, "swap": 150, "reservation": 20}));
     assert_eq!(limited(u64::MAX, "0").unwrap()["linux"]["resources"]["memory"]["swap"], -1);
+
     for cpuset in ["4", "3-6", "2-1", "x"] {
         assert!(matches!(limited(0, cpuset), Err(BundleError::NoSuchCpus { .. })), "{cpuset}");
     }
@@ -133,10 +141,12 @@ fn restrictions_apply_by_default_and_not_when_privileged() {
     let process = &config["process"];
     assert_eq!(process["noNewPrivileges"], true);
     assert_eq!(process["capabilities"]["inheritable"], json!([]));
+
     let bounding = process["capabilities"]["bounding"].to_string();
     assert!(!["MKNOD", "SYS_ADMIN"].iter().any(|name| bounding.contains(name)), "{bounding}");
     assert!(config["linux"]["seccomp"]["syscalls"].to_string().contains("\"mount\""));
     assert!(config["linux"]["maskedPaths"].to_string().contains("/proc/kcore"));
+
     let config = config_of(|spec, _| spec.security.privileged = true).unwrap();
     assert!(config["linux"].get("seccomp").is_none() && config["linux"].get("maskedPaths").is_none());
     assert!(config["process"].get("noNewPrivileges").is_none(), "absent, not false");
@@ -171,6 +181,7 @@ fn a_granted_capability_unlocks_its_calls() {
     };
     let rules = grant("SYS_ADMIN").unwrap()["linux"]["seccomp"]["syscalls"].to_string();
     assert!(!rules.contains("\"mount\"") && !rules.contains("\"clone3\"") && rules.contains("\"keyctl\""));
+
     let rules = grant("CAP_SYS_TIME").unwrap()["linux"]["seccomp"]["syscalls"].to_string();
     assert!(!rules.contains("\"settimeofday\"") && rules.contains("\"mount\""));
     assert!(matches!(grant("FLY"), Err(BundleError::UnknownCapability(_))));
@@ -184,6 +195,7 @@ fn only_capabilities_that_the_agent_holds_are_granted() {
         confined(host);
     });
     assert_eq!(config.unwrap()["process"]["capabilities"]["bounding"], json!(["CAP_NET_BIND_SERVICE"]));
+
     let refused = config_of(|spec, host| {
         spec.security.add_capabilities = vec!["NET_ADMIN".into()];
         confined(host);
@@ -198,9 +210,11 @@ fn invalid_mount_targets_and_nul_bytes_are_rejected() {
         config_of(|spec, _| spec.command = Some(vec!["a\0b".into()])),
         Err(BundleError::ZeroByte { .. })
     ));
+
     for target in ["", "/", "relative", "/a/../../b"] {
         assert!(!is_target(target), "{target:?}");
     }
+
     assert!(is_target("/a/b"));
 }
 
@@ -247,6 +261,7 @@ fn no_default_of_the_builders_reaches_the_configuration() {
 fn exec_changes_only_the_command_in_a_stored_configuration() {
     let mut document = privileged_document();
     document["annotations"] = json!({"dev.skein.seccomp-reordered": "true"});
+
     let stored = <Spec as serde::Deserialize>::deserialize(&document).unwrap();
     let exec = ExecSpec { args: vec!["ls".into()], ..ExecSpec::default() };
     let process = exec_process(stored.process().clone().unwrap(), &exec).unwrap();

@@ -46,23 +46,28 @@ pub(crate) fn resolve(root: &OwnedFd, security: &Security, image_user: &str) -> 
         (None, Ok(uid)) => (uid, 0),
         (None, Err(_)) => return Err(UserError::NoUser(user.to_owned())),
     };
+
     let groups = database(root, "/etc/group")?;
     let gid = match (security.group, group.filter(|group| !group.is_empty())) {
         (Some(gid), _) => gid,
         (None, Some(group)) => find_group(&groups, group)?,
         (None, None) => own_gid,
     };
+
     // Otherwise a setgid program would drop the primary group, and with it any access that the group is denied.
     let mut all = vec![gid];
     all.extend(&security.supplementary_groups);
+
     for group in &security.added_groups {
         all.push(find_group(&groups, group)?);
     }
+
     let mut home = "/".to_owned();
     if let Some(entry) = entry {
         all.extend(memberships(&groups, &entry.name));
         home = entry.home;
     }
+
     all.sort_unstable();
     all.dedup();
     Ok(User { uid, gid, groups: all, home })

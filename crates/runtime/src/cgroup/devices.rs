@@ -40,6 +40,7 @@ impl Cgroups {
             // libcontainer creates no container without the controller.
             return DeviceFilter::Controller;
         }
+
         sys::load_device_program(&program(&[])).map(DeviceFilter::Program).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot load the eBPF device filter: only privileged containers can use device nodes in host paths");
             DeviceFilter::Unavailable
@@ -58,6 +59,7 @@ impl Cgroups {
         let Some(hierarchy) = self.hierarchies.iter().find(|hierarchy| has(&hierarchy.controllers)) else {
             return Err(CgroupError::NotMounted);
         };
+
         let path = below(&hierarchy.mount, &self.container(uid, name));
         let attach = |program: &OwnedFd| sys::attach_device_program(program, File::open(&path)?);
         let failed = |source| CgroupError::DeviceFilter { path: path.clone(), source };
@@ -84,6 +86,7 @@ fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
     const LOAD_WORD: u8 = 0x61;
     const SET: u8 = 0xb7;
     const AND: u8 = 0x57;
+
     const SHIFT_RIGHT: u8 = 0x77;
     const SKIP_IF_EQUAL: u8 = 0x15;
     const SKIP_UNLESS_EQUAL: u8 = 0x55;
@@ -91,19 +94,23 @@ fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
     const ACCESS_MKNOD: i32 = 1;
     const TYPE_BLOCK: i32 = 1;
     const TYPE_CHARACTER: i32 = 2;
+
     let result = 0;
     let argument = 1;
     let access = 2;
     let kind = 3;
     let major = 4;
+
     let minor = 5;
     let load = |register: u8, offset| instruction(LOAD_WORD, argument << 4 | register, offset, 0);
     let exit_with = |value| [instruction(SET, result, 0, value), instruction(0x95, 0, 0, 0)];
     let mut code = vec![load(access, 0), load(kind, 0), load(major, 4), load(minor, 8)];
     code.extend([instruction(SHIFT_RIGHT, access, 0, 16), instruction(AND, kind, 0, 0xffff)]);
+
     // Creating a node gives no access to its device.
     code.push(instruction(SKIP_UNLESS_EQUAL, access, 2, ACCESS_MKNOD));
     code.extend(exit_with(1));
+
     for GrantedDevice { device, permissions, .. } in granted {
         let its_kind = if device.typ() == LinuxDeviceType::B { TYPE_BLOCK } else { TYPE_CHARACTER };
         let denied = [('r', 2), ('w', 4)].into_iter().filter(|(letter, _)| !permissions.contains(*letter));
@@ -113,15 +120,19 @@ fn program(granted: &[GrantedDevice]) -> Vec<[u8; 8]> {
             instruction(SKIP_UNLESS_EQUAL, minor, 3, i32::try_from(device.minor()).unwrap_or(-1)),
             instruction(SKIP_IF_ANY_BIT, access, 2, denied.map(|(_, bit)| bit).sum()),
         ]);
+
         code.extend(exit_with(1));
     }
+
     code.push(instruction(SKIP_IF_EQUAL, kind, 2, TYPE_CHARACTER));
     code.extend(exit_with(0));
+
     for (its_major, its_minor) in ALLOWED {
         code.push(instruction(SKIP_UNLESS_EQUAL, major, 2 + i16::from(its_minor.is_some()), its_major));
         code.extend(its_minor.map(|number| instruction(SKIP_UNLESS_EQUAL, minor, 2, number)));
         code.extend(exit_with(1));
     }
+
     code.extend(exit_with(0));
     code
 }

@@ -58,6 +58,7 @@ impl Cgroups {
             let directory = self.hierarchies.iter().find(wanted).map(|h| below(&h.mount, &path));
             directory.and_then(|directory| fs::read_to_string(directory.join(file)).ok()).unwrap_or_default()
         };
+
         let named = |v2, v1| if self.unified { v2 } else { v1 };
         let cpu = read("cpu", "cpu.stat");
         let memory = read("memory", "memory.stat");
@@ -66,6 +67,7 @@ impl Cgroups {
         } else {
             (number(&read("cpuacct", "cpuacct.usage")), field(&cpu, "throttled_time"))
         };
+
         let memory_bytes = number(&read("memory", named("memory.current", "memory.usage_in_bytes")));
         let limit = number(&read("memory", named("memory.max", "memory.limit_in_bytes")));
         Counters {
@@ -107,6 +109,7 @@ fn process(pid: i32) -> Option<Process> {
     let (parent, cpu_seconds, name) = parse_stat(&fs::read_to_string(folder.join("stat")).ok()?)?;
     let words = fs::read(folder.join("cmdline")).ok()?;
     let words = String::from_utf8_lossy(&words).trim_end_matches('\0').replace('\0', " ");
+
     // Kernel threads and zombies have an empty command line.
     let command = if words.is_empty() { format!("[{name}]") } else { words };
     Some(Process { pid, parent, uid: fs::metadata(&folder).ok()?.uid(), cpu_seconds, command })

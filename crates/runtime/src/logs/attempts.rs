@@ -18,6 +18,7 @@ fn list(directory: &Path) -> io::Result<Vec<(u32, PathBuf)>> {
             found.push((Reverse(attempt), numbers.nth(1).and_then(Result::ok), directory.join(&name)));
         }
     }
+
     found.sort();
     Ok(found.into_iter().map(|(Reverse(attempt), _, path)| (attempt, path)).collect())
 }
@@ -40,6 +41,7 @@ pub(crate) fn prune(directory: &Path, latest: u32, budget: Option<u64>) -> io::R
             files::remove_file(&path)?;
         }
     }
+
     Ok(())
 }
 
@@ -51,14 +53,18 @@ mod tests {
     fn the_oldest_files_beyond_the_budget_are_removed() {
         let directory = std::env::temp_dir().join(format!("skein-prune-{}", std::process::id()));
         files::private_dir(&directory).unwrap();
+
         for name in ["2.log", "9.log.2", "9.log.1", "9.log", "10.log"] {
             std::fs::write(directory.join(name), "1").unwrap();
         }
+
         assert_eq!(attempts(&directory).unwrap(), [2, 9, 10]);
         prune(&directory, 11, Some(3)).unwrap();
         assert_eq!(files::names(&directory).unwrap(), ["10.log", "9.log", "9.log.1"]);
+
         prune(&directory, 11, Some(0)).unwrap();
         assert_eq!(files::names(&directory).unwrap(), ["10.log"]);
+
         files::remove_tree(&directory).unwrap();
     }
 }

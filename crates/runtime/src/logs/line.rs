@@ -26,6 +26,7 @@ impl LogLine {
             b"stderr" => LogStream::Stderr,
             _ => return None,
         };
+
         let partial = fields.next()?.first() == Some(&b'P');
         Some(Self { time, stream, partial, text: fields.next()?.to_vec() })
     }
@@ -37,10 +38,12 @@ impl LogLine {
         if timestamps {
             bytes.extend_from_slice(format!("{} ", self.time).as_bytes());
         }
+
         bytes.extend_from_slice(&self.text);
         if !self.partial {
             bytes.push(b'\n');
         }
+
         bytes
     }
 }
@@ -57,8 +60,10 @@ mod tests {
             (LogStream::Stderr, true, &b"a  b"[..])
         );
         assert_eq!(line.render(false), b"a  b");
+
         let empty = LogLine::parse(b"1970-01-01T00:00:01.000000000Z stdout F ").unwrap();
         assert_eq!(empty.render(false), b"\n");
+
         for torn in [&b""[..], b"1970-01-01T", b"1970-01-01T00:00:01.0Z stdout", b"x stdout F y"] {
             assert_eq!(LogLine::parse(torn), None);
         }

@@ -28,9 +28,11 @@ pub(super) async fn adopt_all(inner: &Arc<Inner>) -> Result<(), OpenError> {
     found.extend(names(inner.paths.run_pods())?);
     found.sort();
     found.dedup();
+
     for uid in found.iter().filter_map(|name| PodUid::new(name.as_str()).ok()) {
         adopt(inner, &uid).await;
     }
+
     Ok(())
 }
 
@@ -39,10 +41,12 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
     let Some(spec) = files::read_json::<PodSpec>(&paths.spec()).unwrap_or_default() else {
         return clear_unknown(inner, uid, &paths).await;
     };
+
     let pod = inner.find_or_insert(uid, || Pod::new(spec, paths.clone()));
     if let Err(error) = read_records(&pod, &paths) {
         tracing::error!(%uid, %error, "cannot read a pod's records");
     }
+
     for container in pod.state().containers {
         // The previous agent may have exited during a pause, or during `skein commit`, which freezes the container.
         let restored = if pod.is_paused(&container.name) {
@@ -50,12 +54,15 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
         } else {
             pod.resume(&inner.cgroups, &container.name)
         };
+
         if let Err(error) = restored {
             tracing::error!(%uid, %error, "cannot pause or unpause an adopted container");
         }
     }
+
     let connected = connect(inner, &pod, uid).is_ok();
     move_shim_to_own_cgroup(inner, &pod, uid).await;
+
     if paths.released().exists() {
         // The release is idempotent, so repeat it whether or not it was interrupted.
         if let Err(error) = release::release(inner, &pod, uid).await {
@@ -63,10 +70,12 @@ async fn adopt(inner: &Arc<Inner>, uid: &PodUid) {
         }
         return;
     }
+
     if connected && let Ok(reports) = report(&pod).await {
         apply(&pod, reports);
         return kill_remaining(inner, &pod, uid).await;
     }
+
     handle_lost_shim(inner, &pod, uid).await;
 }
 
@@ -75,6 +84,7 @@ async fn clear_unknown(inner: &Arc<Inner>, uid: &PodUid, paths: &PodPaths) {
     if let Ok(shim) = Shim::connect(&paths.run, |_| {}) {
         shim.kill().await;
     }
+
     let inner = Arc::clone(inner);
     let uid_too = uid.clone();
     if let Err(error) = blocking(move || sandbox::clear(&inner, &uid_too)).await {
@@ -92,6 +102,7 @@ fn read_records(pod: &Pod, paths: &PodPaths) -> io::Result<()> {
         let status = exit.map_or(ContainerStatus::Creating, ContainerStatus::Exited);
         pod.put(ContainerState { name, attempt, image, image_name, status });
     }
+
     Ok(())
 }
 
@@ -136,6 +147,7 @@ pub(super) async fn move_shim_to_own_cgroup(inner: &Arc<Inner>, pod: &Pod, uid: 
 fn handle_shim_event(inner: &Weak<Inner>, uid: &PodUid, news: News) {
     let Some(inner) = inner.upgrade() else { return };
     let Some(pod) = inner.find(uid) else { return };
+
     match news {
         News::Exited { name, attempt, exit } => {
             if pod.exited(&name, attempt, &exit) {
@@ -156,6 +168,7 @@ async fn kill_remaining(inner: &Arc<Inner>, pod: &Pod, uid: &PodUid) {
         .containers
         .into_iter()
         .filter(|_| spec.shared_pid || spec.host_pid || spec.joined.pid.is_some());
+
     for ended in containers.filter(|container| matches!(container.status, ContainerStatus::Exited(_))) {
         let inner = Arc::clone(inner);
         let uid_too = uid.clone();
@@ -188,12 +201,14 @@ fn recover(inner: Arc<Inner>, pod: Arc<Pod>, uid: PodUid) {
         if pod.shim().is_none() {
             return;
         }
+
         if connect(&inner, &pod, &uid).is_ok()
             && let Ok(reports) = report(&pod).await
         {
             report_missed_exits(&inner, &pod, &uid, reports);
             return;
         }
+
         handle_lost_shim(&inner, &pod, &uid).await;
     });
 }
@@ -214,6 +229,7 @@ async fn handle_lost_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
         // The shim may be running but unresponsive.
         shim.kill().await;
     }
+
     pod.set_shim(None);
     let inner_too = Arc::clone(inner);
     let uid_too = uid.clone();
@@ -221,9 +237,11 @@ async fn handle_lost_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) {
         inner_too.cgroups.kill_pod(&uid_too)?;
         inner_too.cgroups.remove_pod(&uid_too)
     });
+
     if let Err(error) = killed.await {
         tracing::error!(%uid, %error, "cannot stop a pod that lost its shim");
     }
+
     // Remove the OCI runtime's state for the dead containers.
     let _ = files::remove_tree(&pod.paths.oci_root());
     let _ = files::private_dir(&pod.paths.oci_root());
@@ -239,6 +257,7 @@ pub(super) fn record_missing_exits(inner: &Inner, pod: &Pod, uid: &PodUid) {
             ContainerStatus::Running(Started { started_at, .. }) => Some(started_at),
             ContainerStatus::Creating => None,
         };
+
         let file = pod.paths.container(&name, attempt).exit();
         // The container may have exited before its shim did.
         let known = files::read_json::<Exit>(&file).unwrap_or_default();
@@ -250,6 +269,7 @@ pub(super) fn record_missing_exits(inner: &Inner, pod: &Pod, uid: &PodUid) {
             }
             exit
         });
+
         if pod.exited(&name, attempt, &exit) {
             inner.emit(Event::ContainerExited { uid: uid.clone(), container: name, attempt, exit });
         }

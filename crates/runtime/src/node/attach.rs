@@ -48,13 +48,16 @@ impl Runtime {
     ) -> Result<Attached, ExecError> {
         let pod = self.inner.find(uid).ok_or(ExecError::Unknown)?;
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
+
         // An exited container is allowed, because the shim may still hold its unread output.
         if matches!(state.status, ContainerStatus::Creating) {
             return Err(ExecError::NotRunning);
         }
+
         let shim = pod.shim().ok_or(ExecError::NotRunning)?;
         let (stdout, their_stdout) = open_pipe()?;
         let (stderr, their_stderr) = open_pipe()?;
+
         let call = Call::Attach { name: name.clone(), stdin };
         let fds = match shim.call_with(call, &[their_stdout, their_stderr]).await {
             Ok((_, fds)) => fds,
@@ -63,6 +66,7 @@ impl Runtime {
             }
             Err(error) => return Err(error.into()),
         };
+
         let mut attached = Attached {
             stdin: None,
             stdout,
@@ -70,6 +74,7 @@ impl Runtime {
             terminal: None,
             end: AttachedEnd { pod, name: name.clone(), attempt: state.attempt },
         };
+
         if let Some(input) = fds.into_iter().next() {
             let pipe = if nix::unistd::isatty(&input).unwrap_or(false) {
                 let terminal = Terminal(input);
@@ -79,8 +84,10 @@ impl Runtime {
             } else {
                 pipe::Sender::from_owned_fd(input)?
             };
+
             attached.stdin = stdin.then(|| Input { pipe, shim, name: name.clone() });
         }
+
         Ok(attached)
     }
 }

@@ -27,6 +27,7 @@ impl Runtime {
         let gone = || {
             io::Error::other("the container has no filesystem: it has not started, or its pod has terminated")
         };
+
         let pod = self.inner.find(uid).ok_or_else(gone)?;
         let inner = Arc::clone(&self.inner);
         let uid = uid.clone();

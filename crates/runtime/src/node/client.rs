@@ -78,6 +78,7 @@ impl Shim {
         let waiting = Arc::new(Waiting::default());
         let reading = read(Arc::clone(&socket), Arc::clone(&pidfd), Arc::clone(&waiting), hear);
         let reader = start(reading);
+
         Ok(Self { socket, pidfd, pid, next: AtomicU64::new(0), waiting, reader })
     }
 
@@ -90,14 +91,17 @@ impl Shim {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let limit = call.limit() + ANSWER_MARGIN;
         lock(&self.waiting.answers).insert(id, sender);
+
         if let Err(error) = self.send(&Request { id, call }, fds).await {
             lock(&self.waiting.answers).remove(&id);
             return Err(error);
         }
+
         let Ok(answer) = tokio::time::timeout(limit, receiver).await else {
             lock(&self.waiting.answers).remove(&id);
             return Err(ShimError::Silent(self.pid.as_raw()));
         };
+
         Ok(answer.map_err(|_| ShimError::Gone)??)
     }
 
@@ -181,15 +185,18 @@ async fn read(
             Message::Exited { name, attempt, exit } => hear(News::Exited { name, attempt, exit }),
         }
     }
+
     // Dropping the senders wakes all waiting callers.
     lock(&waiting.answers).clear();
     lock(&waiting.sessions).clear();
+
     let dying = tokio::time::timeout(Duration::from_secs(1), pidfd.readable()).await;
     hear(if dying.is_ok() { News::Died } else { News::Disconnected });
 }
 
 async fn next(socket: &AsyncFd<OwnedFd>, buffer: &mut [u8]) -> Option<(Message, Vec<OwnedFd>)> {
     debug_assert!(socket.get_ref().as_raw_fd() >= 0);
+
     loop {
         let mut guard = socket.readable().await.ok()?;
         match guard.try_io(|socket| protocol::receive::<Message>(socket.get_ref(), buffer)) {

@@ -63,12 +63,14 @@ impl Runtime {
     pub async fn start_container(&self, uid: &PodUid, spec: ContainerSpec) -> Result<Started, StartError> {
         let pod = self.inner.find(uid).ok_or(StartError::UnknownPod)?;
         let _changing = pod.changing.lock().await;
+
         if pod.shim().is_none() {
             return Err(StartError::NoSandbox);
         }
         if self.inner.is_frozen(uid) {
             return Err(StartError::Frozen);
         }
+
         match pod.container(&spec.name).map(|state| state.status) {
             Some(ContainerStatus::Running(_)) => return Err(StartError::Running),
             // A copy after a failed start leaves a directory without a record.
@@ -78,12 +80,14 @@ impl Runtime {
                 discard(&self.inner, &pod, &spec.name, spec.keeps_files).await?;
             }
         }
+
         let name = spec.name.clone();
         let attempt = spec.attempt;
         let image = spec.image;
         let image_name = spec.image_name.clone();
         let status = ContainerStatus::Creating;
         pod.put(ContainerState { name: name.clone(), attempt, image, image_name, status });
+
         match run(&self.inner, &pod, uid, &spec).await {
             Ok(started) => {
                 pod.started(&name, started);
@@ -168,6 +172,7 @@ impl Runtime {
             if wait.is_zero() {
                 continue;
             }
+
             for (name, stop_signal) in &left {
                 let signal = if last { libc::SIGKILL } else { *stop_signal };
                 match self.signal(uid, name, signal).await {
@@ -175,11 +180,14 @@ impl Runtime {
                     Err(error) => return Err(error),
                 }
             }
+
             if tokio::time::timeout(wait, ends(&pod, &left)).await.is_ok() {
                 return Ok(());
             }
+
             left = running(&pod, names)?;
         }
+
         // Some main processes survived SIGKILL. Kill everything else in their cgroups, and wait once more.
         for (name, _) in &left {
             let inner = Arc::clone(&self.inner);
@@ -187,6 +195,7 @@ impl Runtime {
             let name = name.clone();
             blocking(move || inner.cgroups.kill_container(&uid, &name)).await.map_err(PrepareError::from)?;
         }
+
         tokio::time::timeout(KILL_WAIT, ends(&pod, &left)).await.map_err(|_| StopError::Unkillable)
     }
 
@@ -197,11 +206,13 @@ impl Runtime {
             Ok(_) | Err(StopError::Unknown | StopError::NotRunning) => {}
             Err(error) => return Err(error),
         }
+
         let _changing = pod.changing.lock().await;
         let record = files::read_json::<Record>(&pod.paths.container(name, 0).record()).unwrap_or_default();
         pod.copies.end(Duration::ZERO).await;
         discard(&self.inner, &pod, name, record.is_some_and(|record| record.keeps_files)).await?;
         pod.remove(name);
+
         Ok(())
     }
 }
@@ -217,6 +228,7 @@ fn running(pod: &Pod, names: &[ContainerName]) -> Result<Vec<(ContainerName, i32
             found.push((name.clone(), record.map_or(libc::SIGTERM, |record| record.stop_signal)));
         }
     }
+
     Ok(found)
 }
 
@@ -238,6 +250,7 @@ async fn run(
 
     let inner_too = Arc::clone(inner);
     let spec_too = spec.clone();
+
     let beside = spec.beside.as_ref().and_then(|name| pod.container(name));
     let beside = match beside.map(|state| state.status) {
         Some(ContainerStatus::Running(started)) => Some(started.pid),
@@ -246,6 +259,7 @@ async fn run(
     let prepare::Prepared { late, devices } =
         blocking(move || prepare::prepare(&inner_too, &pod_spec, &spec_too, beside)).await?;
     let shim = pod.shim().ok_or(StartError::NoSandbox)?;
+
     let paths = pod.paths.container(&spec.name, spec.attempt);
     let (log_max_bytes, log_max_files) = inner.log_limits(&spec);
     let create = Create {
@@ -265,9 +279,11 @@ async fn run(
         stdin_once: spec.stdin_once,
         tty: spec.tty,
     };
+
     let Answer::Pid(pid) = shim.call(Call::Create(create)).await? else {
         return Err(ShimError::Gone.into());
     };
+
     // The agent does this, not `skein oci`, because the pod's shim may be of an older release.
     if !spec.security.privileged {
         inner
@@ -275,6 +291,7 @@ async fn run(
             .restrict_devices(&inner.device_filter, uid, &spec.name, &devices)
             .map_err(PrepareError::from)?;
     }
+
     late_mounts::attach(inner, uid, late, pid).await?;
     if spec.resources.memory_limit_bytes.is_some() {
         inner.cgroups.limit_swap(uid, &spec.name, spec.resources.swap_bytes).map_err(PrepareError::from)?;
@@ -285,13 +302,16 @@ async fn run(
     if let Some(shares) = pod.spec().cpu_shares {
         inner.cgroups.weigh_pod(uid, shares).map_err(PrepareError::from)?;
     }
+
     if let Some(limit) = pod.spec().pids_limit {
         inner.cgroups.limit_pids(uid, limit).map_err(PrepareError::from)?;
     }
+
     // The cgroup exists now, so the guard covers any delay after this check.
     if inner.is_frozen(uid) {
         return Err(StartError::Frozen);
     }
+
     let start = Call::Start { name: spec.name.clone(), limit_ms: inner.limit_ms() };
     match shim.call(start).await? {
         Answer::Started(started) => Ok(started),
@@ -309,16 +329,19 @@ async fn give_up(inner: &Arc<Inner>, pod: &Arc<Pod>, spec: &ContainerSpec, error
             if let Err(cleanup) = discard(inner, pod, &spec.name, spec.keeps_files).await {
                 tracing::warn!(container = %spec.name, error = %cleanup, "cannot clean up after a failed container start");
             }
+
             pod.remove(&spec.name);
             return error;
         }
     };
+
     debug_assert_eq!(exit.reason, ExitReason::CannotRun);
     let file = pod.paths.container(&spec.name, spec.attempt).exit();
     let record = exit.clone();
     if let Err(error) = blocking(move || durable::write_json(&file, &record)).await {
         tracing::warn!(container = %spec.name, %error, "cannot record the container's exit");
     }
+
     pod.exited(&spec.name, spec.attempt, &exit);
     StartError::CannotRun(Box::new(exit))
 }
@@ -351,6 +374,7 @@ async fn discard(
         let uid = pod.spec().uid;
         let name_too = name.clone();
         blocking(move || inner_too.cgroups.remove_nested(&uid, &name_too)).await;
+
         let call = Call::Delete { name: name.clone(), limit_ms: inner.limit_ms() };
         match shim.call(call).await {
             Ok(_) | Err(ShimError::Refused(Refusal::UnknownContainer) | ShimError::Gone) => {}
@@ -359,8 +383,10 @@ async fn discard(
             }
         }
     }
+
     let inner = Arc::clone(inner);
     let spec = pod.spec();
     let name = name.clone();
+
     blocking(move || prepare::discard(&inner, &spec, &name, keeps_files)).await
 }

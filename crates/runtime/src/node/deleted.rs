@@ -62,6 +62,7 @@ impl Index {
                 _ => remove(&directory),
             }
         }
+
         let index = Index(Mutex::new(pods));
         erase(paths, &index.take_excess(limits, |_| true));
         index
@@ -95,8 +96,10 @@ fn take_excess(
             bytes = total;
             count = count + 1;
         }
+
         stays
     };
+
     pods.extract_if(.., |pod| !stays(pod)).collect()
 }
 
@@ -126,6 +129,7 @@ impl Runtime {
         if count > 0 {
             blocking(move || erase(&inner.paths, &excess)).await;
         }
+
         count
     }
 }
@@ -134,9 +138,11 @@ impl Runtime {
 pub(super) fn keep(inner: &Inner, state: PodState) {
     let limits = inner.config.log_retention;
     let uid = state.spec.uid.clone();
+
     if limits.age.is_zero() {
         return;
     }
+
     match move_logs(inner, state) {
         Ok(()) => erase(&inner.paths, &inner.deleted.take_excess(limits, |_| true)),
         Err(error) => tracing::warn!(%uid, %error, "cannot keep the logs of a deleted pod"),
@@ -146,12 +152,15 @@ pub(super) fn keep(inner: &Inner, state: PodState) {
 fn move_logs(inner: &Inner, PodState { spec, mut containers, .. }: PodState) -> io::Result<()> {
     let Some(namespace_uid) = spec.namespace_uid else { return Ok(()) };
     let paths = inner.paths.pod(&spec.uid);
+
     let sizes = containers.iter().map(|container| trim(&paths.logs(&container.name), container.attempt));
     let bytes = sizes.sum::<io::Result<u64>>()?;
     if bytes == 0 {
         return Ok(());
     }
+
     containers.sort_by_key(started_at);
+
     let pod = DeletedPod {
         uid: spec.uid,
         namespace: spec.namespace,
@@ -161,14 +170,18 @@ fn move_logs(inner: &Inner, PodState { spec, mut containers, .. }: PodState) -> 
         bytes,
         containers: containers.into_iter().map(|container| (container.name, container.attempt)).collect(),
     };
+
     files::write_json(&paths.all_logs().join(DELETED_RECORD), &pod)?;
     files::private_dir(&inner.paths.deleted_pods())?;
+
     // A pod that is restored from a backup has its old UID.
     inner.deleted.lock().retain(|old| old.uid != pod.uid);
+
     let target = inner.paths.deleted_pod(&pod.uid);
     files::remove_tree(&target)?;
     std::fs::rename(paths.all_logs(), target)?;
     inner.deleted.lock().push(pod);
+
     Ok(())
 }
 
@@ -192,6 +205,7 @@ fn trim(directory: &Path, last: u32) -> io::Result<u64> {
             files::remove_file(&directory.join(name))?
         }
     }
+
     Ok(bytes)
 }
 
@@ -223,10 +237,12 @@ mod tests {
             bytes: *bytes,
             containers: Vec::new(),
         };
+
         let mut pods = pods.iter().map(pod).collect();
         let limits = LogRetention { age: Duration::from_secs(60), bytes: 100, pods: 3 };
         take_excess(&mut pods, limits, Timestamp::from_nanos(0), |pod| pod.name != "unwanted");
         assert_eq!(take_excess(&mut pods, limits, Timestamp::from_nanos(0), |_| true), []);
+
         pods.into_iter().map(|pod| pod.name).collect()
     }
 

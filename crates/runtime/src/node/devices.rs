@@ -27,17 +27,20 @@ pub(super) fn granted(wanted: &Device) -> Result<Vec<GrantedDevice>, PrepareErro
     } else {
         Vec::from_iter(device(wanted.source.clone(), &file))
     };
+
     if found.is_empty() {
         return Err(missing(
             "it is neither a device nor a directory with devices; mount files with --volume",
         ));
     }
+
     let grant = |mut device: LinuxDevice| {
         let source = device.path().clone();
         let rest = source.strip_prefix(&wanted.source).into_iter().flatten();
         device.set_path(Path::new(&wanted.target).iter().chain(rest).collect());
         GrantedDevice { device, source, permissions: wanted.permissions.clone() }
     };
+
     Ok(found.into_iter().map(grant).collect())
 }
 
@@ -55,9 +58,11 @@ fn below(top: &Path) -> Vec<LinuxDevice> {
             if file.is_dir() {
                 directories.push(entry.path());
             }
+
             devices.extend(device(entry.path(), &file));
         }
     }
+
     devices
 }
 
@@ -67,9 +72,11 @@ fn device(path: PathBuf, file: &fs::Metadata) -> Option<LinuxDevice> {
         kind if kind.is_char_device() => LinuxDeviceType::C,
         _ => return None,
     };
+
     let mut device = LinuxDevice::default();
     device.set_path(path).set_typ(kind).set_file_mode(Some(file.mode() & 0o777));
     device.set_major(libc::major(file.rdev()).into()).set_minor(libc::minor(file.rdev()).into());
     device.set_uid(Some(file.uid())).set_gid(Some(file.gid()));
+
     Some(device)
 }

@@ -22,6 +22,7 @@ impl Runtime {
         let stream = blocking(move || namespaces::in_network(&inner.paths, &spec, || connect(port))).await?;
         stream.set_nonblocking(true)?;
         stream.set_nodelay(true)?;
+
         TcpStream::from_std(stream)
     }
 }
@@ -34,5 +35,6 @@ fn connect(port: u16) -> io::Result<std::net::TcpStream> {
         Ok(stream) => return Ok(stream),
         Err(error) => error,
     };
+
     std::net::TcpStream::connect_timeout(&v6, PATIENCE).map_err(|_| refused)
 }

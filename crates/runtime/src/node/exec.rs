@@ -81,6 +81,7 @@ impl Runtime {
             reason = "the task is awaited here, unless the caller is cancelled"
         )]
         let begun = tokio::spawn(async move { inner.begin_exec(&uid, &name, exec).await });
+
         begun.await.map_err(|error| ExecError::Io(io::Error::other(error)))?
     }
 }
@@ -95,13 +96,16 @@ impl Inner {
         let pod = self.find(uid).ok_or(ExecError::Unknown)?;
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
         let ContainerStatus::Running(started) = state.status else { return Err(ExecError::NotRunning) };
+
         if pod.is_paused(name) {
             return Err(ExecError::Paused);
         }
+
         let shim = pod.shim().ok_or(ExecError::NotRunning)?;
         let paths = pod.paths.container(name, state.attempt);
         let tty = exec.tty;
         let cwd = exec.cwd.clone();
+
         let (session, code) = shim.session();
         let end = ExecEnd { shim: Arc::clone(&shim), session, code: Some(code) };
         let process = paths.bundle.join(format!("exec-{session}.json"));
@@ -109,10 +113,12 @@ impl Inner {
         let write_to = process.clone();
         let (ours, theirs) = open_pipes(wants_input && !tty)?;
         blocking(move || write_process(&paths, &write_to, &exec)).await?;
+
         let limit_ms = self.limit_ms();
         let call = Call::Exec { name: name.clone(), session, process: process.clone(), limit_ms, tty };
         let asked = shim.call_with(call, &theirs).await;
         files::remove_file(&process)?;
+
         let fds = match asked {
             Ok((_, fds)) => fds,
             Err(ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer)) => {
@@ -127,17 +133,20 @@ impl Inner {
                         .unwrap_or_default(),
                     None => None,
                 };
+
                 let (code, message) = failure.map_or((run_code(code, &message), message), |why| (126, why));
                 return Err(ExecError::CannotRun { code, message });
             }
             Err(error) => return Err(error.into()),
         };
+
         let (mut stdin, mut stdout, stderr) = ours;
         let terminal = fds.into_iter().next().map(Terminal);
         if let Some(terminal) = &terminal {
             stdout = terminal.output()?;
             stdin = wants_input.then(|| terminal.input()).transpose()?;
         }
+
         Ok(ExecSession { stdin, stdout, stderr, terminal, end })
     }
 }
@@ -230,12 +239,14 @@ type Ours = (Option<pipe::Sender>, pipe::Receiver, pipe::Receiver);
 fn open_pipes(stdin: bool) -> io::Result<(Ours, [OwnedFd; 3])> {
     let (stdout, their_stdout) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
     let (stderr, their_stderr) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
+
     let (stdin, their_stdin) = if stdin {
         let (theirs, ours) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
         (Some(pipe::Sender::from_owned_fd(ours)?), theirs)
     } else {
         (None, OwnedFd::from(std::fs::File::open("/dev/null")?))
     };
+
     let stdout = pipe::Receiver::from_owned_fd(stdout)?;
     let stderr = pipe::Receiver::from_owned_fd(stderr)?;
     Ok(((stdin, stdout, stderr), [their_stdin, their_stdout, their_stderr]))

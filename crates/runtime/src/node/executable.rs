@@ -19,9 +19,11 @@ pub(super) fn sealed_copy(executable: &Path) -> io::Result<OwnedFd> {
     let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
     let mut to = File::from(memfd_create("skein", flags)?);
     io::copy(&mut from, &mut to)?;
+
     let seals =
         SealFlag::F_SEAL_SEAL | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_WRITE;
     seal(&to, seals)?;
+
     Ok(to.into())
 }
 
@@ -33,6 +35,7 @@ fn seal(file: &File, seals: SealFlag) -> io::Result<()> {
             done => return Ok(done.map(drop)?),
         }
     }
+
     Ok(fcntl(file, FcntlArg::F_ADD_SEALS(seals)).map(drop)?)
 }
 

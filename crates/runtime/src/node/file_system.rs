@@ -107,6 +107,7 @@ impl Runtime {
         let inner = Arc::clone(&self.inner);
         let uid = uid.clone();
         let name = name.clone();
+
         blocking(move || {
             let _changing = pod.changing.blocking_lock();
             running(&inner, &pod, &uid, &name)
@@ -190,6 +191,7 @@ fn stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem,
         .map_err(at("list the container's files"))?;
     let paths = pod.paths.container(&spec.name, last.unwrap_or(0));
     let (layers, image) = inner.images.unpacked(&spec.image).map_err(PrepareError::from)?;
+
     if !volumes::is_mount_point(&paths.rootfs()).unwrap_or(false) {
         // After a reboot, overlayfs refuses the work directory of a volatile mount.
         let created = files::remove_tree(&paths.work())
@@ -197,11 +199,13 @@ fn stopped(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<FileSystem,
         created.map_err(at("create the container's directories"))?;
         prepare::mount_root(&layers, &paths, spec, &image)?;
     }
+
     let plain = mounts::handle(&paths.rootfs()).map_err(at("open the container's root"))?;
     let mut binds = prepare::pod_binds(&pod.paths, spec);
     binds.retain(|bind| bind.source.is_file());
     binds.extend(volumes::resolve(inner, &pod.spec().uid, &paths, spec).map_err(PrepareError::from)?.binds);
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
+
     let root = Root::Stopped { rootfs: paths.rootfs(), binds, read_only: spec.security.read_only_root };
     // A missing user may be why the container does not start, and a copy may add it.
     let user =

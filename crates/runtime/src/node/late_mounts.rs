@@ -70,6 +70,7 @@ fn enter_and_attach(late: &LateMounts, pid: i32) -> Result<(), PrepareError> {
         setns(namespace, CloneFlags::CLONE_NEWNS)?;
         Ok(attach_inside(late, &trees))
     });
+
     entered.map_err(|source| PrepareError::Io { action: "enter the container's mount namespace", source })?
 }
 
@@ -81,8 +82,10 @@ fn clone_source(LateBind { bind, allows_devices, .. }: &LateBind) -> io::Result<
         Propagation::Private => MsFlags::MS_PRIVATE,
         _ => MsFlags::MS_SLAVE,
     };
+
     let no_devices = if *allows_devices { 0 } else { libc::MOUNT_ATTR_NODEV };
     sys::set_mount_attributes(&tree, true, no_devices, propagation)?;
+
     let read_only = if bind.read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
     sys::set_mount_attributes(&tree, false, libc::MOUNT_ATTR_NOSUID | read_only, MsFlags::empty())?;
     Ok(tree)
@@ -95,10 +98,12 @@ fn attach_inside(late: &LateMounts, trees: &[OwnedFd]) -> Result<(), PrepareErro
         let made = mount(None::<&str>, target.as_str(), None::<&str>, flags, None::<&str>);
         made.map_err(io::Error::from).map_err(at(target))?;
     }
+
     for LateBind { bind, .. } in late.binds.iter().filter(|late| late.replaces) {
         let point = std::fs::canonicalize(&bind.target);
         point.and_then(|point| mounts::unmount(&point)).map_err(at(&bind.target))?;
     }
+
     for (LateBind { bind, .. }, tree) in late.binds.iter().zip(trees) {
         let attached = match bind.origin {
             _ if bind.is_dev() => cover_dev(tree, late.has_console),
@@ -107,6 +112,7 @@ fn attach_inside(late: &LateMounts, trees: &[OwnedFd]) -> Result<(), PrepareErro
         };
         attached.map_err(at(&bind.target))?;
     }
+
     Ok(())
 }
 

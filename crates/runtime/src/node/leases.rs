@@ -53,14 +53,17 @@ impl Inner {
 fn publish(inner: &Inner, deadlines: Deadlines) -> io::Result<()> {
     let paths = GuardPaths::below(&inner.paths.run);
     files::write_json(&paths.deadlines, &deadlines)?;
+
     let before = std::mem::replace(&mut *inner.deadlines(), deadlines.clone());
     // If the guard was killed, a new one has to thaw the pods that are released now.
     let is_needed = !deadlines.is_empty() || !before.is_empty();
     if !is_needed || guard::try_lock(&paths)?.is_none() {
         return Ok(());
     }
+
     let mut command = Command::new(executable::path(&inner.executable));
     command.arg0("skein").args(["shim", guard::ARGUMENT]).env_clear().stdin(Stdio::null());
+
     let output = command.arg(&inner.paths.run).arg(&inner.config.cgroup_parent).output()?;
     if output.status.success() {
         Ok(())

@@ -72,6 +72,7 @@ impl Runtime {
                 pod.remove(&spec.name);
                 prepare::discard(&inner, &pod.spec(), &spec.name, true)?;
             }
+
             created
         })
         .await
@@ -120,21 +121,26 @@ impl Runtime {
         let state = pod.container(name).ok_or(ExecError::Unknown)?;
         let shim = pod.shim().filter(|_| matches!(state.status, ContainerStatus::Running(_)));
         let shim = shim.ok_or(ExecError::NotRunning)?;
+
         if pod.is_paused(name) {
             return Err(ExecError::Paused);
         }
+
         let (number, _) = shim.session();
         shim.forget_session(number);
+
         let paths = pod.paths.container(name, state.attempt);
         let process = paths.bundle.join(format!("exec-{number}.json"));
         let destination = process.clone();
         blocking(move || write_process(&paths, &destination, &exec)).await?;
+
         let null = || File::options().read(true).write(true).open("/dev/null").map(OwnedFd::from);
         let session = DETACHED_SESSION;
         let limit_ms = self.inner.limit_ms();
         let call = Call::Exec { name: name.clone(), session, process: process.clone(), limit_ms, tty: false };
         let started = shim.call_with(call, &[null()?, null()?, null()?]).await;
         files::remove_file(&process)?;
+
         started.map(drop).map_err(|error| match error {
             ShimError::Refused(Refusal::NotRunning | Refusal::UnknownContainer) => ExecError::NotRunning,
             ShimError::Refused(Refusal::Runtime { code, message }) => {
@@ -150,12 +156,15 @@ fn create(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<(), PrepareE
     let pod_spec = pod.spec();
     files::private_dir(&pod.paths.data).map_err(failed)?;
     durable::write_json(&pod.paths.spec(), &pod_spec).map_err(failed)?;
+
     // An earlier agent may have been interrupted here.
     prepare::discard(inner, &pod_spec, &spec.name, true)?;
     prepare::prepare(inner, &pod_spec, spec, None)?;
+
     let exit =
         Exit { reason: ExitReason::NotStarted, ..Exit::of_process(0, None, false, None, clock::wall()) };
     durable::write_json(&pod.paths.container(&spec.name, spec.attempt).exit(), &exit).map_err(failed)?;
+
     pod.put(ContainerState {
         name: spec.name.clone(),
         attempt: spec.attempt,
@@ -163,5 +172,6 @@ fn create(inner: &Inner, pod: &Pod, spec: &ContainerSpec) -> Result<(), PrepareE
         image_name: spec.image_name.clone(),
         status: ContainerStatus::Exited(exit),
     });
+
     Ok(())
 }

@@ -28,11 +28,13 @@ pub(super) fn overlay(layers: &[PathBuf], paths: &ContainerPaths, spec: &Contain
     if length < OPTIONS_MAX - 1000 {
         return mount_overlay(&plain, paths, spec);
     }
+
     // With many layers, refer to them by file descriptor to keep the options short.
     let open = |layer: &PathBuf| fs::File::open(layer).map(OwnedFd::from);
     let descriptors: Vec<OwnedFd> = layers.iter().map(open).collect::<io::Result<_>>()?;
     let named: Vec<String> =
         descriptors.iter().map(|fd| format!("/proc/self/fd/{}", fd.as_raw_fd())).collect();
+
     mount_overlay(&named, paths, spec)
 }
 
@@ -71,6 +73,7 @@ pub(super) struct Entry {
 fn table() -> io::Result<Vec<Entry>> {
     // A container can create mount points whose names are not UTF-8.
     let table = fs::read("/proc/thread-self/mountinfo")?;
+
     let entry = |line: &[u8]| {
         let fields: Vec<&[u8]> =
             line.split(|byte| *byte == b' ').take_while(|field| *field != b"-").collect();
@@ -80,6 +83,7 @@ fn table() -> io::Result<Vec<Entry>> {
             is_shared: fields.iter().skip(6).any(|field| field.starts_with(b"shared:")),
         })
     };
+
     Ok(table.split(|byte| *byte == b'\n').filter_map(entry).collect())
 }
 
@@ -99,9 +103,11 @@ pub fn mount_points_below(directory: &Path) -> io::Result<Vec<PathBuf>> {
         // A FUSE mount whose server has exited cannot be resolved.
         resolved => resolved.unwrap_or_else(|_| directory.to_owned()),
     };
+
     let points = table()?.into_iter().map(|entry| entry.point);
     let mut points: Vec<PathBuf> = points.filter(|point| point.starts_with(&directory)).collect();
     points.sort();
+
     Ok(points)
 }
 
@@ -122,8 +128,10 @@ pub(super) fn unmount_all(points: &[PathBuf]) -> io::Result<()> {
         } else {
             on_own_thread(|| delete_mount_point(outermost))?;
         }
+
         rest = &rest[count..];
     }
+
     Ok(())
 }
 
@@ -136,12 +144,15 @@ fn delete_mount_point(point: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (point.parent(), point.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
+
     unshare(CloneFlags::CLONE_NEWNS)?;
     make_private(Path::new("/"))?;
+
     // This view has no submounts, so deleting cannot descend into another filesystem.
     let view = sys::clone_mount(parent, false)?;
     nix::unistd::fchdir(&view)?;
     umount2("/", MntFlags::MNT_DETACH)?;
+
     let name = Path::new(name);
     if name.is_dir() { files::remove_tree(name) } else { files::remove_file(name) }
 }
@@ -161,6 +172,7 @@ pub(crate) fn unmount(target: &Path) -> io::Result<()> {
 /// The mount table escapes whitespace and backslashes as three octal digits.
 fn unescape(field: &[u8]) -> PathBuf {
     use std::os::unix::ffi::OsStringExt;
+
     let mut bytes = Vec::new();
     let mut rest = field;
     while let Some((first, after)) = rest.split_first() {
@@ -177,6 +189,7 @@ fn unescape(field: &[u8]) -> PathBuf {
             }
         }
     }
+
     PathBuf::from(std::ffi::OsString::from_vec(bytes))
 }
 

@@ -39,6 +39,7 @@ pub(super) fn pin(paths: &Paths, spec: &PodSpec) -> io::Result<()> {
     if all.iter().all(|(_, path)| is_pinned(path)) {
         return Ok(());
     }
+
     unpin(paths, &spec.uid)?;
     for (_, path) in &all {
         if let Some(directory) = path.parent() {
@@ -46,6 +47,7 @@ pub(super) fn pin(paths: &Paths, spec: &PodSpec) -> io::Result<()> {
         }
         File::create(path)?;
     }
+
     on_own_thread(|| make(paths, spec, &all))
 }
 
@@ -57,6 +59,7 @@ pub(super) fn joined_process(inner: &Inner, spec: &PodSpec) -> io::Result<Option
         ContainerStatus::Running(started) => Some(started.pid),
         _ => None,
     });
+
     running.map(Some).ok_or_else(|| io::Error::other("the container that --pid names is not running"))
 }
 
@@ -69,6 +72,7 @@ pub(super) fn in_network<T: Send>(
     if spec.host_network {
         return work();
     }
+
     let network = File::open(paths.namespace("net", &spec.uid))?;
     on_own_thread(|| {
         setns(network, CloneFlags::CLONE_NEWNET)?;
@@ -103,26 +107,33 @@ fn make(paths: &Paths, spec: &PodSpec, all: &[(LinuxNamespaceType, PathBuf)]) ->
             None => unshare(flag)?,
         }
     }
+
     unshare(CloneFlags::CLONE_NEWUTS)?;
     sethostname(&spec.hostname)?;
+
     if !spec.host_network && spec.joined.network.is_none() {
         sys::loopback_up()?;
+
         // Allow `ping` without a capability, as containerd does. If the kernel rejects this, only `ping`
         // fails.
         let _ = set_sysctl("net.ipv4.ping_group_range", "0 2147483647");
+
         // The ports are private to the pod, so low ports need not require root.
         let _ = set_sysctl("net.ipv4.ip_unprivileged_port_start", "0");
     }
+
     for (name, value) in &spec.sysctls {
         if let Err(cause) = set_sysctl(name, value) {
             return Err(io::Error::new(cause.kind(), SysctlError(format!("{name}={value}: {cause}"))));
         }
     }
+
     for (kind, target) in all {
         let file = SHARED.iter().find(|(known, _)| known == kind).map_or("", |(_, file)| file);
         let source = format!("/proc/thread-self/ns/{file}");
         mount(Some(source.as_str()), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     }
+
     Ok(())
 }
 

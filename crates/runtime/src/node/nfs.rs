@@ -46,9 +46,11 @@ pub(super) fn mount(
     let failed = |message| VolumeError::Nfs { export: export.to_string(), message };
     let directory = inner.paths.nfs(uid);
     files::private_dir(&directory).map_err(|error| failed(error.to_string()))?;
+
     let point = directory.join(format!("volume_{name}"));
     let sub_path = sub_path.map(|path| (path.into(), directory.join(format!("subpath_{container}_{index}"))));
     let source = sub_path.as_ref().map_or(&point, |(_, pin)| pin).clone();
+
     run(inner, &Job::Mount { export: export.clone(), point, sub_path }).map(|()| source).map_err(failed)
 }
 
@@ -86,6 +88,7 @@ pub(super) fn unmount_all(inner: &Inner, uid: &PodUid) -> io::Result<()> {
     if !directory.exists() {
         return Ok(());
     }
+
     with_points(inner, uid, |points| Job::Abort { points, unmount: true })?;
     for point in files::names(&directory)?.into_iter().map(|name| directory.join(name)) {
         fs::remove_dir(&point).or_else(|error| match error.kind() {
@@ -93,6 +96,7 @@ pub(super) fn unmount_all(inner: &Inner, uid: &PodUid) -> io::Result<()> {
             _ => Err(error),
         })?;
     }
+
     fs::remove_dir(directory)
 }
 
@@ -101,9 +105,11 @@ fn with_points(inner: &Inner, uid: &PodUid, job: impl FnOnce(Vec<PathBuf>) -> Jo
     let mut points = mounts::mount_points_below(&inner.paths.nfs(uid))?;
     // Unmounting a volume also removes the mounts inside it.
     points.dedup_by(|inside, outer| inside != outer && inside.starts_with(outer));
+
     if points.is_empty() {
         return Ok(false);
     }
+
     run(inner, &job(points)).map(|()| true).map_err(io::Error::other)
 }
 
@@ -115,11 +121,13 @@ fn run(inner: &Inner, job: &Job) -> Result<(), String> {
     let job = serde_json::to_string(job).map_err(|error| error.to_string())?;
     let mut command = Command::new(executable::path(&inner.executable));
     command.arg0("skein").args(["nfs-helper", &job]).env_clear();
+
     let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
     let mut child = spawned.map_err(|error| format!("cannot start the NFS helper: {error}"))?;
     let outcome = child.stdout.take().map_or(Ok(()), listen);
     let _ = child.kill();
     let _ = std::thread::Builder::new().name("nfs-reaper".into()).spawn(move || child.wait());
+
     outcome
 }
 
@@ -131,6 +139,7 @@ fn listen(mut output: ChildStdout) -> Result<(), String> {
         if said.ends_with(b"\n.\n") {
             break None;
         }
+
         match poll(&mut [PollFd::new(output.as_fd(), PollFlags::POLLIN)], SILENCE_MS) {
             Err(Errno::EINTR) => continue,
             Ok(0) => {
@@ -141,11 +150,13 @@ fn listen(mut output: ChildStdout) -> Result<(), String> {
             }
             _ => {}
         }
+
         match output.read(&mut chunk) {
             Ok(count @ 1..) => said.extend(&chunk[..count]),
             _ => break Some("the NFS helper exited unexpectedly".into()),
         }
     };
+
     let said = String::from_utf8_lossy(&said);
     let failure = said.lines().rev().find_map(|line| line.strip_prefix('!')).filter(|text| !text.is_empty());
     failure.map(String::from).or(cut_short).map_or(Ok(()), Err)

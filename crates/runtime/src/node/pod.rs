@@ -111,9 +111,11 @@ impl Pod {
         if matches!(state.status, ContainerStatus::Exited(_)) {
             return false;
         }
+
         state.status = ContainerStatus::Exited(exit.clone());
         drop(known);
         self.changed();
+
         true
     }
 
@@ -126,6 +128,7 @@ impl Pod {
                 ContainerStatus::Exited(exit) => return Some(exit),
                 ContainerStatus::Creating | ContainerStatus::Running(_) => {}
             }
+
             if version.changed().await.is_err() {
                 return None;
             }

@@ -87,13 +87,16 @@ pub(super) fn prepare(
     let pod_paths = inner.paths.pod(&pod.uid);
     let paths = pod_paths.container(&spec.name, spec.attempt);
     let (layers, image) = inner.images.unpacked(&spec.image)?;
+
     if !paths.kept().is_dir() && !spec.filled.is_empty() {
         mark_unfilled(&paths).map_err(at("record the container"))?;
     }
+
     make_directories(&pod_paths, &paths, spec).map_err(at("create the container's directories"))?;
     let stop_signal = spec.stop_signal.or(image.stop_signal).unwrap_or(libc::SIGTERM);
     let image_name = spec.image_name.clone();
     let attempt = spec.attempt;
+
     let targets =
         spec.mounts.iter().map(|mount| &mount.target).chain(spec.devices.iter().map(|one| &one.target));
     let mounts = targets.chain(&spec.message_path).cloned().collect();
@@ -102,27 +105,34 @@ pub(super) fn prepare(
     let record =
         Record { attempt, image: spec.image, image_name, stop_signal, mounts, added_groups, keeps_files };
     durable::write_json(&paths.record(), &record).map_err(at("record the container"))?;
+
     let logs = pod_paths.logs(&spec.name);
     let (size, count) = inner.log_limits(spec);
     let budget = spec.keeps_files.then(|| size.saturating_mul(count.into()));
     crate::logs::prune(&logs, attempt, budget).map_err(at("remove the container's old logs"))?;
+
     let root = mount_root(&layers, &paths, spec, &image)?;
     let mut binds = pod_binds(&pod_paths, spec);
     if let Some(target) = spec.message_path.clone() {
         files::replace(&paths.message(), b"", 0o666).map_err(at("create the termination message file"))?;
         binds.push(BindMount::implicit(paths.message(), target));
     }
+
     let resolved = volumes::resolve(inner, &pod.uid, &paths, spec)?;
     binds.extend(resolved.binds);
+
     if paths.unfilled().exists() {
         fill_volumes(inner, pod, &paths, spec, &binds)
             .map_err(at("copy the image's files into a new volume"))?;
     }
+
     let granted = spec.devices.iter().map(devices::granted).collect::<Result<Vec<_>, _>>()?.concat();
     binds.extend(granted.iter().filter_map(device_bind));
+
     // Mount parent paths first, regardless of their order in the spec.
     binds.sort_by_key(|bind| Path::new(&bind.target).components().count());
     check_kinds(&root, &binds, &resolved.directories)?;
+
     let mut namespaces = namespaces::of_pod(&inner.paths, pod);
     let joined = namespaces::joined_process(inner, pod).map_err(at("join the PID namespace"))?;
     let processes = match joined.or(beside) {
@@ -130,6 +140,7 @@ pub(super) fn prepare(
         _ if pod.shared_pid => Some(pod_paths.shared_pid()),
         pid => pid.map(|pid| format!("/proc/{pid}/ns/pid").into()),
     };
+
     namespaces.extend(processes.map(|path| (LinuxNamespaceType::Pid, path)));
     let privileged = spec.security.privileged;
     let input = BundleInput {
@@ -148,6 +159,7 @@ pub(super) fn prepare(
         v1_cgroups: &inner.cgroups.v1_directories(&pod.uid, &spec.name, privileged),
         apparmor_profile: apparmor::profile_for(&spec.security)?,
     };
+
     let config = bundle::config(&input)?;
     files::write_json(&paths.bundle.join("config.json"), &config).map_err(at("write the bundle"))?;
     Ok(Prepared { late: bundle::late_mounts(&input)?, devices: granted })
@@ -174,12 +186,14 @@ fn fill_volumes(
             target: bind.target.clone().into(),
             volume: bind.source.clone(),
         };
+
         match spec.nfs_at(&bind.target) {
             Some(export) if export.has("ro") => {}
             Some(_) => nfs::fill(inner, fill)?,
             None => inner.run_job_blocking(&fill)?,
         }
     }
+
     files::remove_file(&paths.unfilled())
 }
 
@@ -206,6 +220,7 @@ fn check_kinds(
             });
         }
     }
+
     Ok(())
 }
 
@@ -229,6 +244,7 @@ fn set_aside(container: &ContainerPaths) -> io::Result<()> {
     if container.record().exists() {
         fs::rename(container.record(), container.kept_record())?;
     }
+
     let written = container.data.join(last.to_string()).join("upper");
     if written.is_dir() {
         files::remove_tree(&container.kept())?;
@@ -236,6 +252,7 @@ fn set_aside(container: &ContainerPaths) -> io::Result<()> {
         // The directory that it was in is removed next.
         durable::sync_parent(&container.kept())?;
     }
+
     Ok(())
 }
 
@@ -251,12 +268,15 @@ pub(super) fn make_directories(
     for directory in [&paths.attempt, &paths.bundle, &pod.logs(&spec.name)] {
         files::private_dir(directory)?;
     }
+
     if spec.keeps_files && paths.kept().is_dir() {
         fs::rename(paths.kept(), paths.upper())?;
     }
+
     for directory in [paths.upper(), paths.work(), paths.rootfs()] {
         files::open_dir(&directory)?;
     }
+
     Ok(())
 }
 
@@ -274,20 +294,25 @@ pub(super) fn mount_root(
     } else {
         layers
     };
+
     mounts::overlay(layers, paths, spec).map_err(at("mount the container's root (overlayfs)"))?;
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
     let root = nix::fcntl::open(&paths.rootfs(), flags, nix::sys::stat::Mode::empty());
     let root = root.map_err(|error| at("open the container's root")(error.into()))?;
+
     for name in ["dev", "proc", "sys", "etc"] {
         real_directory(&root, name).map_err(|_| PrepareError::UnsafeRoot { name })?;
     }
+
     for path in &image.volumes {
         // If a layer has something other than a directory here, it is left in place.
         let _ = make_dirs_in_root(&root, Path::new(path));
     }
+
     let path = bundle::working_dir(spec, image);
     make_dirs_in_root(&root, Path::new(&path))
         .map_err(|source| PrepareError::WorkingDir { path: path.clone(), source })?;
+
     Ok(root)
 }
 
@@ -312,10 +337,12 @@ pub(super) fn discard(
     inner.cgroups.remove_container(&pod.uid, name)?;
     volumes::unmount_below(inner, &paths.data).map_err(at("unmount the container's root"))?;
     files::remove_tree(&paths.bundle).map_err(at("remove the bundle"))?;
+
     if keeps_files {
         set_aside(&paths).map_err(at("keep the container's files"))?;
     } else {
         files::remove_tree(&paths.kept()).map_err(at("remove the container's files"))?;
     }
+
     files::remove_tree(&paths.data).map_err(at("remove the container's files"))
 }

@@ -31,10 +31,12 @@ pub(super) async fn release(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) ->
     files::replace(&pod.paths.released(), b"", 0o600).map_err(at(uid, "mark it as terminated"))?;
     end_shim(inner, pod, uid).await?;
     adopt::record_missing_exits(inner, pod, uid);
+
     let inner_too = Arc::clone(inner);
     let uid_too = uid.clone();
     blocking(move || give_back(&inner_too, &uid_too)).await?;
     pod.set_released(true);
+
     Ok(())
 }
 
@@ -55,6 +57,7 @@ fn strip_containers(paths: &PodPaths) -> io::Result<()> {
             remove_directories(&container.join(attempt), &[])?;
         }
     }
+
     Ok(())
 }
 
@@ -63,11 +66,13 @@ fn remove_directories(directory: &std::path::Path, but: &[&str]) -> io::Result<(
     if !directory.is_dir() {
         return Ok(());
     }
+
     for name in files::names(directory)? {
         let path = directory.join(&name);
         if !but.contains(&name.as_str()) && path.symlink_metadata()?.is_dir() {
             files::remove_tree(&path)?;
         }
     }
+
     Ok(())
 }

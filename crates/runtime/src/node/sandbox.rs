@@ -63,15 +63,18 @@ impl Runtime {
         let paths = inner.paths.pod(&spec.uid);
         let pod = inner.find_or_insert(&spec.uid, || Pod::new(spec.clone(), paths));
         let _changing = pod.changing.lock().await;
+
         if pod.shim().is_none() {
             let spec_too = spec.clone().with_defaults_of(&pod.spec());
             pod.set_spec(spec_too.clone());
+
             let inner_too = Arc::clone(inner);
             blocking(move || make(&inner_too, &spec_too)).await?;
             pod.set_released(false);
             adopt::connect(inner, &pod, &spec.uid).map_err(at(&spec.uid, "connect to its shim"))?;
             adopt::move_shim_to_own_cgroup(inner, &pod, &spec.uid).await;
         }
+
         let network = inner.paths.namespace("net", &spec.uid);
         let is_own = !spec.host_network && spec.joined.network.is_none();
         Ok(Sandbox { network_namespace: is_own.then_some(network) })
@@ -96,6 +99,7 @@ impl Runtime {
             Some(pod) => Some(pod.changing.lock().await),
             None => None,
         };
+
         if let Some(pod) = &pod {
             pod.copies.end(Duration::ZERO).await;
             end_shim(inner, pod, uid).await?;
@@ -103,10 +107,12 @@ impl Runtime {
             let state = pod.state();
             blocking(move || deleted::keep(&inner, state)).await;
         }
+
         let inner_too = Arc::clone(inner);
         let uid_too = uid.clone();
         blocking(move || clear(&inner_too, &uid_too)).await?;
         inner.forget(uid);
+
         Ok(())
     }
 }
@@ -120,6 +126,7 @@ fn make(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
     let uid = &spec.uid;
     write_files(inner, spec).map_err(at(uid, "write its files"))?;
     namespaces::pin(&inner.paths, spec).map_err(at(uid, "create its namespaces"))?;
+
     let shm = inner.paths.pod(uid).shm();
     // After a lost shim, remount it to discard what the old containers left in it.
     mounts::unmount(&shm)
@@ -128,6 +135,7 @@ fn make(inner: &Inner, spec: &PodSpec) -> Result<(), SandboxError> {
             None => mounts::tmpfs(&shm, &format!("mode=1777,size={}", spec.shm_size.unwrap_or(SHM_BYTES))),
         })
         .map_err(at(uid, "mount /dev/shm"))?;
+
     spawn_shim(inner, uid)
 }
 
@@ -136,12 +144,15 @@ fn write_files(inner: &Inner, spec: &PodSpec) -> io::Result<()> {
     for directory in [&paths.data, &paths.run, &paths.oci_root(), &paths.shm()] {
         files::private_dir(directory)?;
     }
+
     durable::write_json(&paths.spec(), spec)?;
     files::remove_file(&paths.released())?;
     files::open_dir(&paths.data.join("etc"))?;
+
     let machines = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
     files::replace(&paths.etc("hostname"), format!("{}\n", spec.hostname).as_bytes(), 0o644)?;
     files::replace(&paths.etc("hosts"), hosts(spec, &machines).as_bytes(), 0o644)?;
+
     files::replace(&paths.etc("resolv.conf"), resolv_conf(spec).as_bytes(), 0o644)
 }
 
@@ -153,10 +164,12 @@ fn hosts(spec: &PodSpec, machines: &str) -> String {
         "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
             .into()
     };
+
     for (address, names) in &spec.hosts {
         // Writing to a String cannot fail.
         let _ = writeln!(text, "{address}\t{}", names.join("\t"));
     }
+
     text
 }
 
@@ -165,16 +178,20 @@ fn resolv_conf(spec: &PodSpec) -> String {
     if dns.servers.is_empty() {
         return std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     }
+
     let mut text = String::new();
     if !dns.search.is_empty() {
         let _ = writeln!(text, "search {}", dns.search.join(" "));
     }
+
     for server in &dns.servers {
         let _ = writeln!(text, "nameserver {server}");
     }
+
     if !dns.options.is_empty() {
         let _ = writeln!(text, "options {}", dns.options.join(" "));
     }
+
     text
 }
 
@@ -182,13 +199,16 @@ fn resolv_conf(spec: &PodSpec) -> String {
 fn spawn_shim(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let mut command = Command::new(executable::path(&inner.executable));
     command.arg0("skein").arg("shim").arg("--dir").arg(inner.paths.pod(uid).run).env_clear();
+
     if let OciRuntime::Program(program) = &inner.config.oci_runtime {
         command.arg("--oci-runtime").arg(program);
     }
+
     let output = command.stdin(Stdio::null()).output().map_err(at(uid, "start its shim"))?;
     if output.status.success() {
         return Ok(());
     }
+
     let message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     Err(SandboxError::Shim { uid: uid.clone(), message })
 }
@@ -203,12 +223,14 @@ pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -
             let _ = shim.call(call).await;
         }
     }
+
     let inner_too = Arc::clone(inner);
     let uid_too = uid.clone();
     blocking(move || {
         nfs::despite_dead_servers(&inner_too, &uid_too, || inner_too.cgroups.kill_pod(&uid_too))
     })
     .await?;
+
     for _ in 0..QUIT_ROUNDS {
         // The shim refuses to quit until it has reaped the killed containers.
         if !matches!(shim.call(Call::Quit).await, Err(ShimError::Refused(_))) {
@@ -216,10 +238,12 @@ pub(super) async fn end_shim(inner: &Arc<Inner>, pod: &Arc<Pod>, uid: &PodUid) -
         }
         tokio::time::sleep(QUIT_PAUSE).await;
     }
+
     // A shim exits right after `Quit`. An unresponsive one is killed.
     let _ = tokio::time::timeout(Duration::from_secs(1), shim.ended()).await;
     shim.kill().await;
     pod.set_shim(None);
+
     Ok(())
 }
 
@@ -231,9 +255,11 @@ pub(super) fn let_go(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     })?;
     nfs::unmount_all(inner, uid).map_err(at(uid, "unmount its NFS volumes"))?;
     namespaces::unpin(&inner.paths, uid).map_err(at(uid, "release its namespaces"))?;
+
     for directory in [&paths.data, &paths.run] {
         volumes::unmount_below(inner, directory).map_err(at(uid, "unmount"))?;
     }
+
     Ok(())
 }
 
@@ -241,6 +267,7 @@ pub(super) fn let_go(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
 pub(super) fn clear(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
     let paths = inner.paths.pod(uid);
     let_go(inner, uid)?;
+
     // Remove the record last, so that after a crash the next agent knows that cleanup is unfinished.
     for name in files::names(&paths.data).map_err(at(uid, "list its files"))? {
         let path = paths.data.join(name);
@@ -248,6 +275,7 @@ pub(super) fn clear(inner: &Inner, uid: &PodUid) -> Result<(), SandboxError> {
             files::remove_tree(&path).map_err(at(uid, "remove its files"))?;
         }
     }
+
     files::remove_tree(&paths.run).map_err(at(uid, "remove its files"))?;
     files::remove_tree(&paths.data).map_err(at(uid, "remove its files"))
 }
@@ -262,6 +290,7 @@ mod tests {
         spec.hosts.push(([10, 0, 0, 9].into(), vec!["alias".into()]));
         let machines = "127.0.0.1 localhost\n10.0.0.1 here";
         assert!(!hosts(&spec, machines).contains("here"));
+
         spec.host_network = true;
         assert_eq!(
             hosts(&spec, machines),

@@ -34,27 +34,33 @@ pub(super) fn write(
     if current.as_ref().is_some_and(|current| holds(&volume.join(current), contents)) {
         return Ok(());
     }
+
     let number = current.as_ref().and_then(|name| name.to_str()?.strip_prefix("..")?.parse::<u64>().ok());
     let name = format!("..{}", number.unwrap_or(0) + 1);
     let next = volume.join(&name);
     files::remove_tree(&next)?;
     files::open_dir(&next)?;
+
     for (path, file) in contents {
         let path = next.join(path);
         for directory in path.ancestors().skip(1).take_while(|directory| *directory != next) {
             files::open_dir(directory)?;
         }
+
         fs::write(&path, &file.bytes)?;
         chown(&path, None, group)?;
+
         // With a volume group, the owner and the group can always read the file.
         let mode = file.mode & 0o777 | if group.is_some() { 0o440 } else { 0 };
         fs::set_permissions(&path, Permissions::from_mode(mode))?;
     }
+
     let new = volume.join("..new");
     files::remove_file(&new)?;
     symlink(&name, &new)?;
     fs::rename(&new, volume.join(DATA))?;
     name_files(volume, contents)?;
+
     current.map_or(Ok(()), |current| files::remove_tree(&volume.join(current)))
 }
 
@@ -82,12 +88,14 @@ fn name_files(volume: &Path, contents: &BTreeMap<String, VolumeFile>) -> io::Res
             files::remove_file(&volume.join(old))?;
         }
     }
+
     for name in top {
         match symlink(Path::new(DATA).join(name), volume.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
     }
+
     Ok(())
 }
 
@@ -107,12 +115,15 @@ mod tests {
         write(&volume, &files(&[("a", "one"), ("conf.d/b", "two")]), None).unwrap();
         assert_eq!((read("a").unwrap(), read("conf.d/b").unwrap()), ("one".into(), "two".into()));
         assert_eq!(fs::metadata(volume.join("a")).unwrap().permissions().mode() & 0o777, 0o640);
+
         let first = fs::read_link(volume.join(DATA)).unwrap();
         write(&volume, &files(&[("a", "one"), ("conf.d/b", "two")]), None).unwrap();
         assert_eq!(fs::read_link(volume.join(DATA)).unwrap(), first, "nothing has changed");
+
         write(&volume, &files(&[("a", "new"), ("c", "")]), None).unwrap();
         assert_eq!((read("a").unwrap(), read("c").unwrap()), ("new".into(), String::new()));
         assert!(read("conf.d/b").is_err() && !volume.join(first).exists());
+
         fs::remove_dir_all(&volume).unwrap();
     }
 

@@ -121,6 +121,7 @@ pub(super) fn resolve(
         let Mount { read_only, propagation, .. } = *mount;
         resolved.binds.push(BindMount { source, target: job.target, read_only, propagation, origin });
     }
+
     Ok(resolved)
 }
 
@@ -172,6 +173,7 @@ fn source(
         MountSource::EmptyDir { name, memory, size_bytes } => {
             let path = inner.paths.pod(uid).volume(name);
             empty_dir(&path, *memory, *size_bytes, group).map_err(io)?;
+
             if let Some(options) = spec.tmpfs.get(&wish.target) {
                 set_access(&path, options).map_err(io)?;
             }
@@ -185,6 +187,7 @@ fn source(
                     mounts::tmpfs(&path, "mode=0755").map_err(io)?;
                 }
             }
+
             write_files(&path, files, group)?;
             Ok(path)
         }
@@ -199,6 +202,7 @@ fn write_files(
     if let Some(bad) = volume_files::bad_path(contents) {
         return Err(VolumeError::FileName(bad.clone()));
     }
+
     let target = || path.display().to_string();
     volume_files::write(path, contents, group).map_err(|source| VolumeError::Io { target: target(), source })
 }

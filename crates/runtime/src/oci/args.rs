@@ -44,6 +44,7 @@ pub(super) fn parse(args: impl IntoIterator<Item = String>) -> Result<Invocation
     let options = read_options(args)?;
     let mut words = options.words.into_iter();
     let command = words.next().ok_or("a command is required: create, start, exec, kill, delete or state")?;
+
     let id = words.next().ok_or_else(|| format!("{command}: a container ID is required"))?;
     let command = match command.as_str() {
         "create" => Command::Create {
@@ -62,6 +63,7 @@ pub(super) fn parse(args: impl IntoIterator<Item = String>) -> Result<Invocation
         "state" => Command::State { id },
         other => return Err(format!("unknown command {other:?}")),
     };
+
     let root = options.root.ok_or("--root is required")?;
     Ok(Invocation { root, log: options.log, command })
 }
@@ -75,6 +77,7 @@ fn read_options(args: impl IntoIterator<Item = String>) -> Result<Options, Strin
             _ => (arg, None),
         };
         let mut value = || inline.clone().or_else(|| args.next()).ok_or(format!("{name} requires a value"));
+
         match name.as_str() {
             "--root" => options.root = Some(value()?.into()),
             "--log" => options.log = Some(value()?.into()),
@@ -89,6 +92,7 @@ fn read_options(args: impl IntoIterator<Item = String>) -> Result<Options, Strin
             _ => options.words.push(name),
         }
     }
+
     Ok(options)
 }
 
@@ -105,8 +109,10 @@ mod tests {
         let create =
             read("--root /r --log=/l --log-format json create --bundle /b --pid-file /p c-0").unwrap();
         assert_eq!(create.log, Some("/l".into()));
+
         let files = RuntimeFiles { pid: Some("/p".into()), console: None };
         assert_eq!(create.command, Command::Create { id: "c-0".into(), bundle: "/b".into(), files });
+
         let kill = read("--root /r kill c 9").unwrap();
         assert_eq!(kill.command, Command::Kill { id: "c".into(), signal: "9".into() });
     }

@@ -47,6 +47,7 @@ impl OurExecutor {
             sets.set_effective(Some(effective)).set_permitted(Some(permitted));
             process.set_capabilities(Some(sets));
         }
+
         Self { seccomp, terminal_owner, capabilities }
     }
 
@@ -60,6 +61,7 @@ impl OurExecutor {
         if let Some(capabilities) = &self.capabilities {
             drop_privileges(capabilities, create_syscall().as_ref()).map_err(other)?;
         }
+
         Ok(())
     }
 }
@@ -81,21 +83,26 @@ impl Executor for OurExecutor {
         let args = args_of(spec).ok_or(ExecutorError::InvalidArg)?;
         self.confine()?;
         restore_working_dir(spec).map_err(other)?;
+
         let program = find(spec, args).map_err(other)?;
         let strings: Result<Vec<CString>, NulError> =
             args.iter().map(|arg| CString::new(arg.as_str())).collect();
         let strings = strings.map_err(|_| ExecutorError::InvalidArg)?;
+
         // The container would inherit ignored and blocked signals, and a shell cannot trap an ignored one.
         sys::reset_signals().map_err(other)?;
+
         let Err(error) = nix::unistd::execv(&program, &strings);
         // `create` has already succeeded, so this error goes to the container's own log.
         let name = program.to_string_lossy();
+
         let hint = match error {
             nix::errno::Errno::EPERM => {
                 "; its file capabilities exceed the container's: grant them with --cap-add, such as --cap-add NET_RAW for ping"
             }
             _ => "",
         };
+
         eprintln!("skein: {name:?} {NOT_EXECUTABLE_TEXT}: {error}{hint}");
         let code = if error == nix::errno::Errno::ENOENT { super::NOT_FOUND } else { super::NOT_EXECUTABLE };
         std::process::exit(i32::from(code))
@@ -114,6 +121,7 @@ fn args_of(spec: &Spec) -> Option<&[String]> {
 fn find(spec: &Spec, args: &[String]) -> Result<CString, ExecutorValidationError> {
     let error = |text: String| ExecutorValidationError::ArgValidationError(text);
     let name = args.first().map(String::as_str).unwrap_or_default();
+
     let mut seen = None;
     for candidate in candidates(spec, name) {
         let path =
@@ -125,6 +133,7 @@ fn find(spec: &Spec, args: &[String]) -> Result<CString, ExecutorValidationError
             Err(_) => {}
         }
     }
+
     Err(error(match seen {
         Some(path) => format!("{path:?} {NOT_EXECUTABLE_TEXT}: it is not a file that this user may execute"),
         None => format!("{name:?} {NOT_FOUND_TEXT}: check the command, the image and its PATH"),
@@ -136,6 +145,7 @@ fn candidates(spec: &Spec, name: &str) -> Vec<String> {
     if name.contains('/') {
         return vec![name.to_owned()];
     }
+
     let env = spec.process().as_ref().and_then(|process| process.env().as_ref());
     let path = env.into_iter().flatten().find_map(|line| line.strip_prefix("PATH=")).unwrap_or_default();
     path.split(':').filter(|part| !part.is_empty()).map(|part| format!("{part}/{name}")).collect()

@@ -57,9 +57,11 @@ impl Container {
         } else {
             (File::open("/dev/null")?.into(), None)
         };
+
         let output = Some(output);
         let viewers = Viewers::default();
         let container = Self { create, pid: None, started_at: None, exit: None, output, input, viewers };
+
         Ok((container, [stdin, out_write, err_write]))
     }
 
@@ -80,12 +82,14 @@ impl Container {
             self.viewers.hand_over(pipes);
             return Ok(None);
         }
+
         for (index, pipe) in pipes.into_iter().enumerate() {
             let is_open = self.output.as_ref().is_some_and(|output| output.pipes[index].is_some());
             if is_open {
                 self.viewers.add(index, pipe);
             }
         }
+
         let input = self.input.as_ref().filter(|_| stdin || self.create.tty);
         input.map(OwnedFd::try_clone).transpose()
     }
@@ -150,16 +154,20 @@ impl Container {
         if let Some(mut output) = self.output.take() {
             output.drain(buffer, &mut self.viewers);
         }
+
         self.input = None;
         let oom = self.create.oom_file.as_deref().is_some_and(oom_seen);
         let mut exit = Exit::of_process(code, signal, oom, self.started_at, clock::wall());
         exit.message = last_message(&self.create.exit_file.with_file_name(MESSAGE));
+
         if exit.message.is_empty() && code != 0 && self.create.message_from_log {
             exit.message = logs::last_words(&self.create.log).unwrap_or_default();
         }
+
         // If the write fails, the shim still has the exit status in memory.
         let _ = durable::write_json(&self.create.exit_file, &exit);
         self.exit = Some(exit.clone());
+
         exit
     }
 }

@@ -36,14 +36,17 @@ pub(super) fn start(run: &Path, cgroup_parent: &str) -> io::Result<()> {
     let paths = GuardPaths::below(run);
     let cgroups = Cgroups::detect(cgroup_parent).map_err(io::Error::other)?;
     let Some(lock) = try_lock(&paths)? else { return Ok(()) };
+
     cgroups.take_guard(nix::unistd::getpid()).map_err(io::Error::other)?;
     if sys::fork_single_threaded()?.is_some() {
         // Dropping it would unlock the file for the child as well.
         std::mem::forget(lock);
         return Ok(());
     }
+
     super::detach(c"skein-guard", "-1000")?;
     sys::give_memory_back();
+
     let mut lock = Some(lock);
     while lock.is_some() {
         enforce(&paths, &cgroups);
@@ -52,6 +55,7 @@ pub(super) fn start(run: &Path, cgroup_parent: &str) -> io::Result<()> {
         let is_needed = read(&paths).is_ok_and(|deadlines| !deadlines.is_empty());
         lock = if is_needed { try_lock(&paths)? } else { None };
     }
+
     Ok(())
 }
 
@@ -67,19 +71,23 @@ fn enforce(paths: &GuardPaths, cgroups: &Cgroups) {
     let mut deadlines = None;
     loop {
         deadlines = read(paths).ok().or(deadlines);
+
         if let Some(deadlines) = &deadlines {
             let now = clock::boot_millis();
             let is_expired = |uid: &PodUid| deadlines.get(uid).is_some_and(|deadline| *deadline <= now);
+
             // Repeated in every round: the cgroup may be new, and a failed write is retried.
             for uid in deadlines.keys().filter(|uid| is_expired(uid)) {
                 let _ = cgroups.freeze_pod(uid, true);
                 frozen.insert(uid.clone());
             }
+
             frozen.retain(|uid| is_expired(uid) || cgroups.freeze_pod(uid, false).is_err());
             if deadlines.is_empty() && frozen.is_empty() {
                 return;
             }
         }
+
         std::thread::sleep(INTERVAL);
     }
 }

@@ -66,6 +66,7 @@ impl LogFile {
             // If rotation fails, as on a full disk, keep growing the current file rather than lose lines.
             let _ = self.rotate();
         }
+
         if self.file.write_all(lines).is_ok() {
             self.size += lines.len() as u64;
         }
@@ -79,10 +80,12 @@ impl LogFile {
                 _ => {}
             }
         }
+
         match self.max_files {
             1 => images::files::remove_file(&self.path)?,
             _ => fs::rename(&self.path, numbered(&self.path, 1))?,
         }
+
         self.file = open(&self.path)?;
         self.size = 0;
         Ok(())
@@ -109,10 +112,12 @@ impl Lines {
                 if more == b"\n" {
                     break;
                 }
+
                 self.partial.extend_from_slice(fits);
                 self.emit(stream, now, 'P', out);
                 rest = more;
             }
+
             self.partial.extend_from_slice(rest);
             if self.partial.last() == Some(&b'\n') {
                 self.partial.pop();
@@ -144,9 +149,11 @@ mod tests {
         let mut lines = Lines::default();
         let mut out = Vec::new();
         let now = Timestamp::from_nanos(0);
+
         for piece in pieces {
             lines.feed(Stream::Stdout, now, piece, &mut out);
         }
+
         lines.end(Stream::Stdout, now, &mut out);
         String::from_utf8(out).unwrap().replace("1970-01-01T00:00:00.000000000Z stdout ", "")
     }
@@ -161,8 +168,10 @@ mod tests {
     fn long_lines_are_cut_and_marked() {
         let long = vec![b'x'; LINE_MAX];
         assert_eq!(lines(&[&long, b"\n"]).len(), LINE_MAX + 3, "exactly as long as allowed: one line");
+
         let cut = lines(&[&long, b"y\n"]);
         assert!(cut.starts_with("P xxx") && cut.ends_with("x\nF y\n"));
+
         let whole: Vec<u8> = long.iter().chain(b"y\n").copied().collect();
         assert_eq!(lines(&[&whole]), cut, "independent of how the pieces came");
     }
@@ -171,16 +180,19 @@ mod tests {
     fn rotation_keeps_the_newest_files() {
         let dir = std::env::temp_dir().join(format!("skein-rotate-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
+
         let path = dir.join("0.log");
         let mut log = LogFile::open(&path, 10, 3).unwrap();
         for line in ["111111\n", "222222\n", "333333\n", "444444\n"] {
             log.append(line.as_bytes());
         }
+
         let read = |path: &Path| fs::read_to_string(path).unwrap_or_default();
         assert_eq!(read(&path), "444444\n");
         assert_eq!(read(&numbered(&path, 1)), "333333\n");
         assert_eq!(read(&numbered(&path, 2)), "222222\n");
         assert!(!numbered(&path, 3).exists());
+
         fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -74,12 +74,15 @@ pub(super) fn spawn(
     let files = format!("{}-{}-{}", plan.id, asker.0, asker.1);
     let log = dir.join(format!("oci-{files}.log"));
     let pid_file = dir.join(format!("oci-{files}.pid"));
+
     let mut command = Command::new(program.unwrap_or(Path::new("/proc/self/exe")));
     if program.is_none() {
         command.arg0("skein").arg("oci");
     }
+
     command.arg("--root").arg(oci_root(dir)).arg("--log").arg(&log).args(["--log-format", "json"]);
     command.arg(plan.kind.verb());
+
     match (&plan.kind, plan.input) {
         (Kind::Create { .. }, Some(bundle)) => {
             command.arg("--bundle").arg(bundle).arg("--pid-file").arg(&pid_file);
@@ -90,6 +93,7 @@ pub(super) fn spawn(
         (Kind::Delete { .. }, _) => drop(command.arg("--force")),
         _ => {}
     }
+
     let mut console = None;
     if plan.tty {
         let name = format!("oci-{files}.tty");
@@ -98,6 +102,7 @@ pub(super) fn spawn(
         command.arg("--console-socket").arg(&path);
         console = Some((path, socket));
     }
+
     command.arg(&plan.id).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin").process_group(0);
     match plan.stdio {
         Some([stdin, stdout, stderr]) => {
@@ -105,11 +110,13 @@ pub(super) fn spawn(
         }
         None => drop(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null())),
     }
+
     let child = command.spawn()?;
     let deadline = clock::monotonic() + Duration::from_millis(plan.limit_ms);
     let pid = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
     let kind = plan.kind;
     let limit_ms = plan.limit_ms;
+
     Ok((pid, Operation { kind, asker, deadline, limit_ms, timed_out: false, log, pid_file, console }))
 }
 
@@ -127,9 +134,11 @@ impl Operation {
         let outcome = self.outcome(code);
         let _ = files::remove_file(&self.log);
         let _ = files::remove_file(&self.pid_file);
+
         if let Some((path, _)) = &self.console {
             let _ = files::remove_file(path);
         }
+
         outcome
     }
 
@@ -144,15 +153,18 @@ impl Operation {
             let operation = self.kind.verb().to_owned();
             return Err(Refusal::TimedOut { operation, limit_ms: self.limit_ms });
         }
+
         if code != 0 {
             return Err(Refusal::Runtime { code, message: self.message(code) });
         }
         if !matches!(self.kind, Kind::Create { .. } | Kind::Exec { .. }) {
             return Ok(None);
         }
+
         let text = std::fs::read_to_string(&self.pid_file).map_err(|error| Refusal::Io(error.to_string()))?;
         let pid =
             text.trim().parse().map_err(|_| Refusal::Io(format!("invalid pid file content {text:?}")))?;
+
         Ok(Some(Pid::from_raw(pid)))
     }
 
@@ -164,6 +176,7 @@ impl Operation {
             let value: serde_json::Value = serde_json::from_slice(line).ok()?;
             value["msg"].as_str().map(str::to_owned)
         });
+
         line.unwrap_or_else(|| format!("the OCI runtime's {} exited with code {code}", self.kind.verb()))
     }
 }

@@ -33,18 +33,23 @@ impl Pause {
     pub fn begin(link: &Path) -> io::Result<Pause> {
         let own = File::open("/proc/self/ns/pid")?;
         unshare(CloneFlags::CLONE_NEWPID)?;
+
         let mut command = Command::new("/proc/self/exe");
         command.arg0("skein").args(["shim", ARGUMENT]).env_clear();
+
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
         // Switch back, so that later children start in the shim's own PID namespace.
         setns(&own, CloneFlags::CLONE_NEWPID)?;
+
         let mut child = child?;
         let (Some(shim), Some(mut ready)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(io::Error::other("the pause process has no pipes"));
         };
+
         ready.read_exact(&mut [0]).map_err(|_| io::Error::other("the pod's pause process did not start"))?;
         files::remove_file(link)?;
         symlink(format!("/proc/{}/ns/pid", child.id()), link)?;
+
         let pid = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
         Ok(Pause { pid, _shim: shim })
     }
@@ -59,6 +64,7 @@ pub(super) fn run() -> io::Result<()> {
     sys::give_memory_back();
     io::stdout().write_all(b"\n")?;
     io::copy(&mut io::stdin(), &mut io::sink())?;
+
     Ok(())
 }
 
@@ -67,17 +73,20 @@ fn shut_in() -> io::Result<()> {
     let namespaces = [CloneFlags::CLONE_NEWNS, CloneFlags::CLONE_NEWNET, CloneFlags::CLONE_NEWIPC];
     unshare(namespaces.into_iter().collect())?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+
     // Any mount point would do, and /proc always exists.
     mount(Some("tmpfs"), "/proc", Some("tmpfs"), MsFlags::MS_RDONLY, None::<&str>)?;
     chdir("/proc")?;
     pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;
     chdir("/")?;
+
     let uid = Uid::from_raw(NOBODY);
     let gid = Gid::from_raw(NOBODY);
     setgroups(&[])?;
     setresgid(gid, gid, gid)?;
     setresuid(uid, uid, uid)?;
     prctl::set_no_new_privs()?;
+
     Ok(())
 }

@@ -197,6 +197,7 @@ pub(crate) fn terminal(console: &OwnedFd) -> io::Result<OwnedFd> {
     let terminal =
         fds.into_iter().next().ok_or_else(|| io::Error::other("the OCI runtime sent no terminal"))?;
     fcntl(&terminal, FcntlArg::F_SETFL(OFlag::O_NONBLOCK | OFlag::O_RDWR))?;
+
     Ok(terminal)
 }
 
@@ -213,11 +214,13 @@ pub(crate) fn send(socket: impl AsFd, message: &impl Serialize, fds: &[BorrowedF
     if bytes.len() > MESSAGE_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "message too long for a shim"));
     }
+
     let raw: Vec<RawFd> = fds.iter().map(AsRawFd::as_raw_fd).collect();
     let rights = [ControlMessage::ScmRights(&raw)];
     let control = if raw.is_empty() { &[][..] } else { &rights[..] };
     let flags = MsgFlags::MSG_NOSIGNAL;
     sendmsg::<()>(socket.as_fd().as_raw_fd(), &[IoSlice::new(&bytes)], control, flags, None)?;
+
     Ok(())
 }
 
@@ -238,11 +241,13 @@ fn receive_bytes(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Vec
     let mut slices = [IoSliceMut::new(buffer)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
     let received = recvmsg::<()>(socket.as_fd().as_raw_fd(), &mut slices, Some(&mut control), flags)?;
+
     let mut fds = Vec::new();
     for message in received.cmsgs()? {
         if let ControlMessageOwned::ScmRights(raw) = message {
             fds.extend(raw.into_iter().map(crate::sys::adopt_fd));
         }
     }
+
     Ok((received.bytes, fds))
 }

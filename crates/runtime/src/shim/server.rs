@@ -122,11 +122,13 @@ impl Server {
                     }
                 }
             }
+
             let now = clock::monotonic();
             for (pid, operation) in &mut self.operations {
                 operation.enforce(*pid, now);
             }
         }
+
         Ok(())
     }
 
@@ -136,30 +138,36 @@ impl Server {
             PollFd::new(self.children.as_fd(), PollFlags::POLLIN),
             PollFd::new(self.listener.as_fd(), PollFlags::POLLIN),
         ];
+
         for (id, connection) in &self.connections {
             what.push(Ready::Connection(*id));
             fds.push(PollFd::new(connection.as_fd(), PollFlags::POLLIN));
         }
+
         for (name, container) in &self.containers {
             for (index, pipe) in container.pipes() {
                 what.push(Ready::Pipe(name.clone(), index));
                 fds.push(PollFd::new(pipe, PollFlags::POLLIN));
             }
+
             for (flags, viewer) in container.viewers_polled() {
                 what.push(Ready::Viewer(name.clone()));
                 fds.push(PollFd::new(viewer, flags));
             }
         }
+
         let mut polled = poll(&mut fds, self.timeout());
         if polled == Ok(0) && self.operations.is_empty() {
             // Every pod has a shim and most are idle, so release memory just before a long wait.
             crate::sys::give_memory_back();
             polled = poll(&mut fds, PollTimeout::NONE);
         }
+
         match polled {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
         }
+
         let ready = what.into_iter().zip(&fds).filter(|(_, fd)| fd.any() == Some(true));
         let ready = ready.map(|(what, fd)| match what {
             Ready::Viewer(name) if fd.revents().is_some_and(|events| events.contains(PollFlags::POLLERR)) => {
@@ -167,6 +175,7 @@ impl Server {
             }
             what => what,
         });
+
         Ok(ready.collect())
     }
 
@@ -174,6 +183,7 @@ impl Server {
         let Some(next) = self.operations.values().map(|operation| operation.deadline).min() else {
             return PollTimeout::try_from(IDLE_TIME).unwrap_or(PollTimeout::MAX);
         };
+
         let left = next.saturating_duration_since(clock::monotonic());
         // A call that was killed on timeout is reaped soon. Do not busy-wait until then.
         PollTimeout::try_from(left.max(Duration::from_millis(20))).unwrap_or(PollTimeout::MAX)
@@ -235,9 +245,11 @@ impl Server {
                 if !container.is_running() {
                     return Err(Refusal::NotRunning);
                 }
+
                 let id = container.id();
                 let stdio = fds.try_into().map_err(|_| Refusal::Io("exec needs three descriptors".into()))?;
                 let kind = Kind::Exec { session };
+
                 self.spawn(asker, Plan { kind, id, input: Some(&process), stdio: Some(stdio), tty, limit_ms })
             }
             Call::Attach { name, stdin } => {
@@ -245,6 +257,7 @@ impl Server {
                 if !container.is_running() && !container.viewers().holds_output() {
                     return Err(Refusal::NotRunning);
                 }
+
                 let pipes = fds.try_into().map_err(|_| Refusal::Io("attach needs two descriptors".into()))?;
                 let fd = container.attach(pipes, stdin).map_err(|error| Refusal::Io(error.to_string()))?;
                 Ok(Some(Response { answer: Answer::Done, fd }))
@@ -261,10 +274,12 @@ impl Server {
             Call::SignalSession { session, signal } => {
                 let found = self.sessions.iter().find(|(_, known)| known.session == session);
                 let pid = *found.ok_or(Refusal::NotRunning)?.0;
+
                 if signal == libc::SIGKILL {
                     // Kill the whole process group, as closing a terminal would.
                     let _ = nix::sys::signal::killpg(pid, Signal::SIGKILL);
                 }
+
                 send_signal(pid, signal)
             }
             Call::Delete { name, limit_ms } => {
@@ -293,13 +308,16 @@ impl Server {
         if self.containers.contains_key(&create.name) {
             return Err(Refusal::Exists);
         }
+
         let name = create.name.clone();
         let bundle = create.bundle.clone();
         let limit_ms = create.limit_ms;
         let io = |error: io::Error| Refusal::Io(error.to_string());
+
         if create.shared_pid && self.pause.is_none() {
             self.pause = Some(Pause::begin(&self.dir.join(SHARED_PID)).map_err(io)?);
         }
+
         let tty = create.tty;
         let (container, stdio) = Container::new(create).map_err(io)?;
         let kind = Kind::Create { name: name.clone() };
@@ -307,6 +325,7 @@ impl Server {
         let stdio = Some(stdio);
         let spawned = self.spawn(asker, Plan { kind, id, input: Some(&bundle), stdio, tty, limit_ms });
         self.containers.insert(name, container);
+
         spawned
     }
 
@@ -319,6 +338,7 @@ impl Server {
 
     fn reap(&mut self) -> io::Result<()> {
         while self.children.read_signal()?.is_some() {}
+
         loop {
             let (pid, end) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::Exited(pid, code)) => (pid, End { code, signal: None }),
@@ -330,14 +350,17 @@ impl Server {
                 Ok(_) | Err(Errno::EINTR) => continue,
                 Err(error) => return Err(error.into()),
             };
+
             match self.operations.remove(&pid) {
                 Some(operation) => self.operation_ended(&operation, end),
                 None => self.process_ended(pid, end),
             }
         }
+
         if self.operations.is_empty() {
             self.early.clear();
         }
+
         Ok(())
     }
 
@@ -356,12 +379,15 @@ impl Server {
                 (_, fd) => Ok(Response { answer, fd }),
             }
         });
+
         if let (Err(_), Kind::Delete { name }) = (&answer, &operation.kind) {
             // The ID is never reused, so any state that the runtime left behind is harmless.
             self.containers.retain(|known, container| known != name || container.is_running());
         }
+
         // Respond before sending the exit event, because the process may already have exited.
         self.reply(operation.asker, answer);
+
         if let Some(pid) = pid {
             self.handle_early_exit(pid);
         }
@@ -379,9 +405,11 @@ impl Server {
                 let connection = operation.asker.0;
                 let session = *session;
                 self.sessions.insert(pid, Session { connection, session });
+
                 if !self.connections.contains_key(&connection) {
                     let _ = kill(pid, Signal::SIGKILL);
                 }
+
                 Answer::Pid(pid.as_raw())
             }
             (Kind::Start { name }, _) => {
@@ -408,15 +436,18 @@ impl Server {
             self.send_message(connection, &Message::SessionExited { session, code: end.code });
             return;
         }
+
         // The containers die with the pause process, and the next container needs a new one.
         if self.pause.take_if(|pause| pause.pid == pid).is_some() {
             return;
         }
+
         let found = self.containers.values_mut().find(|container| container.pid == Some(pid));
         let Some(container) = found else {
             self.early.push((pid, end));
             return;
         };
+
         let exit = container.ended(end.code, end.signal, &mut self.buffer);
         let name = container.create.name.clone();
         let attempt = container.create.attempt;

@@ -65,9 +65,11 @@ impl Viewers {
         if let Some(held) = self.held.as_mut().filter(|held| held[stream].len() < HELD_MAX) {
             held[stream].extend_from_slice(bytes);
         }
+
         for viewer in self.all.iter_mut().filter(|viewer| viewer.stream == stream) {
             viewer.waiting.extend_from_slice(bytes);
         }
+
         self.flush();
     }
 
@@ -98,6 +100,7 @@ impl Viewer {
                 Err(error) => return Err(error),
             }
         }
+
         self.waiting = Vec::new();
         Ok(())
     }

@@ -134,6 +134,7 @@ impl PodSpec {
             security.drop_capabilities.push("NET_RAW".to_owned());
             security.may_create_devices = false;
         }
+
         if !self.has_named_apparmor && matches!(security.apparmor, AppArmorProfile::Named(_)) {
             security.apparmor = AppArmorProfile::Default;
         }

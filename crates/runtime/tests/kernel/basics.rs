@@ -15,9 +15,11 @@ fn a_container_runs_to_its_end_with_code_and_output() {
         let (log, exit) = host.output("p1", |_| {}, "echo out; echo err >&2; exit 7").await;
         assert_eq!((exit.code, exit.reason, exit.signal), (7, ExitReason::Error, None));
         assert_eq!(log, "out\nerr\n");
+
         let Event::ContainerExited { container, attempt, exit: told, .. } = host.event().await else {
             panic!("no exit event");
         };
+
         assert_eq!((container.as_str(), attempt, told), ("main", 0, exit));
     });
 }
@@ -29,12 +31,14 @@ fn command_arguments_environment_and_directory_follow_the_rules() {
             "Entrypoint": ["/bin/echo", "entry"], "Cmd": ["cmd"],
             "Env": ["PATH=/bin", "A=image", "B=image"], "WorkingDir": "/made/here", "User": "web",
         })));
+
         let cases = [
             (None, None, "entry cmd\n"),
             (None, Some(vec!["args"]), "entry args\n"),
             (Some(vec!["/bin/echo", "mine"]), None, "mine\n"),
             (Some(vec!["/bin/echo", "mine"]), Some(vec!["args"]), "mine args\n"),
         ];
+
         let owned = |words: Vec<&str>| words.into_iter().map(str::to_owned).collect();
         for (number, (command, args, expected)) in cases.into_iter().enumerate() {
             let change = |spec: &mut runtime::spec::ContainerSpec| {
@@ -42,9 +46,11 @@ fn command_arguments_environment_and_directory_follow_the_rules() {
                 spec.command = command.map(owned);
                 spec.args = args.map(owned);
             };
+
             let (log, exit) = host.output(&format!("case{number}"), change, "").await;
             assert_eq!((log.as_str(), exit.code), (expected, 0));
         }
+
         let script = "echo $A $B $C; pwd; id -u; id -g; id -G; echo $HOSTNAME; umask; touch /made/here/x 2>/dev/null || echo no";
         let change = |spec: &mut runtime::spec::ContainerSpec| {
             spec.image = image;
@@ -65,11 +71,14 @@ fn a_command_that_is_not_there_is_127_and_one_that_is_no_program_126() {
         {
             let mut spec = host.shell(name, "");
             spec.command = Some(vec![command.to_owned()]);
+
             let refused = host.runtime().start_container(&uid, spec.clone()).await;
             let Err(StartError::CannotRun(exit)) = refused else { panic!("{command}: {refused:?}") };
+
             assert_eq!((exit.code, exit.reason), (code, ExitReason::CannotRun), "{}", exit.message);
             assert!(exit.message.contains(command), "{}", exit.message);
             assert_eq!(host.status(&uid, &spec.name).await, ContainerStatus::Exited(*exit));
+
             // The next attempt of the same name works.
             spec.command = Some(vec!["/bin/true".to_owned()]);
             spec.attempt = 1;
@@ -91,10 +100,12 @@ fn stopping_is_graceful_and_then_is_not() {
             let is_up = async || (host.log(&uid, name.as_str()).await == "up\n").then_some(());
             until("it has set its trap", is_up).await;
         }
+
         let stop = async |name: &str, grace| {
             host.runtime().stop_container(&uid, &container(name), Duration::from_millis(grace)).await.unwrap()
         };
         assert_eq!(stop("polite", 5000).await.code, 3);
+
         let exit = stop("deaf", 200).await;
         assert_eq!((exit.code, exit.signal, exit.oom_killed), (137, Some(9), false));
         assert_eq!(stop("deaf", 200).await, exit, "stopping what has ended gives its end");
@@ -111,9 +122,11 @@ fn a_restart_has_a_fresh_root_and_keeps_the_log_before() {
             spec.attempt = attempt;
             host.run(&uid, spec).await;
         }
+
         assert_eq!(host.log(&uid, "main").await, "try 2\n");
         let previous = runtime::LogOptions { previous: true, ..Default::default() };
         assert_eq!(host.log_with(&uid, "main", previous).await, "try 1\n");
+
         let logs = host.config.data.join("pods/p1/logs/main");
         assert_eq!(std::fs::read_dir(logs).unwrap().count(), 2, "older logs are gone");
     });

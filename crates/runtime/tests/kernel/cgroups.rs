@@ -30,6 +30,7 @@ fn a_pod_with_frozen_nested_v1_cgroups_is_removed() {
         if !Path::new("/sys/fs/cgroup/freezer").exists() {
             return;
         }
+
         let uid = host.pod("p1").await;
         let script = "set -e; cd /sys/fs/cgroup; for tree in *; do mkdir -p $tree/a/b; done; test -d devices/a; \
             sleep 1000 & echo $! > freezer/a/b/cgroup.procs; echo FROZEN > freezer/a/b/freezer.state; \
@@ -52,12 +53,15 @@ fn exec_works_after_a_container_has_enabled_v2_controllers_for_its_children() {
         let mut spec = host.shell("main", script);
         spec.security.privileged = true;
         host.runtime().start_container(&uid, spec).await.unwrap();
+
         host.until_logged(&uid, "main", "ready").await;
         assert_eq!(host.exec(&uid, "main", |_| {}, "grep ^0: /proc/self/cgroup").await, "0::/init\n");
         assert_eq!(host.runtime().usage(&uid, &container("main")).await.processes.len(), 1);
+
         host.runtime().remove_container(&uid, &container("main")).await.unwrap();
         assert!(!Path::new(&format!("/sys/fs/cgroup{}/podp1/main", host.config.cgroup_parent)).exists());
         assert!(!host.dir.join("run/pods/p1/oci/main-0").exists(), "the OCI runtime has deleted it");
+
         let (log, _) = host.output("p2", |_| {}, "mkdir /sys/fs/cgroup/nested").await;
         assert!(log.contains("Read-only file system"), "{log}");
     });

@@ -14,10 +14,12 @@ use crate::harness::{Host, host_path, on_host, on_v2_host};
 fn disk(host: &Host) -> (PathBuf, File) {
     let image = host.dir.join("disk");
     fs::write(&image, format!("{:512}", "secret")).unwrap();
+
     let attached = Command::new("losetup").args(["--find", "--show"]).arg(&image).output().unwrap();
     let path = PathBuf::from(String::from_utf8(attached.stdout).unwrap().trim());
     let file = File::open(&path).unwrap();
     assert!(Command::new("losetup").arg("--detach").arg(&path).status().unwrap().success());
+
     (path, file)
 }
 
@@ -25,15 +27,19 @@ fn disk(host: &Host) -> (PathBuf, File) {
 fn dev(host: &Host, disk: &File) -> PathBuf {
     let dev = host.tmpfs("dev");
     let node = |name: &str, kind, number| mknod(&dev.join(name), kind, Mode::S_IRWXU, number).unwrap();
+
     for (name, major, minor) in [("null", 1, 3), ("zero", 1, 5), ("ptmx", 5, 2), ("console", 1, 3)] {
         node(name, SFlag::S_IFCHR, makedev(major, minor));
     }
+
     for name in ["pts", "shm", "sub"] {
         host.tmpfs(&format!("dev/{name}"));
     }
+
     for name in ["disk", "sub/disk"] {
         node(name, SFlag::S_IFBLK, disk.metadata().unwrap().rdev());
     }
+
     dev
 }
 
@@ -46,15 +52,18 @@ async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
         "exec 2>&1; {make}; for disk in /host/disk /host/sub/disk /dev/one /dev/made; do head -c 6 $disk; done; \
          head -c 3 /host/zero | wc -c; head -c 4 /dev/random | wc -c"
     );
+
     let mounts = [(dev.clone(), "/host"), (dev.join("disk"), "/dev/one"), (dev.join("zero"), "/dev/random")];
     let mounts = Vec::from(mounts.map(|(source, target)| host_path(&source, target)));
     let confined = |spec: &mut ContainerSpec| {
         spec.mounts = mounts.clone();
         spec.security.add_capabilities = vec!["MKNOD".into()];
     };
+
     let (log, _) = host.output("p1", confined, &script).await;
     assert!(log.matches("Operation not permitted").count() == 4 && log.ends_with("\n3\n4\n"), "{log}");
     assert!(!log.contains("mknod"), "{log}");
+
     for (pod, permissions, expected) in
         [("p3", "r", "secret"), ("p4", "w", "written"), ("p5", "rwm", "secretwritten")]
     {
@@ -63,16 +72,19 @@ async fn only_a_privileged_container_opens_a_disk(host: &mut Host) {
             target: "/dev/given".into(),
             permissions: permissions.into(),
         };
+
         let script = "exec 2> /dev/null; head -c 6 /dev/given/disk; (: >> /dev/given/disk) && printf written";
         let (log, _) = host.output(pod, |spec| spec.devices = vec![device], script).await;
         assert_eq!(log.trim_end(), expected, "{permissions}");
     }
+
     let empty = host.tmpfs("empty");
     let privileged = |spec: &mut ContainerSpec| {
         spec.mounts = mounts.clone();
         spec.security.privileged = true;
         spec.mounts.push(host_path(&empty, "/dev/net"));
     };
+
     let (log, _) = host.output("p2", privileged, &format!("{script}; head -c 6 {}", path.display())).await;
     assert_eq!(log.trim_end(), "secretsecretsecretsecret3\n4\nsecret");
     assert_eq!(fs::read_dir(empty).unwrap().count(), 0, "no node is created in a volume");
@@ -107,23 +119,29 @@ fn a_volume_at_dev_shows_new_devices_keeps_terminals_and_is_not_changed() {
             let mut spec =
                 host.shell("main", "tty; touch /dev/shm/own; echo up > /dev/console; exec sleep 1000");
             spec.mounts = vec![host_path(&dev, "/dev")];
+
             if privileged {
                 spec.mounts[0].propagation = Propagation::Bidirectional;
             }
+
             spec.tty = true;
             spec.security.privileged = privileged;
             spec.message_path = Some("/dev/termination-log".into());
             host.runtime().start_container(&uid, spec.clone()).await.unwrap();
             assert_eq!(host.until_logged(&uid, "main", "up").await.replace('\r', ""), "/dev/pts/0\nup\n");
+
             fs::hard_link(dev.join("disk"), dev.join("later")).unwrap();
             let output = host.exec(&uid, "main", |exec| exec.tty = true, "tty; head -c 6 /dev/later").await;
             assert!(output.starts_with("/dev/pts/1") && output.contains(said), "{output}");
+
             fs::remove_file(dev.join("later")).unwrap();
             assert_eq!(snapshot(&dev), before);
+
             spec.name = "other".parse().unwrap();
             spec.mounts.push(host_path(&host.dir.join("disk"), "/dev/absent"));
             let refused = host.runtime().start_container(&uid, spec).await.unwrap_err().to_string();
             assert!(refused.contains("/dev/absent: the volume at /dev has no such path"), "{refused}");
+
             host.runtime().remove_pod(&uid).await.unwrap();
             assert_eq!(snapshot(&dev), before);
             assert!(!dev.join("shm/own").exists());

@@ -49,6 +49,7 @@ pub fn on_v2_host(test: impl AsyncFnOnce(&mut Host)) {
         umount2(CGROUPS, MntFlags::MNT_DETACH).unwrap();
         move_mount(Path::new(BASE), CGROUPS).unwrap();
     }
+
     run_test(test);
 }
 
@@ -93,6 +94,7 @@ fn remove_leftovers(dir: &Path, cgroup: &str) {
     for pid in shims(dir) {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL);
     }
+
     for controller in hierarchies() {
         let cgroup = controller.join(cgroup.trim_start_matches('/'));
         for _ in 0..200 {
@@ -100,23 +102,29 @@ fn remove_leftovers(dir: &Path, cgroup: &str) {
             for pid in &pids {
                 let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(*pid), nix::sys::signal::SIGKILL);
             }
+
             remove_cgroup(&cgroup);
             if !cgroup.exists() {
                 break;
             }
+
             // Killed processes take a moment to exit, so wait and retry.
             std::thread::sleep(Duration::from_millis(10));
         }
+
         // This succeeds for the last test that uses the common parent cgroup.
         let _ = cgroup.parent().map(fs::remove_dir);
     }
+
     let table = fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
     let mounts = table.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from);
     let mut mounts: Vec<PathBuf> = mounts.filter(|mount| mount.starts_with(dir)).collect();
     mounts.reverse();
+
     for mount in mounts {
         let _ = nix::mount::umount2(&mount, nix::mount::MntFlags::MNT_DETACH);
     }
+
     let _ = fs::remove_dir_all(dir);
 }
 
@@ -125,6 +133,7 @@ fn sweep() {
     for entry in fs::read_dir(BASE).unwrap().flatten() {
         let name = entry.file_name().into_string().unwrap_or_default();
         let Some(run) = name.strip_prefix("skein-rt-") else { continue };
+
         let pid = run.split('-').next().unwrap_or_default();
         if !Path::new("/proc").join(pid).exists() {
             remove_leftovers(&entry.path(), &format!("/skein-test/rt-{run}"));
@@ -140,6 +149,7 @@ pub fn shims(dir: &Path) -> Vec<i32> {
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
         line.starts_with("skein shim") && line.contains(&format!("{wanted}/"))
     };
+
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     pids.filter(is_ours).collect()
@@ -155,6 +165,7 @@ pub async fn until<T>(what: &str, mut answer: impl AsyncFnMut() -> Option<T>) ->
             }
         }
     };
+
     tokio::time::timeout(stretch(Duration::from_secs(10)), asked)
         .await
         .unwrap_or_else(|_| panic!("timed out: {what}"))
@@ -172,11 +183,13 @@ fn pids_below(cgroup: &Path) -> Vec<i32> {
         .lines()
         .filter_map(|pid| pid.parse().ok())
         .collect();
+
     for entry in fs::read_dir(cgroup).into_iter().flatten().flatten() {
         if entry.path().is_dir() {
             pids.extend(pids_below(&entry.path()));
         }
     }
+
     pids
 }
 
@@ -194,6 +207,7 @@ impl Host {
         let dir = clean.dir.clone();
         fs::create_dir_all(dir.join("run")).unwrap();
         mount(Some("tmpfs"), &dir.join("run"), Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+
         let config = Config {
             data: dir.join("data"),
             run: dir.join("run"),
@@ -201,9 +215,11 @@ impl Host {
             executable: executable(),
             ..Config::default()
         };
+
         let mut host = Self { dir, config, image: Digest::of(b""), runtime: None, events: None };
         host.open().await.unwrap();
         host.image = host.load(&images::busybox(serde_json::json!({ "Cmd": ["sh"] })));
+
         host
     }
 
@@ -320,12 +336,14 @@ impl Host {
         let mut spec =
             ExecSpec { args: ["/bin/sh", "-c", script].map(String::from).into(), ..ExecSpec::default() };
         change(&mut spec);
+
         let mut session = self.runtime().exec(uid, &container(name), spec).await.unwrap();
         let mut output = Vec::new();
         for pipe in [&mut session.stdout, &mut session.stderr] {
             // A closed terminal returns an error instead of EOF.
             let _ = pipe.read_to_end(&mut output).await;
         }
+
         session.wait().await.unwrap();
         String::from_utf8(output).unwrap()
     }
@@ -343,6 +361,7 @@ impl Host {
             fs::create_dir_all(path).unwrap();
             mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
         }
+
         path
     }
 
@@ -350,6 +369,7 @@ impl Host {
         if self.runtime.is_none() {
             self.open().await.unwrap();
         }
+
         for pod in self.runtime().pods().await {
             self.runtime().remove_pod(&pod.spec.uid).await.unwrap();
         }
@@ -364,10 +384,12 @@ impl Host {
                 fs::read_dir(&parent).into_iter().flatten().flatten().map(|e| e.path()).collect();
             assert!(!left.iter().any(|path| path.is_dir()), "cgroups {left:?}");
         }
+
         let table = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
         let mounts: Vec<&str> =
             table.lines().filter(|line| line.contains(&*self.dir.to_string_lossy())).collect();
         assert_eq!(mounts.len(), 1, "mounts {mounts:?}");
+
         for left in ["data/pods", "run/pods", "run/netns", "run/utsns", "run/ipcns", "data/staging"] {
             let left = self.dir.join(left);
             let names: Vec<_> =

@@ -46,6 +46,7 @@ pub fn header(kind: tar::EntryType, mode: u32, uid: u64) -> tar::Header {
     header.set_gid(uid);
     header.set_mtime(1_000_000_000);
     header.set_size(0);
+
     header
 }
 
@@ -72,11 +73,13 @@ pub fn busybox_layer() -> Vec<u8> {
             header(tar::EntryType::Directory, if directory == "tmp" { 0o1777 } else { 0o755 }, uid);
         tar.append_data(&mut header, directory, std::io::empty()).unwrap();
     }
+
     add_file(&mut tar, "bin/busybox", &busybox, 0o755, 0);
     for applet in APPLETS {
         let mut header = header(tar::EntryType::Symlink, 0o777, 0);
         tar.append_link(&mut header, format!("bin/{applet}"), "busybox").unwrap();
     }
+
     add_file(
         &mut tar,
         "etc/passwd",
@@ -84,6 +87,7 @@ pub fn busybox_layer() -> Vec<u8> {
         0o644,
         0,
     );
+
     add_file(&mut tar, "etc/group", b"root:x:0:\nwww:x:1001:\nextra:x:1002:web\n", 0o644, 0);
     add_file(&mut tar, "etc/plain", b"not a program\n", 0o644, 0);
     tar.into_inner().unwrap()
@@ -109,6 +113,7 @@ pub fn archive(layers: &[Vec<u8>], process: Value) -> Archive {
         files.push((format!("blobs/sha256/{}", digest.hex()), bytes));
         descriptor
     };
+
     let diff_ids: Vec<Digest> = layers.iter().map(|layer| Digest::of(layer)).collect();
     let packed: Vec<Value> = layers
         .iter()
@@ -122,12 +127,14 @@ pub fn archive(layers: &[Vec<u8>], process: Value) -> Archive {
             _ => blob(layer.clone(), "application/vnd.oci.image.layer.v1.tar"),
         })
         .collect();
+
     let config = json!({
         "architecture": if std::env::consts::ARCH == "x86_64" { "amd64" } else { "arm64" },
         "os": "linux",
         "config": process,
         "rootfs": { "type": "layers", "diff_ids": diff_ids },
     });
+
     let config = blob(config.to_string().into_bytes(), "application/vnd.oci.image.config.v1+json");
     let manifest = json!({
         "schemaVersion": 2,
@@ -135,12 +142,15 @@ pub fn archive(layers: &[Vec<u8>], process: Value) -> Archive {
         "config": config,
         "layers": packed,
     });
+
     let mut descriptor =
         blob(manifest.to_string().into_bytes(), "application/vnd.oci.image.manifest.v1+json");
     descriptor["annotations"] = json!({ "org.opencontainers.image.ref.name": "box:1" });
+
     let manifest: Digest = serde_json::from_value(descriptor["digest"].clone()).unwrap();
     let layers = packed.iter().map(|l| serde_json::from_value(l["digest"].clone()).unwrap()).collect();
     let index = json!({ "schemaVersion": 2, "manifests": [descriptor] });
     files.push(("index.json".to_owned(), index.to_string().into_bytes()));
+
     Archive { files, manifest, layers }
 }

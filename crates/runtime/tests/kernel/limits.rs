@@ -14,6 +14,7 @@ fn more_memory_than_allowed_is_an_oom_kill() {
         };
         let (_, exit) = host.output("p1", limit, "exec tail /dev/zero").await;
         assert_eq!((exit.code, exit.oom_killed, exit.reason), (137, true, ExitReason::OomKilled));
+
         let (_, exit) = host.output("p2", limit, "tail /dev/zero; exit 0").await;
         assert_eq!((exit.code, exit.reason), (0, ExitReason::Completed), "the main process lived on");
     });
@@ -57,14 +58,17 @@ fn cpu_and_scores_reach_the_kernel_clamped() {
             spec.resources.cpu_quota_millis = Some(250);
             spec.resources.oom_score_adj = Some(-999);
         };
+
         let uid = host.pod("p1").await;
         let mut spec = host.shell("main", "exec sleep 100");
         change(&mut spec);
+
         let started = host.runtime().start_container(&uid, spec).await.unwrap();
         let cgroup = format!("{}/podp1/main", host.config.cgroup_parent);
         let read = |tree: &str, file: &str| {
             std::fs::read_to_string(format!("/sys/fs/cgroup{tree}{cgroup}/{file}")).unwrap().trim().to_owned()
         };
+
         match CgroupVersion::of_host().unwrap() {
             CgroupVersion::V1 => {
                 assert_eq!(read("/cpu", "cpu.shares"), "512");

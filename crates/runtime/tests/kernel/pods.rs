@@ -32,16 +32,20 @@ fn containers_of_a_pod_share_network_name_ipc_and_volumes() {
         for spec in [&mut first, &mut second] {
             spec.mounts = vec![empty_dir("v", "/tmp/v", false)];
         }
+
         host.run(&uid, first.clone()).await;
         host.run(&uid, second).await;
+
         let one = host.log(&uid, "first").await;
         let two = host.log(&uid, "second").await;
         let shared = one.lines().take(9).collect::<Vec<_>>();
         assert_eq!(shared, two.lines().take(9).collect::<Vec<_>>());
         assert!(one.contains("web-0\n") && one.contains("LOOPBACK,UP"), "{one}");
+
         let own = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
         assert_ne!(one.lines().next().unwrap(), own.to_str().unwrap());
         assert!(two.lines().last().unwrap().trim().parse::<u32>().unwrap() <= 5, "own pid namespace: {two}");
+
         // Kept across a restart of the container.
         first.attempt = 1;
         first.command.as_mut().unwrap()[2] = "ls /tmp/v".to_owned();
@@ -55,35 +59,43 @@ fn containers_may_share_their_processes() {
     on_host(async |host| {
         let mut pod = PodSpec::new(PodUid::new("p1").unwrap(), "default", "web-0");
         pod.shared_pid = true;
+
         let uid = pod.uid.clone();
         host.runtime().create_pod(pod).await.unwrap();
+
         let waits = "sleep 7777 & trap 'echo told; exit 3' HUP; echo up; while :; do usleep 20000; done";
         let mut first = host.shell("first", waits);
         host.runtime().start_container(&uid, first.clone()).await.unwrap();
         until("it listens", async || host.log(&uid, "first").await.contains("up").then_some(())).await;
+
         // Even a container that may trace PID 1 gains nothing from it.
         let looks = "ps; ls -A /proc/1/root/ | wc -l; grep CapPrm /proc/1/status; exec sleep 8888";
         let mut second = host.shell("second", looks);
         second.security.add_capabilities = vec!["SYS_PTRACE".to_owned()];
+
         let started = host.runtime().start_container(&uid, second.clone()).await.unwrap();
         let is_told = async || host.log(&uid, "second").await.contains("CapPrm:\t").then_some(());
         until("it has looked", is_told).await;
         let seen = host.log(&uid, "second").await;
         assert!(seen.contains("sleep 7777") && seen.contains("\n0\nCapPrm:\t0000000000000000"), "{seen}");
+
         host.kill_agent();
         host.open().await.unwrap();
         let signal = "kill -HUP $(ps | awk '/[e]cho told/ {print $1; exit}')";
         assert_eq!(host.run(&uid, host.shell("third", signal)).await.code, 0);
         assert_eq!(host.end(&uid, &first.name).await.code, 3);
+
         let link = std::fs::read_link(host.config.run.join("pods/p1/pidns")).unwrap();
         let pause = link.iter().nth(2).unwrap().to_str().unwrap().parse().unwrap();
         first.attempt = 1;
         first.command.as_mut().unwrap()[2] = "ps".to_owned();
         host.run(&uid, first).await;
+
         let left = host.log(&uid, "first").await;
         assert!(left.contains("sleep 8888") && !left.contains("sleep 7777"), "its own end with it: {left}");
         assert_eq!(host.status(&uid, &second.name).await, ContainerStatus::Running(started));
         assert!(!is_gone(pause));
+
         host.runtime().remove_pod(&uid).await.unwrap();
         until("the first process ends with its shim", async || is_gone(pause).then_some(())).await;
     });
@@ -99,8 +111,10 @@ fn the_pod_s_files_are_there() {
         let sandbox = host.runtime().create_pod(spec.clone()).await.unwrap();
         assert!(sandbox.network_namespace.as_ref().unwrap().exists());
         assert_eq!(host.runtime().create_pod(spec.clone()).await.unwrap(), sandbox, "idempotent");
+
         let script = host.shell("main", "cat /etc/hosts /etc/resolv.conf /etc/hostname");
         host.run(&spec.uid, script).await;
+
         let log = host.log(&spec.uid, "main").await;
         for line in ["10.1.2.3\tdb-0", "nameserver 10.0.0.10", "search default.svc.cluster.local", "db-0"] {
             assert!(log.lines().any(|known| known == line), "{line}: {log}");
@@ -116,6 +130,7 @@ fn volumes_of_every_kind_and_sub_paths_that_cannot_escape() {
         std::fs::create_dir_all(shared.join("sub")).unwrap();
         std::fs::write(shared.join("sub/file"), "from the host").unwrap();
         std::os::unix::fs::symlink("/", shared.join("up")).unwrap();
+
         let host_path = |target: &str, sub: Option<&str>, read_only| Mount {
             source: MountSource::HostPath { path: shared.clone(), kind: HostPathKind::Directory },
             target: target.to_owned(),
@@ -123,6 +138,7 @@ fn volumes_of_every_kind_and_sub_paths_that_cannot_escape() {
             sub_path: sub.map(str::to_owned),
             propagation: Default::default(),
         };
+
         let file = VolumeFile { bytes: b"value".to_vec(), mode: 0o444 };
         let files = BTreeMap::from([("key".to_owned(), file)]);
         let name = VolumeName::new("config").unwrap();
@@ -133,11 +149,13 @@ fn volumes_of_every_kind_and_sub_paths_that_cannot_escape() {
             sub_path: None,
             propagation: Default::default(),
         };
+
         let mut spec = host.shell(
             "main",
             "cat /sub/file /config/key; echo; touch /all/w; touch /ro/w || echo refused; \
              ls /up; df /mem | grep -c tmpfs; stat -L -c %a /config/key; touch /config/x || echo refused",
         );
+
         spec.mounts = vec![
             host_path("/all", None, false),
             host_path("/ro", None, true),
@@ -146,16 +164,20 @@ fn volumes_of_every_kind_and_sub_paths_that_cannot_escape() {
             empty_dir("mem", "/mem", true),
             config,
         ];
+
         host.run(&uid, spec.clone()).await;
         let log = host.log(&uid, "main").await;
         let lines: Vec<&str> = log.lines().filter(|line| !line.contains("Read-only")).collect();
+
         // The symlink "up" points to "/", which resolves to the volume's own root.
         assert_eq!(
             lines,
             ["from the hostvalue", "refused", "sub", "up", "w", "1", "444", "refused"],
             "{log}"
         );
+
         assert!(shared.join("w").exists());
+
         for (sub_path, kind) in [(Some("../data"), HostPathKind::Directory), (None, HostPathKind::File)] {
             let mut bad = host.shell("bad", "true");
             let source = MountSource::HostPath { path: shared.clone(), kind };
@@ -167,6 +189,7 @@ fn volumes_of_every_kind_and_sub_paths_that_cannot_escape() {
                 sub_path,
                 propagation: Default::default(),
             }];
+
             let refused = host.runtime().start_container(&uid, bad).await;
             assert!(matches!(refused, Err(runtime::StartError::Prepare(_))), "{refused:?}");
         }
@@ -184,21 +207,26 @@ fn many_pods_leave_nothing() {
             let begun = runtime::clock::monotonic();
             let uid = host.pod(&format!("p{round}")).await;
             pods.push(begun.elapsed());
+
             let mut spec = host.shell("main", "exec sleep 1000");
             spec.resources.memory_limit_bytes = Some(64 << 20);
             host.runtime().start_container(&uid, spec).await.unwrap();
             took.push(begun.elapsed());
+
             if round % 2 == 0 {
                 host.runtime().remove_container(&uid, &container("main")).await.unwrap();
             }
+
             if round >= 5 {
                 let oldest = format!("p{}", round - 5).parse().unwrap();
                 host.runtime().remove_pod(&oldest).await.unwrap();
                 host.runtime().remove_pod(&oldest).await.unwrap();
             }
         }
+
         pods.sort();
         took.sort();
+
         let middle = took.len() / 2;
         println!("create_pod: p50 {:?}; with start_container: p50 {:?}", pods[middle], took[middle]);
         println!("the slowest: {:?}", took[took.len() - 1]);
@@ -218,15 +246,18 @@ fn a_pod_weighs_what_its_containers_ask_for() {
     on_host(async |host| {
         let mut spec = PodSpec::new(PodUid::new("p1").unwrap(), "default", "p1");
         spec.cpu_shares = Some(512);
+
         let uid = spec.uid.clone();
         host.runtime().create_pod(spec).await.unwrap();
         host.runtime().start_container(&uid, host.shell("main", "exec sleep 999")).await.unwrap();
+
         // Read the host's cgroup files. v1 has one hierarchy per controller.
         let read = |tree: &str, file: &str| {
             std::fs::read_to_string(format!("/sys/fs/cgroup{tree}{}/podp1/{file}", host.config.cgroup_parent))
         };
         let weight = read("/cpu", "cpu.shares").or_else(|_| read("", "cpu.weight")).unwrap();
         assert!(["512", "20"].contains(&weight.trim()), "{weight}");
+
         host.runtime().weigh(&uid, 1024, vec![(container("main"), 2)]).await.unwrap();
         let weights = ["", "main/"].map(|of| {
             let v1 = read("/cpu", &format!("{of}cpu.shares"));

@@ -20,6 +20,7 @@ fn the_default_profile_denies_with_eperm() {
             ls /proc/self/fd; touch /rootfs-is-writable && echo ok";
         let (log, _) = host.output("p1", |_| {}, script).await;
         assert!(log.contains("Seccomp:\t2\n") && log.contains("NoNewPrivs:\t1\n"), "{log}");
+
         // AUDIT_WRITE … SYS_CHROOT without MKNOD.
         for (set, value) in [
             ("Eff", "00000000a00425fb"),
@@ -29,14 +30,17 @@ fn the_default_profile_denies_with_eperm() {
         ] {
             assert!(log.contains(&format!("Cap{set}:\t{value}\n")), "{log}");
         }
+
         assert!(log.contains("mount: permission denied") || log.contains("mount: mounting x"), "{log}");
         assert_eq!(
             log.matches("Operation not permitted").count() + log.matches("permission denied").count(),
             4,
             "{log}"
         );
+
         assert_eq!(log.matches("Read-only file system").count(), 2, "{log}");
         assert!(log.contains("\nok\n") || log.ends_with("ok\n"), "{log}");
+
         let fds: Vec<&str> = log.lines().filter(|line| line.parse::<u32>().is_ok()).collect();
         assert_eq!(
             fds,
@@ -58,6 +62,7 @@ fn who_is_not_root_writes_to_the_log_by_its_file_and_listens_at_low_ports() {
         let (log, _) = host.output("p1", nobody, script).await;
         assert!(log.contains("said\n") && log.contains("/\n"), "{log}");
         assert!(log.contains("143\n"), "it listened until it was ended: {log}");
+
         assert_eq!(log.matches("trapped").count(), 2, "{log}");
         assert!(log.contains("SigBlk:\t0000000000000000"), "{log}");
     });
@@ -72,18 +77,23 @@ fn privileges_can_be_given_and_taken() {
             spec.security.add_capabilities = vec!["NET_BIND_SERVICE".into()];
             spec.security.read_only_root = true;
         };
+
         let (log, _) = host.output("p1", all_gone, &format!("{status}; touch /x")).await;
         assert!(log.contains("CapEff:\t0000000000000400\n") && log.contains("Read-only"), "{log}");
+
         let may_gain = |spec: &mut ContainerSpec| spec.security.no_new_privileges = false;
         let (log, _) = host.output("p2", may_gain, status).await;
         assert!(log.contains("NoNewPrivs:\t0\n") && log.contains("Seccomp:\t2\n"), "{log}");
+
         let privileged = |spec: &mut ContainerSpec| spec.security.privileged = true;
         let (log, _) =
             host.output("p3", privileged, &format!("{status}; mount -t tmpfs x /tmp && echo mounted")).await;
         assert!(log.contains("Seccomp:\t0\n") && log.contains("mounted"), "{log}");
+
         let user = |spec: &mut ContainerSpec| spec.security.user = Some("web".into());
         let (log, _) = host.output("p4", user, status).await;
         assert!(log.contains("CapEff:\t0000000000000000\n"), "{log}");
+
         let mut unknown = host.shell("main", "true");
         unknown.security.user = Some("nobody-here".into());
         let refused = host.runtime().start_container(&"p4".parse().unwrap(), unknown).await;
@@ -95,16 +105,20 @@ fn privileges_can_be_given_and_taken() {
 fn with_privileged_programs(host: &Host) -> ContainerSpec {
     let mut tar = tar::Builder::new(Vec::new());
     images::add_file(&mut tar, "bin/setuid-id", &std::fs::read("/usr/bin/id").unwrap(), 0o4755, 0);
+
     // cap_net_raw=ep
     let capability = [0x0200_0001_u32, 1 << 13, 0, 0, 0].map(u32::to_le_bytes);
     tar.append_pax_extensions([("SCHILY.xattr.security.capability", capability.as_flattened())]).unwrap();
     images::add_file(&mut tar, "bin/iputils-ping", &std::fs::read("/usr/bin/ping").unwrap(), 0o755, 0);
+
     let mut spec = host.shell("main", "exec sleep 1000");
     spec.image = host.load(&images::archive(&[busybox_layer(), tar.into_inner().unwrap()], json!({})));
+
     let libraries = ["/lib", "/lib64"].into_iter().filter(|path| Path::new(path).exists());
     spec.mounts =
         libraries.map(|path| Mount { read_only: true, ..host_path(Path::new(path), path) }).collect();
     spec.security.no_new_privileges = false;
+
     spec
 }
 
@@ -115,6 +129,7 @@ fn setuid_programs_work_in_exec_exactly_if_they_work_in_the_container() {
         let script = "setuid-id -u; grep -E '^(Seccomp|CapBnd):' /proc/self/status";
         spec.command = host.shell("main", &format!("{script}; exec sleep 1000")).command;
         spec.security.user = Some("web".into());
+
         for (pod, no_new_privileges, user) in [("p1", false, 0), ("p2", true, 1000)] {
             let uid = host.pod(pod).await;
             spec.security.no_new_privileges = no_new_privileges;
@@ -122,6 +137,7 @@ fn setuid_programs_work_in_exec_exactly_if_they_work_in_the_container() {
             let wanted = format!("{user}\nCapBnd:\t00000000a00425fb\nSeccomp:\t2\n");
             assert_eq!(host.until_logged(&uid, "main", "Seccomp").await, wanted);
             assert_eq!(host.exec(&uid, "main", |_| {}, script).await, wanted);
+
             let as_root =
                 host.exec(&uid, "main", |exec| exec.user = Some("0".into()), "grep CapPrm /proc/$$/status");
             assert_eq!(as_root.await, "CapPrm:\t00000000a00425fb\n", "without CAP_SYS_ADMIN");
@@ -173,11 +189,13 @@ fn ping_works_unless_net_raw_is_dropped() {
             let uid = host.pod(pod).await;
             spec.security.drop_capabilities.extend(is_dropped.then(|| "NET_RAW".into()));
             host.runtime().start_container(&uid, spec.clone()).await.unwrap();
+
             for (user, program) in [("root", "ping"), ("root", "iputils-ping"), ("web", "iputils-ping")] {
                 let script = format!("{program} -c 1 127.0.0.1");
                 let output = host.exec(&uid, "main", |exec| exec.user = Some(user.into()), &script).await;
                 assert_eq!(output.contains(" 0% packet loss"), !is_dropped, "{user} {program}: {output}");
             }
+
             let output = host.exec(&uid, "main", |exec| exec.args = vec!["iputils-ping".into()], "").await;
             assert_eq!(output.contains("--cap-add NET_RAW"), is_dropped, "{output}");
         }
@@ -189,6 +207,7 @@ fn images_with_symlinks_where_the_runtime_writes_are_refused() {
     on_host(async |host| {
         let canary = host.dir.join("canary");
         std::fs::create_dir(&canary).unwrap();
+
         let uid = host.pod("p1").await;
         for name in ["dev", "proc", "sys", "etc"] {
             let mut tar = tar::Builder::new(Vec::new());
@@ -200,16 +219,19 @@ fn images_with_symlinks_where_the_runtime_writes_are_refused() {
                 )
                 .unwrap();
             }
+
             add_raw(&mut tar, EntryType::Symlink, name, canary.to_str().unwrap());
             let image = host.load(&images::archive(&[busybox_layer(), tar.into_inner().unwrap()], json!({})));
             let mut spec = host.shell("main", "true");
             spec.image = image;
+
             let refused = host.runtime().start_container(&uid, spec).await;
             assert!(
                 matches!(refused, Err(StartError::Prepare(PrepareError::UnsafeRoot { .. }))),
                 "{name}: {refused:?}"
             );
         }
+
         assert_eq!(std::fs::read_dir(&canary).unwrap().count(), 0);
     });
 }
@@ -220,9 +242,12 @@ fn layers_cannot_write_outside() {
         let canary = host.dir.join("canary");
         std::fs::create_dir(&canary).unwrap();
         std::fs::write(canary.join("secret"), "secret").unwrap();
+
         let canary_path = canary.to_str().unwrap();
         let secret = format!("{canary_path}/secret");
+
         type Entry<'a> = (EntryType, &'a str, &'a str);
+
         let through = format!("{canary_path}/x");
         let cases: Vec<Vec<Entry>> = vec![
             vec![(EntryType::Regular, "../x", "")],
@@ -237,26 +262,32 @@ fn layers_cannot_write_outside() {
             vec![(EntryType::Regular, ".wh...", "")],
             vec![(EntryType::Symlink, "x", &through), (EntryType::Regular, "x", "")],
         ];
+
         let uid = host.pod("p1").await;
         for (number, case) in cases.iter().enumerate() {
             let mut tar = tar::Builder::new(Vec::new());
             for (kind, path, link) in case {
                 add_raw(&mut tar, *kind, path, link);
             }
+
             let image = host.load(&images::archive(&[busybox_layer(), tar.into_inner().unwrap()], json!({})));
             let mut spec = host.shell(&format!("c{number}"), "true");
             spec.image = image;
+
             match host.runtime().start_container(&uid, spec).await {
                 // Resolved inside the root, harmless.
                 Ok(_) => {}
                 Err(StartError::Prepare(PrepareError::Unpack(UnpackError::Layer { .. }))) => {}
                 other => panic!("{case:?}: {other:?}"),
             }
+
             let names: Vec<_> =
                 std::fs::read_dir(&canary).unwrap().flatten().map(|e| e.file_name()).collect();
             assert_eq!(names, ["secret"], "{case:?}");
             assert_eq!(std::fs::read_to_string(&secret).unwrap(), "secret", "{case:?}");
+
             use std::os::unix::fs::MetadataExt;
+
             assert_eq!(std::fs::metadata(&secret).unwrap().nlink(), 1, "{case:?}");
         }
     });

@@ -47,16 +47,19 @@ fn a_loaded_image_is_complete_and_named() {
     let dir = Dir::new("good");
     let store = dir.open();
     let archive = small();
+
     for _ in 0..2 {
         let loaded = store.load_archive(archive.tar().as_slice(), None).unwrap();
         assert_eq!((loaded[0].name.as_deref(), loaded[0].manifest), (Some("box:1"), archive.manifest));
         assert_eq!(loaded[0].blobs.len(), 3);
     }
+
     let packed = images::gzip(&archive.tar());
     let named = store.load_archive(packed.as_slice(), Some("mine:2")).unwrap();
     assert_eq!(named[0].name.as_deref(), Some("mine:2"));
     assert_eq!(store.references(&archive.manifest).unwrap().len(), 3);
     assert_eq!(store.missing(&archive.manifest).unwrap(), []);
+
     store.remove(&archive.layers[0]).unwrap();
     assert_eq!(store.missing(&archive.manifest).unwrap(), archive.layers);
     assert_eq!(dir.files("staging"), 0);
@@ -67,6 +70,7 @@ fn every_cut_of_an_archive_is_refused_and_leaves_nothing() {
     let dir = Dir::new("cut");
     let store = dir.open();
     let tar = small().tar();
+
     // The last 1024 bytes are tar's end marker, which is optional.
     let blocks = (tar.len() - 1024) / 512;
     for cut in (0..blocks).map(|block| block * 512).chain((0..20).map(|i| i * 397 % tar.len().min(4000))) {
@@ -87,21 +91,26 @@ fn wrong_archives_are_refused_with_the_reason() {
         assert_eq!((dir.files("blobs/sha256"), dir.files("staging")), (0, 0), "{error}");
         error
     };
+
     let corrupt = refuse(&|archive| {
         let layer = archive.layers[0];
         archive.blob(&layer)[20] ^= 1;
     });
     assert!(matches!(corrupt, ArchiveError::WrongDigest { .. }), "{corrupt}");
+
     let missing =
         refuse(&|archive| archive.files.retain(|(path, _)| !path.contains(&archive.layers[0].hex())));
     assert!(matches!(missing, ArchiveError::MissingBlob(_)), "{missing}");
+
     let not_oci = refuse(&|archive| archive.files.retain(|(path, _)| path != "index.json"));
     assert!(matches!(not_oci, ArchiveError::NotAnArchive), "{not_oci}");
+
     let index = refuse(&|archive| {
         let index = archive.files.iter_mut().find(|(path, _)| path == "index.json").unwrap();
         index.1 = String::from_utf8(index.1.clone()).unwrap().replace("\"size\":", "\"size\":1").into_bytes();
     });
     assert!(matches!(index, ArchiveError::WrongSize { .. }), "{index}");
+
     let json = refuse(&|archive| {
         for f in archive.files.iter_mut() {
             if f.0 == "index.json" {
@@ -110,6 +119,7 @@ fn wrong_archives_are_refused_with_the_reason() {
         }
     });
     assert!(matches!(json, ArchiveError::BadIndex { .. }), "{json}");
+
     let mut tar = tar::Builder::new(small().tar()[..small().tar().len() - 1024].to_vec());
     add_raw(&mut tar, EntryType::Regular, "blobs/sha256/../../../evil", "");
     let escape = store.load_archive(tar.into_inner().unwrap().as_slice(), None).unwrap_err();
@@ -127,10 +137,12 @@ fn blobs_from_peers_are_verified() {
     assert!(matches!(store.put(&digest, 4, bytes), Err(PutError::WrongSize { .. })));
     assert!(matches!(store.put(&digest, 6, bytes), Err(PutError::WrongSize { .. })));
     assert!(!store.has(&digest) && dir.files("staging") == 0);
+
     let mut cut_off = store.ingest(&digest, 5).unwrap();
     cut_off.write(b"hel").unwrap();
     drop(cut_off);
     assert_eq!(dir.files("staging"), 0);
+
     store.put(&digest, 5, bytes).unwrap();
     assert_eq!(store.list().unwrap(), [(digest, 5)]);
 }
@@ -141,10 +153,12 @@ fn a_damaged_blob_is_put_aside_when_it_is_read_and_a_good_copy_takes_its_place()
     let store = dir.open();
     let archive = small();
     store.load_archive(archive.tar().as_slice(), None).unwrap();
+
     for digest in store.references(&archive.manifest).unwrap() {
         let path = dir.0.join("blobs/sha256").join(digest.hex());
         let good = std::fs::read(&path).unwrap();
         let mut bad = good.clone();
+
         // Corrupt a JSON document so that it remains valid JSON.
         let letter = bad.iter().position(u8::is_ascii_lowercase).filter(|_| bad[0] == b'{');
         bad[letter.unwrap_or(good.len() / 2)] ^= 1;
@@ -152,13 +166,16 @@ fn a_damaged_blob_is_put_aside_when_it_is_read_and_a_good_copy_takes_its_place()
         let error = store.unpacked(&archive.manifest).unwrap_err();
         assert_eq!(error.damaged(), Some(digest), "{error}");
         assert!(!store.has(&digest) && store.is_damaged(&digest));
+
         store.put(&digest, good.len() as u64, good.as_slice()).unwrap();
         assert!(store.has(&digest) && !store.is_damaged(&digest) && store.verify(&digest));
     }
+
     assert_eq!(dir.files("blobs/sha256"), 3, "what was put aside is gone");
     store.unpacked(&archive.manifest).unwrap();
     std::fs::write(dir.0.join("blobs/sha256").join(archive.layers[0].hex()), "bad").unwrap();
     assert!(!store.verify(&archive.layers[0]));
+
     store.collect_garbage(&BTreeSet::new(), Duration::ZERO, wall().seconds()).unwrap();
     assert_eq!(dir.files("blobs/sha256"), 0, "nor does it outlive its image");
 }
@@ -167,6 +184,7 @@ fn a_damaged_blob_is_put_aside_when_it_is_read_and_a_good_copy_takes_its_place()
 fn an_archive_whose_name_is_refused_leaves_nothing() {
     let dir = Dir::new("name");
     let store = dir.open();
+
     let archive = small().tar();
     let refuses = |name: Option<&str>| Some(format!("not {name:?}"));
     let refused = |name| {
@@ -176,6 +194,7 @@ fn an_archive_whose_name_is_refused_leaves_nothing() {
             .to_string()
     };
     assert_eq!(refused(None), "not Some(\"box:1\")");
+
     assert_eq!(refused(Some("mine")), "not Some(\"mine\")");
     assert_eq!((dir.files("blobs/sha256"), dir.files("staging")), (0, 0));
 }
@@ -188,10 +207,12 @@ fn leftovers_of_a_crash_are_cleared_and_garbage_is_collected() {
     std::fs::create_dir_all(dir.0.join("staging/1/half/a/layer")).unwrap();
     let store = dir.open();
     assert_eq!(dir.files("staging"), 0);
+
     let archive = small();
     store.load_archive(archive.tar().as_slice(), None).unwrap();
     store.unpacked(&archive.manifest).unwrap();
     store.put(&Digest::of(b"stray"), 5, b"stray".as_slice()).unwrap();
+
     let live = BTreeSet::from([archive.manifest]);
     let young = store.collect_garbage(&BTreeSet::new(), Duration::from_secs(60), wall().seconds()).unwrap();
     assert_eq!(young, Default::default(), "what is young may be about to be used");
@@ -199,6 +220,7 @@ fn leftovers_of_a_crash_are_cleared_and_garbage_is_collected() {
         store.collect_garbage(&live, Duration::ZERO, wall().seconds()).unwrap().blobs,
         [Digest::of(b"stray")]
     );
+
     let all = store.collect_garbage(&BTreeSet::new(), Duration::ZERO, wall().seconds()).unwrap();
     assert_eq!((all.blobs.len(), all.layers.len(), dir.files("layers")), (3, 1, 0));
 }
@@ -212,28 +234,35 @@ fn upper_layers_hide_replace_and_link() {
                 .append_data(&mut images::header(EntryType::Regular, 0o644, 0), name, std::io::empty())
                 .unwrap();
         };
+
         empty("etc/.wh.plain");
         empty("home/.wh..wh..opq");
+
         // A layer's own entry is kept whether it precedes or follows the whiteout.
         empty("usr/.wh.share");
         empty("usr/share/own");
         empty("var/own");
         empty(".wh.var");
         add_file(&mut upper, "home/new", b"new\n", 0o4751, 1000);
+
         let mut link = images::header(EntryType::Link, 0o644, 0);
         upper.append_link(&mut link, "home/hard", "home/new").unwrap();
+
         let mut third = tar::Builder::new(Vec::new());
         add_file(&mut third, "etc/group", b"replaced\n", 0o644, 0);
+
         let layers = [busybox_layer(), upper.into_inner().unwrap(), third.into_inner().unwrap()];
         let image = host.load(&images::archive(&layers, json!({})));
         let script = "ls /etc/plain; ls /home; ls /usr/share /var; cat /etc/group; stat -c '%a %u %h' /home/new; ls -a / | grep wh";
         let (log, _) = host.output("p1", |spec| spec.image = image, script).await;
+
         let expected = "ls: /etc/plain: No such file or directory\nhard\nnew\n/usr/share:\nown\n\n/var:\nown\nreplaced\n4751 1000 2\n";
         let mut lines: Vec<&str> = log.lines().collect();
         let mut wanted: Vec<&str> = expected.lines().collect();
         lines.sort_unstable();
         wanted.sort_unstable();
         assert_eq!(lines, wanted);
+
         let layers = host.config.data.join("layers");
         let before: Vec<_> = std::fs::read_dir(&layers).unwrap().flatten().map(|e| e.file_name()).collect();
         host.output("p2", |spec| spec.image = image, "true").await;
@@ -250,6 +279,7 @@ fn an_image_of_127_layers_runs() {
             add_file(&mut tar, &format!("tmp/{number}"), b"", 0o644, 0);
             tar.into_inner().unwrap()
         };
+
         let layers: Vec<_> = std::iter::once(busybox_layer()).chain((1..127).map(layer)).collect();
         let image = host.load(&images::archive(&layers, json!({})));
         let (log, _) = host.output("p1", |spec| spec.image = image, "ls /tmp | wc -l; stat -c %a /tmp").await;
@@ -264,10 +294,12 @@ fn an_archive_written_by_skopeo_loads() {
     let ours = dir.0.join("ours.tar");
     let theirs = dir.0.join("theirs.tar");
     std::fs::write(&ours, small().tar()).unwrap();
+
     let mut skopeo = std::process::Command::new("skopeo");
     skopeo.args(["--insecure-policy", "copy", "--quiet"]);
     skopeo.arg(format!("oci-archive:{}", ours.display()));
     skopeo.arg(format!("oci-archive:{}:box:2", theirs.display()));
+
     match skopeo.status() {
         Ok(status) => assert!(status.success()),
         Err(error) => {
@@ -275,6 +307,7 @@ fn an_archive_written_by_skopeo_loads() {
             return;
         }
     }
+
     let loaded = dir.open().load_archive(std::fs::read(&theirs).unwrap().as_slice(), None).unwrap();
     assert_eq!((loaded[0].name.as_deref(), loaded[0].manifest), (Some("box:2"), small().manifest));
 }

@@ -14,6 +14,7 @@ async fn until_said(output: &mut (impl AsyncRead + Unpin), text: &str) -> String
         assert!(count > 0, "ended before {text:?}: {said:?}");
         said.push_str(&String::from_utf8_lossy(&buffer[..count]));
     }
+
     said
 }
 
@@ -22,6 +23,7 @@ fn a_process_with_a_terminal_knows_its_size_and_its_keys() {
     on_host(async |host| {
         let uid = host.pod("p1").await;
         host.runtime().start_container(&uid, host.shell("main", "exec sleep 1000")).await.unwrap();
+
         let args =
             ["/bin/sh", "-c", "tty; echo $TERM; read x; stty size; trap 'exit 7' HUP; echo ready; sleep 100"];
         let spec = ExecSpec {
@@ -30,13 +32,16 @@ fn a_process_with_a_terminal_knows_its_size_and_its_keys() {
             tty: true,
             ..ExecSpec::default()
         };
+
         let mut session = host.runtime().exec(&uid, &container("main"), spec).await.unwrap();
         let said = until_said(&mut session.stdout, "xterm").await;
         assert!(said.starts_with("/dev/pts/"), "{said:?}");
+
         session.terminal.as_ref().unwrap().resize(123, 45).unwrap();
         let stdin = session.stdin.as_mut().unwrap();
         stdin.write_all(b"\n").await.unwrap();
         until_said(&mut session.stdout, "45 123\r\nready").await;
+
         // Control-C.
         stdin.write_all(&[3]).await.unwrap();
         assert_eq!(session.wait().await.unwrap(), 130);
@@ -51,17 +56,22 @@ fn clients_come_and_go_at_a_containers_first_process() {
         spec.stdin = true;
         spec.stdin_once = true;
         host.runtime().start_container(&uid, spec).await.unwrap();
+
         let name = container("main");
         let mut watching = host.runtime().attach(&uid, &name, false).await.unwrap();
         assert!(watching.stdin.is_none());
+
         let mut talking = host.runtime().attach(&uid, &name, true).await.unwrap();
         let mut stdin = talking.stdin.take().unwrap();
         stdin.pipe.write_all(b"one\n").await.unwrap();
+
         for client in [&mut watching, &mut talking] {
             assert_eq!(until_said(&mut client.stdout, "\n").await, "got one\n");
         }
+
         drop(watching);
         drop(stdin);
+
         let mut rest = String::new();
         talking.stdout.read_to_string(&mut rest).await.unwrap();
         assert_eq!((rest.as_str(), talking.end.wait().await), ("over\n", Some(3)));
@@ -76,19 +86,23 @@ fn a_container_with_a_terminal_is_attached_to_and_logged() {
         spec.stdin = true;
         spec.tty = true;
         host.runtime().start_container(&uid, spec).await.unwrap();
+
         let name = container("main");
         let mut client = host.runtime().attach(&uid, &name, true).await.unwrap();
         client.terminal.as_ref().unwrap().resize(80, 25).unwrap();
+
         let mut stdin = client.stdin.take().unwrap();
         stdin.pipe.write_all(b"\n").await.unwrap();
         until_said(&mut client.stdout, "25 80").await;
         stdin.pipe.write_all(b"\n").await.unwrap();
         assert_eq!(client.end.wait().await, Some(4));
+
         let mut log = host.runtime().logs(&uid, &name, Default::default()).unwrap();
         let mut lines = Vec::new();
         while let Some(line) = log.recv().await {
             lines.extend_from_slice(&line.render(false));
         }
+
         assert!(String::from_utf8_lossy(&lines).contains("25 80"), "{lines:?}");
     });
 }
@@ -103,6 +117,7 @@ fn a_user_without_capabilities_can_reopen_its_terminal() {
         spec.security.drop_capabilities = vec!["ALL".into()];
         host.runtime().start_container(&uid, spec).await.unwrap();
         host.until_logged(&uid, "main", "reopened").await;
+
         for user in [None, Some("101"), Some("root")] {
             let change = |exec: &mut ExecSpec| (exec.tty, exec.user) = (true, user.map(String::from));
             let output = host.exec(&uid, "main", change, "grep CapPrm /proc/self/status > /dev/stderr").await;

@@ -13,6 +13,7 @@ fn the_shipped_scenarios_are_valid() {
     let files = fs::read_dir(examples()).unwrap().map(|entry| entry.unwrap().path());
     let files: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "yaml")).collect();
     assert_eq!(files.len(), 6);
+
     for path in files {
         assert!(!Scenario::read(&path, &Site::testbed(None)).unwrap().timeline.is_empty());
     }

@@ -28,6 +28,7 @@ pub fn render(report: &Report) -> String {
         (false, true) => verdict(Verdict::Passed),
         (false, false) => verdict(Verdict::Failed),
     };
+
     let faults = report.events.iter().filter(|event| event.kind == super::EventKind::Fault).count();
     let duration = timestamp(report.duration_ms);
     let seed = report.seed;
@@ -72,9 +73,11 @@ fn checks(report: &Report) -> String {
         if check.details.len() > DETAILS {
             details += &format!("<li>and {} more in report.json", check.details.len() - DETAILS);
         }
+
         let list = if details.is_empty() { details } else { format!("<ul>{details}</ul>") };
         [escape(&check.name), verdict(check.verdict), escape(&check.summary) + &list]
     });
+
     table(["Check", "Verdict", "Evidence"], rows)
 }
 
@@ -103,6 +106,7 @@ fn events(report: &Report) -> String {
     });
     let mut rows: Vec<_> = events.chain(outages).collect();
     rows.sort_by_key(|row| row.0);
+
     let rows = rows.into_iter().map(|(at_ms, kind, text)| [timestamp(at_ms), kind.to_owned(), escape(&text)]);
     table(["Time", "Kind", "Event"], rows)
 }

@@ -51,6 +51,7 @@ pub(super) fn label(kind: EventKind) -> &'static str {
 
 pub fn summary(report: &Report) {
     print("");
+
     for probe in &report.probes {
         let total = span(probe.total_outage_ms);
         let longest = span(probe.longest_outage_ms);
@@ -59,25 +60,31 @@ pub fn summary(report: &Report) {
         let requests = probe.requests;
         print(&format!("probe {name}: {failed} of {requests} failed, outage {total}, longest {longest}"));
     }
+
     for row in &report.failover {
         let [p50, p90, max] = [row.p50_ms, row.p90_ms, row.max_ms].map(span);
         print(&format!("{}: p50 {p50}, p90 {p90}, max {max} ({} measured)", row.name, row.count));
     }
+
     print("");
+
     for check in &report.checks {
         let mark = match check.verdict {
             Verdict::Passed => paint(GREEN, "✓"),
             Verdict::Failed => paint(RED, "✗"),
             Verdict::Inconclusive => paint(YELLOW, "?"),
         };
+
         print(&format!("{mark} {:14} {}", check.name, check.summary));
         for detail in check.details.iter().take(DETAILS) {
             print(&format!("    {detail}"));
         }
+
         if check.details.len() > DETAILS {
             print(&format!("    and {} more in the report", check.details.len() - DETAILS));
         }
     }
+
     let result = if report.interrupted {
         "was interrupted".to_owned()
     } else if report.passed {
@@ -85,5 +92,6 @@ pub fn summary(report: &Report) {
     } else {
         paint(RED, "FAILED")
     };
+
     print(&format!("\n{} {result} (seed {})", report.name, report.seed));
 }

@@ -35,9 +35,11 @@ pub fn render(report: &Report) -> String {
         .chain(report.nodes.iter().map(String::as_str))
         .chain(report.probes.iter().map(|probe| probe.name.as_str()))
         .collect();
+
     let marks = marks(report);
     let strips = report.duration_ms.div_ceil(STRIP_MS).max(1);
     let length = report.duration_ms.div_ceil(strips).max(1);
+
     (0..strips).map(|index| strip(report, &lanes, &marks, index * length, length)).collect()
 }
 
@@ -51,6 +53,7 @@ fn marks(report: &Report) -> Vec<Mark> {
                 .find(|later| ends(later))
                 .map_or(report.duration_ms, |e| e.at_ms)
         };
+
         let mut add = |node: Option<&String>, class, to_ms| {
             let lane = node.map_or(0, lane_of);
             marks.push(Mark { lane, from_ms: event.at_ms, to_ms, class, text: event.text.clone() });
@@ -74,6 +77,7 @@ fn marks(report: &Report) -> Vec<Mark> {
             EventKind::Leader | EventKind::Repair | EventKind::Note => {}
         }
     }
+
     for (index, probe) in report.probes.iter().enumerate() {
         marks.extend(probe.outages.iter().map(|outage| Mark {
             lane: 1 + report.nodes.len() + index,
@@ -83,6 +87,7 @@ fn marks(report: &Report) -> Vec<Mark> {
             text: describe(&probe.name, outage),
         }));
     }
+
     marks
 }
 
@@ -90,9 +95,11 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
     let end = start + length;
     let x = |ms: u64| LEFT + (ms.clamp(start, end) - start) as f64 / length as f64 * WIDTH;
     let visible: Vec<&Mark> = marks.iter().filter(|mark| mark.from_ms < end && mark.to_ms >= start).collect();
+
     // A long run replaces many nodes, so its strips omit the lanes of idle ones.
     let is_probe = |lane: usize| lane > report.nodes.len();
     let used = |lane: usize| visible.iter().any(|mark| mark.lane == lane);
+
     let short = report.duration_ms <= STRIP_MS;
     let shown = (0..lanes.len()).filter(|&lane| is_probe(lane) || used(lane) || (short && lane > 0));
     let mut body = String::new();
@@ -105,11 +112,14 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
             top + 16,
             escape(&name)
         );
+
         for mark in visible.iter().filter(|mark| mark.lane == lane) {
             body += &draw(mark, x(mark.from_ms), x(mark.to_ms), top);
         }
+
         top += LANE;
     }
+
     let step =
         [1000, 2000, 5000, 10_000, 15_000].into_iter().find(|step| length / step <= 12).unwrap_or(30_000);
     let ticks = (start.div_ceil(step)..=end / step).map(|tick| {
@@ -122,6 +132,7 @@ fn strip(report: &Report, lanes: &[&str], marks: &[Mark], start: u64, length: u6
             seconds % 60
         )
     });
+
     format!("<svg viewBox='0 0 1100 {top}' role='img'>{}{body}</svg>\n", ticks.collect::<String>())
 }
 
@@ -132,6 +143,7 @@ fn draw(mark: &Mark, from: f64, to: f64, top: usize) -> String {
         "outage" => (0, 25, 1.5),
         _ => (0, 15, 7.0),
     };
+
     let width = (to - from).max(least);
     let mut svg = format!(
         "<rect class='{}' x='{from:.1}' y='{}' width='{width:.1}' height='{height}'><title>{} {}</title></rect>",
@@ -140,6 +152,7 @@ fn draw(mark: &Mark, from: f64, to: f64, top: usize) -> String {
         timestamp(mark.from_ms),
         escape(&mark.text)
     );
+
     let first_word = mark.text.split(' ').next().unwrap_or_default();
     let fits = |label: &&str| label.chars().count() as f64 * CHARACTER + 4.0 < width;
     if let Some(label) =
@@ -147,5 +160,6 @@ fn draw(mark: &Mark, from: f64, to: f64, top: usize) -> String {
     {
         svg += &format!("<text x='{:.1}' y='{}'>{}</text>", from + 3.0, top + 11, escape(label));
     }
+
     svg
 }

@@ -38,10 +38,12 @@ pub fn paths(code: &str) -> Vec<String> {
         let (other, import) = statement.split_at(keyword.unwrap_or(statement.len()));
         let words = other.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
         paths.extend(words.filter(|word| word.contains("::")).map(String::from));
+
         if let Some(tree) = import.strip_prefix("use ") {
             expand(tree, "", &mut paths);
         }
     }
+
     paths
 }
 
@@ -57,17 +59,21 @@ fn used(module: &Module, code: &str, files: &BTreeMap<Module, String>) -> BTreeS
                 files.contains_key(&child).then(|| module.clone())?
             }
         };
+
         while let Some(segment) = segments.next_if(|segment| ["crate", "super", "self"].contains(segment)) {
             if segment == "super" {
                 base.pop();
             }
         }
+
         base.extend(segments.map(String::from));
         while !files.contains_key(&base) {
             base.pop()?;
         }
+
         Some(base)
     });
+
     targets.filter(|target| !module.starts_with(target)).collect()
 }
 
@@ -76,6 +82,7 @@ fn expand(tree: &str, before: &str, paths: &mut Vec<String>) {
     let Some((head, inner)) = tree.trim().split_once('{') else {
         return paths.push(format!("{before}{}", tree.trim()));
     };
+
     let before = format!("{before}{}", head.trim());
     let mut depth = 0;
     let mut begin = 0;
@@ -102,14 +109,17 @@ pub fn circles(uses: &BTreeMap<Module, BTreeSet<Module>>) -> BTreeSet<BTreeSet<M
             next.extend(new.cloned().collect::<Vec<_>>());
             seen.extend(uses.get(&module).into_iter().flatten().cloned());
         }
+
         seen
     };
+
     let reach: BTreeMap<&Module, BTreeSet<Module>> =
         uses.keys().map(|module| (module, reached(module))).collect();
     let circle = |module: &Module| {
         let back = |other: &&Module| reach.get(other).is_some_and(|reached| reached.contains(module));
         reach[module].iter().filter(back).cloned().collect()
     };
+
     uses.keys().map(circle).filter(|circle: &BTreeSet<Module>| !circle.is_empty()).collect()
 }
 
@@ -124,8 +134,10 @@ fn a_circle_is_found_through_trees_of_imports_and_not_between_a_file_and_its_fol
         ("d.rs", "use crate::a;\n#[cfg(test)]\nmod tests { use crate::e; }"),
         ("e.rs", "use crate::d;"),
     ];
+
     let found = circles(&uses(files.into_iter()));
     assert_eq!(found, BTreeSet::new(), "nobody above leads back: a/inner uses only what is above it");
+
     let closed =
         files.map(|(path, text)| (path, if path == "a/inner.rs" { "use crate::b::X;" } else { text }));
     let circle = ["a::inner", "b", "c"].map(|name| name.split("::").map(String::from).collect());

@@ -15,6 +15,7 @@ pub fn unread(code: &str) -> Vec<String> {
     let cluster_own = ["Node", "Event", "EndpointSlice", "Lease"];
     let kinds = KINDS.iter().filter(|kind| !cluster_own.contains(&kind.kind) && !kind.idle);
     let mut types: Vec<&str> = kinds.map(|kind| kind.type_name).collect();
+
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
     while let Some(name) = types.pop() {
@@ -28,6 +29,7 @@ pub fn unread(code: &str) -> Vec<String> {
             }
         }
     }
+
     found
 }
 

@@ -30,12 +30,14 @@ pub fn violations(path: &str, text: &str) -> Vec<String> {
     let Some((own_index, own_layer)) = position(own) else {
         return vec![format!("{path}: add `{own}` to LAYERS in crates/tidy/tests/tidy/layers.rs")];
     };
+
     // Inline modules are those of tests, at the end of a file.
     let is_inline_module =
         |line: &&str| !line.starts_with([' ', '/']) && line.contains("mod ") && line.contains('{');
     let inline = text.lines().find(is_inline_module).and_then(|line| text.find(line));
     let (code, tests) = text.split_at(inline.unwrap_or(text.len()));
     let mut found = Vec::new();
+
     for (text, depth) in [(code, module.len()), (tests, module.len() + 1)] {
         for import in circles::paths(&circles::without_comments(text)) {
             let Some(target) = top_level_target(&import, depth) else { continue };
@@ -49,6 +51,7 @@ pub fn violations(path: &str, text: &str) -> Vec<String> {
             }
         }
     }
+
     found
 }
 
@@ -79,6 +82,7 @@ fn an_upward_import_is_found_in_every_form() {
         let is_complete = [path, "`server` (server)", "move the item"].map(|part| found[0].contains(part));
         assert_eq!(is_complete, [true; 3], "{}", found[0]);
     }
+
     assert_eq!(violations("keyring.rs", "use crate::members::join;").len(), 1, "within one layer");
     assert_eq!(violations("mesh.rs", "use crate::Config;").len(), 1, "through a re-export");
     assert_eq!(violations("unlisted.rs", "").len(), 1, "a module without a layer");

@@ -21,16 +21,19 @@ fn no_field_or_kind_is_looked_up_by_a_string() {
         is_lookup(r#"spec["replicas"]"#) && is_lookup("pod.text(path)") && !is_lookup(r#"for name in ["a"]"#)
     );
     assert!(is_lookup("Kind::by_name(name)") && !is_lookup("roster.by_name(name)"));
+
     let files = rust_files();
     let mut found = Vec::new();
     for prefix in TYPED {
         let own: Vec<&File> = files.iter().filter(|file| file.path.starts_with(prefix)).collect();
         assert!(!own.is_empty(), "no files match {prefix}");
+
         for file in own.iter().filter(|file| !file.path.contains("/tests/") && file.name() != "tests.rs") {
             let code = file.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             found.extend(File { path: file.path.clone(), text: code.into() }.lines_where(is_lookup));
         }
     }
+
     nothing("use the views and constants of api::typed:", found);
 }
 
@@ -47,6 +50,7 @@ fn is_lookup(line: &str) -> bool {
         "Kind::by_name(",
         ".kind.kind =",
     ];
+
     let indexes = |(at, _)| line[..at].ends_with(|c: char| c.is_alphanumeric() || "_])?".contains(c));
     calls.iter().any(|call| line.contains(call)) || line.match_indices("[\"").any(indexes)
 }

@@ -124,8 +124,10 @@ fn files() -> Vec<File> {
             }
         }
     }
+
     found.sort_by(|a, b| a.path.cmp(&b.path));
     assert!(found.len() > 50, "this is not the workspace: {}", root().display());
+
     found
 }
 
@@ -156,6 +158,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     command.args(["metadata", "--no-deps", "--offline", "--format-version", "1"]).current_dir(root());
     let output = command.output().expect("cargo can be run");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
     let packages = metadata["packages"].as_array().expect("a list of packages");
     let name = |value: &serde_json::Value| value["name"].as_str().unwrap_or_default().to_owned();
@@ -163,6 +166,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         let all = package["dependencies"].as_array().into_iter().flatten();
         all.filter(|dependency| dependency["path"].is_string()).map(name).collect()
     };
+
     packages.iter().map(|package| (name(package), ours(package))).collect()
 }
 
@@ -173,14 +177,17 @@ fn crates_use_only_crates_that_the_layout_lets_them_use() {
         .map(|(directory, allowed)| (directory.trim_start_matches("crates/"), *allowed))
         .collect();
     let mut broken = Vec::new();
+
     for (user, used) in dependencies() {
         let Some(allowed) = allowed.get(user.as_str()) else {
             broken.push(format!("{user} has no place in the layout"));
             continue;
         };
+
         let wrong = used.iter().filter(|used| !allowed.contains(&used.as_str()));
         broken.extend(wrong.map(|used| format!("{user} uses {used}")));
     }
+
     nothing("arrows between crates that the layout does not have:", broken);
 }
 
@@ -207,6 +214,7 @@ fn few_files_use_each_other_in_a_circle() {
             format!("{name}, {} files: {}", files.len(), files.join(", "))
         }));
     }
+
     nothing("too many files that use each other in a circle:", broken);
 }
 
@@ -222,6 +230,7 @@ fn fields_that_users_may_write_are_read_or_marked() {
         "netfabric/src/",
         "crates/runtime/src/",
     ];
+
     let own = files.iter().filter(|file| crates.iter().any(|name| file.path.starts_with(name)));
     let code = own.filter(|file| !file.path.contains("test"));
     let code = code.filter_map(|file| file.text.split("#[cfg(test)]\nmod tests {").next());
@@ -287,6 +296,7 @@ fn has_unsafe(line: &str) -> bool {
         .match_indices("unsafe")
         .map(|(at, word)| (code[..at].chars().last(), code[at + word.len()..].trim_start()));
     let begins = ["{", "fn ", "impl ", "extern ", "trait "];
+
     after.into_iter().any(|(before, after)| {
         before.is_none_or(|c| !is_word(c))
             && (after.is_empty() || begins.iter().any(|word| after.starts_with(word)))

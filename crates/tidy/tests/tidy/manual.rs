@@ -35,6 +35,7 @@ fn lines(text: &str) -> Lines<'_> {
             lines.prose.push(line);
         }
     }
+
     lines
 }
 
@@ -53,6 +54,7 @@ fn anchors(text: &str) -> Vec<String> {
         anchor.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
         anchors.push(anchor);
     }
+
     anchors
 }
 
@@ -98,6 +100,7 @@ fn links_lead_to_files_and_headings_that_exist() {
             }
         }
     }
+
     nothing("broken links:", broken);
 }
 

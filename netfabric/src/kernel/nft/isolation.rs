@@ -29,6 +29,7 @@ pub fn isolate(script: &str) -> Isolated {
     } else {
         ("inet", libc::NFPROTO_INET)
     };
+
     let is_drill = script.starts_with(&format!("add table {family} {}", drill::TABLE));
     let name = if is_drill { drill::TABLE } else { NAME };
     if script.ends_with(&format!("delete table {family} {NAME}")) {
@@ -42,6 +43,7 @@ pub fn isolate(script: &str) -> Isolated {
 pub fn delete_table(family: u8, name: &str) -> io::Result<()> {
     let subsystem = libc::NFNL_SUBSYS_NFTABLES as u16;
     let batch = [[0, 0], subsystem.to_be_bytes()].concat();
+
     // Attribute 1 is the table's name.
     let length = 4 + name.len() as u16 + 1;
     let table = [&[family, 0, 0, 0][..], &length.to_ne_bytes(), &1u16.to_ne_bytes(), name.as_bytes(), &[0]];
@@ -50,8 +52,10 @@ pub fn delete_table(family: u8, name: &str) -> io::Result<()> {
         message(subsystem << 8 | libc::NFT_MSG_DELTABLE as u16, NLM_F_ACK, &table.concat()),
         message(libc::NFNL_MSG_BATCH_END as u16, 0, &batch),
     ];
+
     let socket = Socket::new(NETLINK_NETFILTER)?;
     socket.send(&request.concat(), 0)?;
+
     let (response, _) = socket.recv_from_full()?;
     let response = NetlinkBuffer::new_checked(response.as_slice()).map_err(io::Error::other)?;
     match ErrorBuffer::new_checked(response.payload()).map_err(io::Error::other)?.code() {
@@ -67,5 +71,6 @@ fn message(kind: u16, flags: u16, payload: &[u8]) -> Vec<u8> {
         [&(length as u32).to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], payload]
             .concat();
     bytes.resize(length, 0);
+
     bytes
 }

@@ -50,6 +50,7 @@ pub fn read_address(message: AddressMessage) -> Option<AddressInfo> {
             _ => {}
         }
     }
+
     Some(AddressInfo {
         index: message.header.index,
         address: local.or(other)?,

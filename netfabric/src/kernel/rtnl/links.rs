@@ -59,6 +59,7 @@ pub fn create_vxlan(
         IpAddr::V6(address) => device.local6(address),
     };
     let device = device.link_group(LINK_GROUP).learning(false).port(local.port());
+
     routing.execute(routing.handle.link().add(device.build()).execute())
 }
 
@@ -89,6 +90,7 @@ pub fn create_veth(
     let peer = InfoData::Veth(InfoVeth::Peer(peer.setns_by_fd(netns.as_raw_fd()).build()));
     let device = LinkMessageBuilder::<LinkVeth>::new(link.as_str(), &inner.name()).set_info_data(peer);
     let device = device.up().address(Mac::GATEWAY.0.to_vec()).mtu(mtu).link_group(LINK_GROUP);
+
     routing.execute(routing.handle.link().add(device.build()).execute())
 }
 
@@ -101,6 +103,7 @@ pub fn repair_link(routing: &Routing, index: u32, mac: Option<Mac>, mtu: Option<
     if let Some(mtu) = mtu {
         changes = changes.mtu(mtu);
     }
+
     routing.execute(routing.handle.link().set(changes.build()).execute())
 }
 
@@ -130,6 +133,7 @@ async fn get(routing: &Routing, name: &str) -> Result<Option<LinkInfo>, Error> {
     let which = LinkUnspec::new_with_name(name).build();
     let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(which));
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
+
     let mut answers = routing.handle.clone().request(request)?;
     let mut found = None;
     while let Some(answer) = answers.next().await {
@@ -141,6 +145,7 @@ async fn get(routing: &Routing, name: &str) -> Result<Option<LinkInfo>, Error> {
             _ => {}
         }
     }
+
     Ok(found)
 }
 
@@ -151,6 +156,7 @@ pub fn read_link(message: &LinkMessage) -> LinkInfo {
         up: message.header.flags.contains(LinkFlags::Up),
         ..LinkInfo::default()
     };
+
     for attribute in &message.attributes {
         match attribute {
             LinkAttribute::IfName(name) => link.name.clone_from(name),
@@ -163,6 +169,7 @@ pub fn read_link(message: &LinkMessage) -> LinkInfo {
             _ => {}
         }
     }
+
     link
 }
 
@@ -189,5 +196,6 @@ fn read_vxlan(data: &[InfoVxlan]) -> VxlanInfo {
             _ => {}
         }
     }
+
     vxlan
 }

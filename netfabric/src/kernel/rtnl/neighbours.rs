@@ -50,6 +50,7 @@ pub fn delete_forwarding(routing: &Routing, entry: NeighbourInfo) -> io::Result<
     message.header.flags = NeighbourFlags::Own;
     message.attributes.push(NeighbourAttribute::LinkLayerAddress(entry.mac.0.to_vec()));
     message.attributes.push(NeighbourAttribute::Destination(entry.address.into()));
+
     routing.execute(routing.handle.neighbours().del(message).execute())
 }
 
@@ -91,6 +92,7 @@ pub fn read_entry(message: &NeighbourMessage) -> (Option<Ipv4Addr>, Option<Mac>)
             _ => {}
         }
     }
+
     (address, mac)
 }
 

@@ -59,6 +59,7 @@ impl RouteInfo {
             .protocol(RouteProtocol::from(ROUTE_PROTOCOL))
             .scope(scope)
             .kind(self.kind);
+
         if let Some(link) = self.link {
             route = route.output_interface(link);
         }
@@ -71,6 +72,7 @@ impl RouteInfo {
         if self.metric > 0 {
             route = route.priority(self.metric);
         }
+
         if self.onlink { route.onlink().build() } else { route.build() }
     }
 }
@@ -102,12 +104,14 @@ pub fn list_foreign(routing: &Routing) -> io::Result<Vec<(Ipv4Net, Option<u32>)>
         u8::from(message.header.protocol) != ROUTE_PROTOCOL
             && !matches!(message.header.kind, RouteType::Local | RouteType::Broadcast | RouteType::Throw)
     });
+
     let link = |message: &RouteMessage| {
         message.attributes.iter().find_map(|attribute| match attribute {
             RouteAttribute::Oif(index) => Some(*index),
             _ => None,
         })
     };
+
     Ok(foreign.filter_map(|message| Some((destination(message)?, link(message)))).collect())
 }
 
@@ -121,10 +125,12 @@ fn destination(message: &RouteMessage) -> Option<Ipv4Net> {
     if header.address_family != AddressFamily::Inet {
         return None;
     }
+
     let to = message.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(*address),
         _ => None,
     });
+
     Ipv4Net::new(to.unwrap_or(Ipv4Addr::UNSPECIFIED), header.destination_prefix_length).ok()
 }
 
@@ -132,6 +138,7 @@ fn destination(message: &RouteMessage) -> Option<Ipv4Net> {
 pub fn read_route(message: &RouteMessage) -> Option<RouteInfo> {
     let header = &message.header;
     let to = read_target(message).filter(|_| u8::from(header.protocol) == ROUTE_PROTOCOL)?;
+
     let mut link = None;
     let mut via = None;
     let mut source = None;
@@ -145,6 +152,7 @@ pub fn read_route(message: &RouteMessage) -> Option<RouteInfo> {
             _ => {}
         }
     }
+
     let onlink = header.flags.contains(RouteFlags::Onlink);
     Some(RouteInfo { to, kind: header.kind, link, via, source, onlink, metric })
 }

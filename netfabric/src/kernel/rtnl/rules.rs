@@ -49,6 +49,7 @@ fn message(rule: RoutingRule) -> RuleMessage {
         RuleAttribute::Priority(rule.priority),
         RuleAttribute::Protocol(RouteProtocol::from(ROUTE_PROTOCOL)),
     ];
+
     message
 }
 

@@ -36,6 +36,7 @@ fn in_phase(phase: usize) -> Desired {
         let public_key = PublicKey(key(1));
         Tunnel { slot: *slot, port: 7444 + *slot as u16, private_key, public_key, peers }
     };
+
     let numbers = nodes().map(|(name, number)| (name, number.into())).collect();
     let tunnels = slots.iter().map(tunnel).collect();
     Desired { encryption: Encryption { tunnels, sends_through, refuses_clear_text, numbers }, ..desired() }
@@ -46,6 +47,7 @@ fn settle(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
     for action in actions.iter() {
         observed.absorb(action);
     }
+
     assert_eq!(plan(desired, observed).steps, [], "the second pass");
     actions
 }
@@ -75,14 +77,17 @@ fn no_phase_recreates_an_interface_or_leaves_a_peer_without_an_entry() {
                 }
                 _ => false,
             };
+
             assert!(!disrupts, "phase {phase}: {action:?}");
         }
+
         let mtu = if slots.is_empty() { 1450 } else { 1390 };
         assert!(observed.pods.values().all(|end| end.mtu == mtu), "phase {phase}");
         assert!(
             observed.links.iter().all(|(name, link)| link.mtu == if name.is_tunnel() { 1440 } else { mtu })
         );
     }
+
     assert_eq!(observed, settled(0), "nothing is left behind");
 }
 

@@ -22,6 +22,7 @@ pub fn stand_ins(desired: &Desired, network: &Network) -> Vec<Ipv4Addr> {
             Some((&peer.name, peer.networks.iter().find(|part| part.id == network.id)?.overlay))
         })
         .collect();
+
     ring.sort_by_key(|(name, _)| (**name < desired.node.name, *name));
     let chosen: Vec<_> = ring.into_iter().map(|(_, overlay)| overlay).take(STAND_INS).collect();
     if chosen.is_empty() { vec![network.overlay] } else { chosen }
@@ -35,6 +36,7 @@ pub fn stand_in(desired: &Desired) -> Chain {
         let from = if index == 0 { String::new() } else { format!("ip saddr {} ", network.cidr) };
         format!("{from}dnat ip to numgen random mod {} map {arms}", servers.len())
     });
+
     plain("stand_in", rules.collect())
 }
 
@@ -45,6 +47,7 @@ pub fn ranges(desired: &Desired) -> Chain {
     for (_, balancer) in desired.balanced() {
         *sharers.entry(balancer.address).or_default() += 1;
     }
+
     let mut rules = Vec::new();
     for (service, Balancer { address, sources, .. }) in desired.balanced() {
         let Some(sources) = sources else { continue };
@@ -54,6 +57,7 @@ pub fn ranges(desired: &Desired) -> Chain {
         let ports = if sharers[address] > 1 { ports.collect() } else { vec![String::new()] };
         rules.extend(ports.iter().map(|port| format!("ip daddr {address}{port}{others} drop")));
     }
+
     plain("ranges", rules)
 }
 
@@ -67,6 +71,7 @@ pub fn sticky(frontend: Frontend, vip: Ipv4Addr, endpoints: &BTreeSet<Endpoint>,
         // A key cannot hold a constant, but a masked field can be one.
         let pair = fnv64(&[&endpoint.address.octets(), &vip.octets()]) as u32;
         let key = format!("ip saddr . (meta mark & 0x0 | {pair:#x})");
+
         let protocol = frontend.protocol().name();
         let lead = format!(
             "update @clients {{ {key} timeout {seconds}s }} meta l4proto {protocol} dnat ip to {endpoint}"
@@ -74,5 +79,6 @@ pub fn sticky(frontend: Frontend, vip: Ipv4Addr, endpoints: &BTreeSet<Endpoint>,
         known.push(format!("{key} @clients {lead}"));
         new.push(format!("numgen random mod {} 0 {lead}", endpoints.len() - index));
     }
+
     plain(&sticky_chain(frontend), [known, new].concat())
 }

@@ -9,8 +9,10 @@ use crate::table::Chain;
 pub fn chains(desired: &Desired) -> [Chain; 3] {
     let port = desired.vxlan_port;
     let outside = super::tunnels::outside(desired);
+
     // Reassembly precedes `guard`, which sees only the interface of the last fragment to arrive.
     let fragments = r#"iifname "skp*" ip frag-off & 0x3fff != 0 iifname . ip saddr != @pod_sources counter name spoofed drop"#;
+
     // `pass` stops a pod's VXLAN to a peer's underlay address, but does not know the peer's other addresses.
     let misdirected = match desired.node.underlay {
         IpAddr::V4(own) => {
@@ -18,6 +20,7 @@ pub fn chains(desired: &Desired) -> [Chain; 3] {
         }
         IpAddr::V6(_) => None,
     };
+
     // The peer's VXLAN packets would count as replies to such a flow, and be translated to the pod's address.
     let diverting = format!(r#"iifname "skp*" udp sport {port} ip daddr @peers counter name spoofed drop"#);
     [

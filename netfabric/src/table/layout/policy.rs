@@ -31,10 +31,13 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
                     name
                 }
             };
+
             arms.insert(filter.pod, format!("{} : jump {name}", filter.pod));
         }
+
         entry.extend((!arms.is_empty()).then(|| format!("ip {side} vmap {}", listed(arms.values()))));
     }
+
     let entry = (!chains.is_empty()).then(|| plain("policies", entry));
     chains.into_values().chain(entry).collect()
 }
@@ -51,12 +54,14 @@ fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
         let mut whom = Vec::from_iter((!peers.is_empty()).then(|| {
             format!("ip {} {}", if is_egress { "daddr" } else { "saddr" }, merged(peers, Ipv4Addr::to_bits))
         }));
+
         // A fallback DNS server counts as this node's own.
         if let Some(dns) =
             desired.dns.filter(|dns| is_egress && peers.iter().any(|range| range.contains(&dns.local)))
         {
             whom.push(format!("ct original ip daddr {} th dport 53", listed([dns.local, dns.fallback])));
         }
+
         match (proxies, is_egress) {
             (true, false) => whom.extend([
                 format!("ip ttl {PROXY_TTL}"),
@@ -69,10 +74,12 @@ fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
             }
             _ => {}
         }
+
         let mut by_protocol: BTreeMap<u8, Vec<_>> = BTreeMap::new();
         for (protocol, range) in ports.iter().flatten() {
             by_protocol.entry(*protocol).or_default().push(range.clone());
         }
+
         let all = by_protocol.iter().map(|(protocol, ports)| match &ports[..] {
             [only] => format!("meta l4proto {protocol} th dport {} ", span(only)),
             _ => format!("meta l4proto {protocol} th dport {} ", merged(ports, u32::from)),
@@ -81,6 +88,7 @@ fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
             rules.extend(whom.iter().map(|whom| format!("{what}{whom} return")));
         }
     }
+
     rules.push("counter drop".into());
     rules
 }
@@ -97,6 +105,7 @@ fn span<T: PartialEq + std::fmt::Display>(range: &RangeInclusive<T>) -> String {
 fn merged<T: Copy + Ord + std::fmt::Display>(ranges: &[RangeInclusive<T>], number: fn(T) -> u32) -> String {
     let mut ranges = ranges.to_vec();
     ranges.sort_by_key(|range| *range.start());
+
     ranges.dedup_by(|next, last| {
         let touches = number(*next.start()) <= number(*last.end()).saturating_add(1);
         if touches {
@@ -104,5 +113,6 @@ fn merged<T: Copy + Ord + std::fmt::Display>(ranges: &[RangeInclusive<T>], numbe
         }
         touches
     });
+
     listed(ranges.iter().map(span))
 }

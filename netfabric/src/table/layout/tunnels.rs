@@ -13,9 +13,11 @@ pub fn outside(desired: &Desired) -> &'static str {
 pub fn chains(desired: &Desired) -> Vec<Chain> {
     let encryption = &desired.encryption;
     let vxlan = desired.vxlan_port;
+
     if encryption.tunnels.is_empty() {
         return Vec::new();
     }
+
     // Untracked packets cannot be diverted by a published port, or by a pod's flow from the same port.
     let ports = listed(encryption.tunnels.iter().map(|tunnel| tunnel.port));
     let untracked = |side| format!("ip {side} @peers udp sport {ports} udp dport {ports} notrack");
@@ -26,6 +28,7 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
         format!(r#"iifname != "lo" ip daddr {RANGE} counter name spoofed drop"#),
         untracked("saddr"),
     ];
+
     let mut leaving =
         vec![format!(r#"ip daddr {RANGE} oifname != "skxwg*" oifname != "lo" counter name exposed drop"#)];
     let mut arriving = Vec::new();
@@ -33,11 +36,13 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
         leaving.push(format!("ip daddr @peers udp dport {vxlan} counter name exposed drop"));
         arriving.push(format!(r#"udp dport {vxlan} iifname != "skxwg*" counter name clear_text drop"#));
     }
+
     // A VXLAN device has one source address for all paths, but a peer accepts only the tunnel address.
     leaving.extend(encryption.tunnels.iter().filter_map(|tunnel| {
         let own = encryption.address(tunnel.slot, &desired.node.name)?;
         Some(format!(r#"oifname "{}" ip saddr set {own}"#, tunnel.slot.link()))
     }));
+
     let forwarded = vec![r#"oifname "skxwg*" counter name spoofed drop"#.into()];
     vec![
         base("tunnel_enter", "type filter hook prerouting priority raw - 1; policy accept;", entering),

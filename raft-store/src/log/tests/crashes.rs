@@ -10,6 +10,7 @@ fn a_crash_at_any_point_of_a_snapshot_loses_nothing() {
             let mut log = log_with(&disk, 40);
             let state = State { applied_index: 30, applied_term: 2, ..State::first(NodeId(9)) };
             disk.fail_sync(Some(syncs));
+
             let _ = save_snapshot(&mut log, &state, 40);
             disk.fail_sync(None);
             drop(log);
@@ -27,9 +28,11 @@ fn a_crash_at_any_point_of_creation_leaves_nothing_or_all() {
         for syncs in 0..7 {
             let disk = MemDisk::new();
             disk.fail_sync(Some(syncs));
+
             let made = Log::create(disk.clone(), OURS, SEGMENT, 5, Some(&State::first(NodeId(9)))).is_ok();
             disk.fail_sync(None);
             disk.crash(seed);
+
             match reopen(&disk) {
                 Ok(found) => assert_eq!(found.last, (1, 1)),
                 Err(OpenError::Empty) => {
@@ -62,9 +65,11 @@ fn what_was_found_is_durable_once_the_log_is_started() {
                 let name = log.current().name();
                 log.disk.write_at(&name, log.end, &bytes).unwrap();
             }
+
             drop(log);
             let found = reopen(&disk).unwrap();
             assert_eq!(found.last, (6, 2), "it is read, {size} bytes");
+
             drop(Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap());
             disk.crash(1);
             assert_eq!(reopen(&disk).unwrap().last, (6, 2), "and stays, {size} bytes, failed: {failed}");
@@ -83,10 +88,12 @@ fn a_crash_at_any_point_of_a_start_loses_nothing() {
             disk.fail_sync(None);
             drop(log);
             disk.fail_step(Some(step));
+
             let started =
                 reopen(&disk).map(|found| Log::start(disk.clone(), OURS, SEGMENT, 6, found).map(drop));
             disk.fail_step(None);
             disk.crash(seed);
+
             let found = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));
             let kept = if matches!(started, Ok(Ok(()))) { 21..=21 } else { 20..=21 };
             assert!(kept.contains(&found.last.0), "seed {seed}, step {step}: {:?}", found.last);
@@ -104,6 +111,7 @@ fn killed_before_a_sync() -> MemDisk {
     drop(log);
     disk.clone().remove(RESERVE).unwrap();
     disk.clone().sync_dir().unwrap();
+
     // Enough space for a short segment, but not for a copy of the last one.
     disk.set_capacity(Some(disk.used() + SEGMENT / 2));
     disk
@@ -115,10 +123,12 @@ fn nor_does_one_at_any_point_of_a_start_on_a_full_disk_without_a_reserve() {
         for step in 0..20 {
             let disk = killed_before_a_sync();
             disk.fail_step(Some(step));
+
             let started =
                 reopen(&disk).map(|found| Log::start(disk.clone(), OURS, SEGMENT, 6, found).map(drop));
             disk.fail_step(None);
             disk.crash(seed);
+
             let found = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));
             let kept = if matches!(started, Ok(Ok(()))) { 21..=21 } else { 20..=21 };
             assert!(kept.contains(&found.last.0), "seed {seed}, step {step}: {:?}", found.last);
@@ -134,6 +144,7 @@ fn a_full_disk_that_cannot_read_the_last_segment_again_has_it_written_anew() {
     disk.fail_read(Some(0));
     drop(Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap());
     assert!(disk.failed_at().is_some(), "nothing was read back");
+
     disk.fail_read(None);
     disk.crash(1);
     assert_eq!(reopen(&disk).unwrap().last.0, 21);

@@ -43,10 +43,12 @@ fn an_append_carries_no_more_bytes_of_entries_than_it_may() {
     let rest = acknowledges(&mut replica, first.last().unwrap().entries.last().unwrap().index);
     let all = [first, rest].concat();
     assert_eq!(entries(&all) as u64, replica.status().last_index - before, "all is sent");
+
     for append in &all {
         assert!(bytes(append) <= limits::APPEND_BYTES, "{} bytes in one append", bytes(append));
         assert!(append.entries.len() > 1, "as many as fit");
     }
+
     // An entry that exceeds the limit is sent alone.
     let long = writes(&mut replica, &[limits::VALUE_BYTES]);
     let before = replica.status().last_index - 1;
@@ -62,6 +64,7 @@ fn so_many_appends_are_on_their_way_to_one_follower_and_no_more() {
     let appends: Vec<Message> = (0..rounds).flat_map(|_| writes(&mut replica, &[100])).collect();
     let with_entries = appends.iter().filter(|append| !append.entries.is_empty()).count();
     assert_eq!(with_entries, limits::INFLIGHT_APPENDS);
+
     // The first append is acknowledged, which allows one more.
     let next = acknowledges(&mut replica, before + 1);
     assert_eq!(next.iter().filter(|append| !append.entries.is_empty()).count(), 1);

@@ -59,9 +59,11 @@ fn one_transaction_makes_one_revision() {
     let mut f = fixture();
     assert_eq!(f.transact(vec![], vec![put("a", "1"), put("b", "1"), delete("c")]), changed(1));
     assert_eq!(f.transact(vec![], vec![delete("a"), put("b", "2")]), changed(2));
+
     let entry = f.state.get(b"b").unwrap();
     assert_eq!((entry.create_revision(), entry.mod_revision()), (Revision(1), Revision(2)));
     assert!(f.state.get(b"a").is_none());
+
     let seen: Vec<u64> = f.state.history.all_from(0).map(|change| change.revision.0).collect();
     assert_eq!(seen, [1, 1, 2, 2]);
 }
@@ -78,6 +80,7 @@ fn what_changes_nothing_makes_no_revision() {
 fn a_failed_compare_writes_nothing_and_says_which() {
     let mut f = fixture();
     f.transact(vec![], vec![put("a", "1")]);
+
     let compares = vec![expect("a", Expect::Present), expect("a", Expect::ModRevision(Revision(9)))];
     let failed = Outcome::CompareFailed { index: 1, key: "a".into(), actual: Some(Revision(1)) };
     assert_eq!(f.transact(compares, vec![put("b", "1")]), failed);
@@ -86,6 +89,7 @@ fn a_failed_compare_writes_nothing_and_says_which() {
         f.transact(vec![expect("a", Expect::ModRevision(Revision(1)))], vec![put("a", "2")]),
         changed(2)
     );
+
     let absent = vec![expect("z", Expect::Absent), expect("a", Expect::CreateRevision(Revision(1)))];
     assert_eq!(f.transact(absent, vec![put("z", "1")]), changed(3));
 }
@@ -109,10 +113,12 @@ fn a_repeated_request_gets_its_first_answer() {
 fn a_repeated_request_that_failed_gets_its_first_answer_from_a_snapshot_too() {
     let mut f = fixture();
     f.transact(vec![], vec![put("a", "1"), put("b", "1")]);
+
     let compares = || vec![expect("b", Expect::Present), expect("a", Expect::Absent)];
     let failed = f.again(2, compares(), vec![put("c", "1")]);
     assert_eq!(failed, Outcome::CompareFailed { index: 1, key: "a".into(), actual: Some(Revision(1)) });
     assert_eq!(f.again(3, compares()[..1].to_vec(), vec![put("b", "1")]), unchanged(1));
+
     f.again(4, vec![], vec![delete("a")]);
     for _ in 0..2 {
         assert_eq!(f.again(2, compares(), vec![put("c", "1")]), failed);
@@ -129,6 +135,7 @@ fn a_request_below_the_window_is_never_applied() {
     for n in (1..=last).filter(|n| *n != 5) {
         drop(f.again(n, vec![], vec![put("a", &n.to_string())]));
     }
+
     let revision = f.state.revision;
     assert_eq!(f.again(3, vec![], vec![put("a", "x")]), Outcome::SequenceBelowWindow);
     assert_eq!(f.again(5, vec![], vec![put("a", "x")]), Outcome::SequenceBelowWindow);
@@ -146,6 +153,7 @@ fn a_closed_session_is_refused() {
 fn another_epochs_command_is_refused() {
     let mut f = fixture();
     f.run(Command::Epoch { term: 4 });
+
     let stale = |term| Command::Transact {
         session: SESSION,
         sequence: term,
@@ -155,6 +163,7 @@ fn another_epochs_command_is_refused() {
     assert_eq!(f.run(stale(3)), Outcome::StaleEpoch { current: Epoch(4) });
     assert_eq!(f.run(stale(5)), Outcome::StaleEpoch { current: Epoch(4) });
     assert_eq!(f.run(stale(4)), changed(1));
+
     f.run(Command::Epoch { term: 3 });
     assert_eq!(f.state.epoch, Epoch(4), "epochs never go back");
 }
@@ -166,6 +175,7 @@ fn equal_commands_give_equal_hashes_and_others_do_not() {
     one.transact(vec![], vec![put("a", "1")]);
     two.transact(vec![], vec![put("a", "1")]);
     assert_eq!(one.state.hash, two.state.hash);
+
     one.transact(vec![], vec![put("a", "2")]);
     two.transact(vec![], vec![put("a", "3")]);
     assert_ne!(one.state.hash, two.state.hash);

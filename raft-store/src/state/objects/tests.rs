@@ -31,6 +31,7 @@ fn check(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) 
             assert!(
                 leaf.iter().all(|entry| entry.key() >= low && high.is_none_or(|high| entry.key() < high))
             );
+
             (0, leaf.len(), 1)
         }
         Node::Branch(branch) => {
@@ -44,6 +45,7 @@ fn check(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) 
                 .map(|(child, (low, high))| check(child, low, high))
                 .collect();
             assert!(looks.iter().all(|look| look.0 == looks[0].0), "equally deep");
+
             let sum = |part: fn(&(usize, usize, usize)) -> usize| looks.iter().map(part).sum();
             (looks[0].0 + 1, sum(|look| look.1), sum(|look| look.2))
         }
@@ -56,8 +58,10 @@ fn leaves(objects: &Objects) -> usize {
         assert_eq!(objects.length, 0);
         return 0;
     };
+
     let (_, entries, leaves) = check(root, b"", None);
     assert_eq!(entries, objects.length);
+
     leaves
 }
 
@@ -86,25 +90,33 @@ fn what_is_written_read_and_removed_at_random_is_what_a_map_of_the_standard_libr
                 let removed = objects.remove(&one);
                 assert_eq!(removed.map(|entry| entry.mod_revision().0), model.remove(&one));
             }
+
             let asked = key(rng.random_range(0..3_000));
             assert_eq!(objects.get(&asked).map(|entry| entry.mod_revision().0), model.get(&asked).copied());
+
             if step % 500 == 0 {
                 same(&objects, &model);
                 let from = objects.from(&asked).map(|entry| entry.key().to_vec()).take(5);
                 assert!(from.eq(model.range(asked.clone()..).map(|(key, _)| key.clone()).take(5)));
+
                 let after = objects.after(&asked).map(|entry| entry.key().to_vec()).take(5);
                 let greater = model.range(asked.clone()..).map(|(key, _)| key.clone());
                 assert!(after.eq(greater.filter(|key| *key != asked).take(5)));
+
                 earlier.push((objects.clone(), model.clone()));
             }
         }
+
         let mut left: Vec<Vec<u8>> = model.keys().cloned().collect();
         left.shuffle(&mut rng);
+
         for one in left {
             assert_eq!(objects.remove(&one).map(|entry| entry.mod_revision().0), model.remove(&one));
             leaves(&objects);
         }
+
         assert!(objects.is_empty() && objects.root.is_none());
+
         // Earlier versions are unchanged.
         for (objects, model) in earlier.iter() {
             same(objects, model);
@@ -115,13 +127,16 @@ fn what_is_written_read_and_removed_at_random_is_what_a_map_of_the_standard_libr
 #[test]
 fn keys_that_ascend_or_descend_leave_full_leaves_behind_and_those_in_no_order_more_than_half_full_ones() {
     const MANY: u64 = 20_000;
+
     let full = MANY as usize / ENTRIES;
     assert_eq!(leaves(&of(0..MANY)), full);
     assert_eq!(leaves(&of((0..MANY).rev())), full);
+
     // Many writers, each with ascending keys.
     let turns = (0..MANY / 50).flat_map(|turn| (0..50).map(move |writer| writer * 10_000 + turn));
     let by_turns = leaves(&of(turns));
     assert!(by_turns < full * 5 / 4, "{by_turns} leaves, {full} when all are full");
+
     let mut shuffled: Vec<u64> = (0..MANY).collect();
     shuffled.shuffle(&mut SmallRng::seed_from_u64(1));
     let in_no_order = leaves(&of(shuffled));
@@ -133,6 +148,7 @@ fn transactions_whose_keys_share_a_revision_leave_leaves_more_than_half_full_too
     let mut rng = SmallRng::seed_from_u64(1);
     let mut shuffled: Vec<u64> = (0..40_000).collect();
     shuffled.shuffle(&mut rng);
+
     // Two cases: one transaction with many keys in random order, and transactions of two adjacent keys each.
     let many = shuffled.iter().map(|number| (*number, 1));
     let pairs = (1..).zip(shuffled.iter().filter(|number| **number < 20_000));
@@ -149,11 +165,13 @@ fn transactions_whose_keys_share_a_revision_leave_leaves_more_than_half_full_too
 fn keys_that_come_from_both_sides_of_a_border_need_no_leaf_each() {
     let mut objects = of(0..ENTRIES as u64);
     let last = key(ENTRIES as u64 - 1);
+
     // Each key sorts directly after the last key of the full leaf, and before those inserted earlier.
     for number in (0..1_000u64).rev() {
         let between = [last.as_slice(), format!("/{number:06}").as_bytes()].concat();
         objects.insert(entry(&between, number));
     }
+
     assert!(leaves(&objects) <= 1_000 / ENTRIES + 3);
 }
 
@@ -163,6 +181,7 @@ fn what_is_left_of_many_lies_in_few_leaves() {
     for number in (0..20_000).filter(|number| number % 16 != 0) {
         objects.remove(&key(number));
     }
+
     assert_eq!(objects.len(), 1_250);
     assert!(leaves(&objects) < 1_250 / 8 + 2, "a quarter full at least, but for the last");
 }
@@ -171,17 +190,21 @@ fn what_is_left_of_many_lies_in_few_leaves() {
 fn nothing_keeps_what_was_removed_or_replaced() {
     let mut shuffled: Vec<u64> = (0..5_000).collect();
     shuffled.shuffle(&mut SmallRng::seed_from_u64(1));
+
     for objects in [of((0..5_000).rev()), of(shuffled)] {
         assert!(objects.iter().all(|entry| entry.owners() == 1), "a border is no owner of what is beside it");
     }
+
     let mut objects = of(0..5_000);
     let owners = |objects: &Objects, number| objects.get(&key(number)).map(Entry::owners);
     assert!(
         (0..5_000).all(|number| owners(&objects, number) == Some(1)),
         "a border is no owner of what is beside it"
     );
+
     let removed = objects.remove(&key(ENTRIES as u64)).unwrap();
     assert_eq!(removed.owners(), 1);
+
     let replaced = objects.insert(entry(&key(2 * ENTRIES as u64), 9)).unwrap();
     assert_eq!(replaced.owners(), 1);
 }

@@ -20,6 +20,7 @@ impl Clients {
                 (*revision, *revision),
                 "A1: {key:?}"
             );
+
             if let Some(changed) = world.checks.changed_at(*revision) {
                 assert!(
                     changed.contains(&key) && (*changes..=2).contains(&changed.len()),
@@ -27,19 +28,23 @@ impl Clients {
                 );
             }
         }
+
         for (key, count) in counts {
             assert!(count == 1 || !key.0.starts_with(b"op/"), "A3: {key:?} was applied more than once");
         }
+
         let mut undecided = 0;
         for (hot, operations) in &self.hot {
             let mut all = operations.clone();
             // A request without a result may or may not have taken effect.
             let unanswered = self.open.iter().chain(&self.undecided).filter(|r| r.hot() == Some(*hot));
             all.extend(unanswered.filter_map(Request::as_unknown));
+
             let found = within(&all, STEPS);
             undecided += u64::from(found == Err(Undecided));
             assert_ne!(found, Ok(false), "A1: the history of hot/{hot} is not linearizable: {all:?}");
         }
+
         self.times_are_over(view);
         self.sessions_ended(world);
         undecided
@@ -49,9 +54,11 @@ impl Clients {
     fn times_are_over(&self, view: &View) {
         let left = crate::times::left(view);
         assert!(left.is_empty(), "L1: {left:?} are past their time and still there");
+
         for (brief, (revision, least, seconds)) in &self.brief {
             let key = crate::times::key(*brief);
             let entry = view.get(&key.0);
+
             // Any later writes come from closed sessions, and never got a result.
             let is_there = entry.is_some_and(|entry| entry.mod_revision() >= *least);
             let overtaken = self.undecided.iter().any(|request| request.writes_for_a_time(*brief));
@@ -83,9 +90,11 @@ impl Request {
 fn writer(key: &Key, after: Option<&Entry>) -> Option<SessionId> {
     let key = std::str::from_utf8(&key.0).ok()?;
     let number = |text: &str| text.parse::<u64>().ok();
+
     if let Some(own) = key.strip_prefix("op/") {
         return own.split('/').next().and_then(number).map(SessionId);
     }
+
     key.strip_prefix("hot/")?;
     std::str::from_utf8(after?.value()).ok().and_then(number).map(|value| SessionId(value >> 32))
 }

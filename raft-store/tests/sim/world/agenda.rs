@@ -43,11 +43,13 @@ impl Agenda {
             if let Some(event) = place.pop_front() {
                 return Some((self.now, event));
             }
+
             if let Some(first) = self.later.first_entry()
                 && *first.key() == self.now + RING_MS
             {
                 place.extend(first.remove());
             }
+
             self.now += 1;
         }
     }
@@ -73,11 +75,13 @@ fn events_come_by_time_and_those_of_one_time_in_their_order() {
             waiting.insert((time, made));
             agenda.add(time, Event::Tick(made));
         }
+
         let end = now + rng.random_range(0..4);
         while let Some((time, event)) = agenda.next(end) {
             let (due, number) = waiting.pop_first().unwrap();
             assert!(matches!(event, Event::Tick(it) if it == number) && time == due && time <= end);
         }
+
         assert!(waiting.iter().all(|(time, _)| *time > end));
         now = end;
     }

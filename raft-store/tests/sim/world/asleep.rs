@@ -69,6 +69,7 @@ impl World {
         let node = &self.nodes[&to];
         let sleeps_ms = node.paused_until.saturating_sub(self.now);
         let runs = node.replica.is_some() && self.reaches(from, to);
+
         let input = Input::Message { from: NodeId(from), bytes };
         let sent_by = bulk.then_some(from);
         match sleeps_ms {
@@ -99,12 +100,15 @@ impl World {
             _ => 0,
         };
         let kept: usize = node.unread.iter().map(length).sum();
+
         if kept + length(&unread) > SOCKET_BYTES {
             self.count("message: beyond a full buffer");
             return;
         }
+
         let node = self.nodes.get_mut(&id).unwrap();
         node.unread.push(unread);
+
         if node.unread.len() == 1 {
             let wakes = node.paused_until;
             self.at(wakes, Event::Woken(id));
@@ -123,13 +127,16 @@ impl World {
         if !node.has_slept() {
             return;
         }
+
         if node.paused_until > self.now {
             // The pause was extended.
             let wakes = node.paused_until;
             return self.at(wakes, Event::Woken(id));
         }
+
         let unread = std::mem::take(&mut node.unread);
         self.end_stall(id);
+
         for Unread { input, sent_by } in unread {
             self.input(id, input);
             self.report(sent_by, id, true);

@@ -82,12 +82,16 @@ fn a_clock_never_goes_back_and_is_waited_for_as_long_as_it_takes() {
             5_000 => clock.go_on(now),
             _ => {}
         }
+
         let shown = clock.shows(now);
         assert!(shown >= last, "at {now}");
+
         let later = Millis(shown.0 + 250);
         let when = clock.when(later);
         assert!(clock.shows(when) >= later && clock.shows(when - 3) < later, "at {now}");
+
         last = shown;
     }
+
     assert_eq!(clock.stands_until(20_000), None);
 }

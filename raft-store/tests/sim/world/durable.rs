@@ -31,10 +31,12 @@ impl World {
                 panic!("C5: node {id} promises term {term} and entry {index}, and its disk: {error}")
             }
         };
+
         let has_term = left.status().term;
         let has_index = left.status().last_index;
         assert!(has_term >= term, "C5: node {id} promises term {term}, and its disk has {has_term}");
         assert!(has_index >= index, "C5: node {id} promises entry {index}, and its disk ends at {has_index}");
+
         // An outdated log tail may have the same length, so check the entry's term too.
         let says = self.status(id).filter(|status| status.last_index == index && index > 0);
         if let Some(entry_term) = says.map(|status| status.last_term) {
@@ -53,17 +55,20 @@ impl World {
         if !is_due || self.blind || self.apart {
             return;
         }
+
         let view = self.view(leader);
         // If the membership changed in the same round, it is unknown which voters committed the write.
         if self.checks.members_of(NodeId(leader)) != Some(view.members()) {
             return;
         }
+
         let (index, term) = view.applied();
         // A disk that has been lost since may have had the entry, so it counts.
         let has = |id: &&NodeId| {
             self.nodes.get(&id.0).is_none_or(|node| node.broken)
                 || self.after_a_power_cut(id.0).is_ok_and(|replica| holds(replica, index, term))
         };
+
         for set in [&view.members().voters, &view.members().voters_outgoing] {
             let having = set.iter().filter(has).count();
             assert!(
@@ -87,12 +92,14 @@ fn holds(mut replica: Replica<MemDisk>, index: u64, term: u64) -> bool {
     if last_index < index {
         return false;
     }
+
     let kind = MessageType::MsgAppend as i32;
     let (from, to, term, log_term) = (ASKER, id.0, newest.max(term) + 1, term);
     let question = Message { msg_type: kind, from, to, term, index, log_term, ..Message::default() };
     let mut bytes = [&[1], CLUSTER.0.as_slice()].concat();
     question.encode(&mut bytes).unwrap();
     replica.handle(Millis(0), Input::Message { from: NodeId(ASKER), bytes });
+
     let effects = replica.advance(Millis(0)).unwrap();
     effects.iter().any(|effect| match effect {
         Effect::Send { to: NodeId(ASKER), bytes, .. } => {

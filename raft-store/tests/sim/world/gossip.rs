@@ -28,12 +28,14 @@ impl World {
         if !self.is_awake(id) || told.is_some_and(|(since, _)| self.now < since + LOOK_MS) {
             return;
         }
+
         let others = self.nodes.keys().copied().filter(|other| *other != id);
         let (answering, suspected): (Vec<u64>, Vec<u64>) =
             others.partition(|other| self.answers(id, *other) && !self.is_wrong_about(id, *other));
         let lists = [answering, suspected].map(|ids| ids.into_iter().map(NodeId).collect::<Vec<_>>());
         let is_news = told.is_none_or(|(_, before)| *before != lists);
         self.nodes.get_mut(&id).unwrap().told = Some((self.now, lists.clone()));
+
         if is_news {
             let [answering, suspected] = lists;
             self.input(id, Input::Peers { answering, suspected });

@@ -8,12 +8,14 @@ impl World {
         for id in voters.iter().chain(learners) {
             self.change(vec![MemberChange::AddLearner(NodeId(*id))], |s| s.learners.contains(&NodeId(*id)));
         }
+
         for id in voters {
             let caught_up = |world: &World| {
                 let leader = world.leader().and_then(|leader| world.status(leader));
                 leader.is_some_and(|s| s.peers.iter().any(|p| p.id.0 == *id && p.matched + 5 > s.last_index))
             };
             assert!(self.run_until(5_000, caught_up), "{id} catches up");
+
             self.change(vec![MemberChange::AddVoter(NodeId(*id))], |s| s.voters.contains(&NodeId(*id)));
         }
     }
@@ -26,12 +28,15 @@ impl World {
             if finished {
                 return;
             }
+
             if let Some(leader) = leader {
                 let id = self.clients.fresh_proposal();
                 self.input(leader, Input::ChangeMembers { id, changes: changes.clone() });
             }
+
             self.run_for(100);
         }
+
         panic!("the members never became what was asked: {changes:?}");
     }
 }

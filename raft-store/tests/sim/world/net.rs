@@ -34,12 +34,14 @@ impl World {
             self.appends += u64::from(message.msg_type == MessageType::MsgAppend as i32);
             self.look_at_promises(from, to, &message, hash(&bytes).is_multiple_of(ACKS_LOOKED_AT));
         }
+
         let faults = self.faults_of([from, to]);
         let is_feed = bytes[0] == FEED;
         if is_feed {
             let kind = FEED_KINDS.get(bytes[ENVELOPE + 8] as usize).unwrap_or(&"?");
             *self.fed.entry(kind).or_default() += 1;
         }
+
         if let Some(how) = self.is_lost(&faults, from, to, is_feed, bulk) {
             self.count(how);
             let peer = NodeId(to);
@@ -51,17 +53,21 @@ impl World {
             {
                 replica.handle(now, report);
             }
+
             return;
         }
+
         self.spoil(&faults, from, to, &bytes, bulk);
         if bulk {
             return self.send_bulk(&faults, from, to, bytes);
         }
+
         if self.rng.random_bool(faults.duplicate) {
             self.count("message: doubled");
             let time = self.now + self.delay(&faults) * 3;
             self.at(time, Event::Deliver { from, to, bytes: bytes.clone(), bulk });
         }
+
         let time = self.now + self.delay(&faults);
         self.at(time, Event::Deliver { from, to, bytes, bulk });
     }
@@ -147,6 +153,7 @@ impl World {
         if faults.garble > 0.0 && !bulk && self.rng.random_bool(faults.garble) {
             let mut altered = bytes.to_vec();
             let at = self.rng.random_range(0..altered.len());
+
             // Corrupt the envelope or replace the whole body. A message that is still valid would be a
             // Byzantine fault, which Raft does not tolerate.
             if self.rng.random_bool(0.5) {
@@ -155,9 +162,11 @@ impl World {
                 altered.truncate(ENVELOPE);
                 altered.extend((0..at).map(|_| self.rng.random::<u8>() | 0x80));
             }
+
             self.count("message altered");
             self.at(self.now + 1, Event::Deliver { from, to, bytes: altered, bulk: false });
         }
+
         if faults.forge > 0.0 && self.rng.random_bool(faults.forge) {
             let term = self.status(to).map_or(1, |status| status.term);
             let forged = crate::harm::forged_proposal(&bytes[..ENVELOPE], from, to, term);

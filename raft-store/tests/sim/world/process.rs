@@ -10,11 +10,13 @@ impl World {
         self.count(&format!("death before {step}"));
         self.nodes[&id].disk.fail_step(None);
         self.nodes[&id].disk.fail_read(None);
+
         if self.rng.random_bool(0.5) {
             self.crash(id);
         } else {
             self.kill(id);
         }
+
         let back = self.now + self.rng.random_range(1..800);
         self.at(back, Event::Restart(id));
     }
@@ -24,12 +26,15 @@ impl World {
         if !self.is_awake(id) {
             return self.crash(id);
         }
+
         let now = self.clock(id);
         let Some(replica) = &mut self.nodes.get_mut(&id).unwrap().replica else { return };
+
         let effects = replica.outbox(now);
         for effect in effects {
             self.effect(id, effect);
         }
+
         self.crash(id);
     }
 
@@ -57,12 +62,15 @@ impl World {
         if self.nodes[&id].boots >= 2 && self.binaries.remove(&id).is_some() {
             self.count("upgrade");
         }
+
         let config = self.config(id, self.nodes[&id].boots);
         let node = self.nodes.get_mut(&id).unwrap();
         node.boots += 1;
         node.paused_until = 0;
+
         // A new process has not received a peer list yet.
         node.told = None;
+
         match Replica::open(node.disk.clone(), config) {
             Ok(replica) => node.replica = Some(replica),
             Err(_) if node.disk.failed_at().is_some() => return self.died_at_a_step(id),
@@ -71,6 +79,7 @@ impl World {
             }
             Err(error) => panic!("node {id} does not open: {error}"),
         }
+
         self.wake(id);
     }
 
@@ -79,6 +88,7 @@ impl World {
         self.muted.clear();
         self.core.clear();
         self.faults = CALM;
+
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         for id in ids {
             self.revive(id);
@@ -95,6 +105,7 @@ impl World {
         node.disk.fail_step(None);
         node.disk.fail_read(None);
         node.disk.set_capacity(None);
+
         // Run the round that was waiting for the pause to end now.
         node.advance_due = false;
         self.end_slow_sync(id);

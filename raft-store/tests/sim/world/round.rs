@@ -7,11 +7,13 @@ impl World {
     pub(super) fn advance(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.advance_due = false;
+
         if node.paused_until > self.now {
             node.advance_due = true;
             let later = node.paused_until;
             return self.at(later, Event::Advance(id));
         }
+
         // Perform the effects left over from the previous round first.
         self.awaken(id);
         if self.blocks { self.blocking_round(id) } else { self.polling_round(id) }
@@ -22,29 +24,37 @@ impl World {
         let between = self.faults_of([id, id]).between;
         let node = self.nodes.get_mut(&id).unwrap();
         node.advance_due = false;
+
         let Some(replica) = &mut node.replica else { return };
         let is_slow = node.slow_until > self.now;
         let begins = is_slow || self.rng.random_bool(0.5);
         let effects = if begins { replica.outbox(now) } else { Vec::new() };
         self.leaves_early(id, &effects);
+
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(replica) = &mut node.replica else { return };
+
         if begins {
             if between > 0.0 && self.rng.random_bool(between) {
                 for effect in effects {
                     self.effect(id, effect);
                 }
+
                 self.crash(id);
                 self.count("death between messages and disk");
+
                 let back = self.now + self.rng.random_range(1..60);
                 return self.at(back, Event::Restart(id));
             }
+
             if self.rng.random_bool(0.3) {
                 replica.handle(now, Input::Tick);
             }
         }
+
         let syncs = node.disk.syncs();
         let before = is_slow.then(|| node.disk.image());
+
         let persisted =
             if begins && self.rng.random_bool(0.5) { replica.persist(now) } else { Ok(Vec::new()) };
         if let Ok(said) = &persisted
@@ -55,15 +65,19 @@ impl World {
                 for effect in effects {
                     self.effect(id, effect);
                 }
+
                 self.crash(id);
                 self.count("death between a promise and what is applied");
+
                 let back = self.now + self.rng.random_range(1..60);
                 return self.at(back, Event::Restart(id));
             }
+
             if self.rng.random_bool(0.3) {
                 replica.handle(now, Input::Tick);
             }
         }
+
         let advanced = persisted.and_then(|said| Ok(joined(said, replica.advance(now)?)));
         let late = match advanced {
             Ok(late) => late,
@@ -75,6 +89,7 @@ impl World {
             }
             Err(fatal) => panic!("node {id}: {fatal}"),
         };
+
         match before.filter(|_| node.disk.syncs() > syncs) {
             Some(disk) => {
                 for effect in effects {
@@ -100,13 +115,16 @@ impl World {
             let status = replica.status();
             let view = replica.view();
             self.checks.status(NodeId(id), &status, self.now);
+
             if status.caught_up {
                 self.checks.served(NodeId(id), view.revision());
             }
         }
+
         for effect in effects {
             self.effect(id, effect);
         }
+
         self.plan_next(id, self.clock(id));
     }
 
@@ -114,10 +132,12 @@ impl World {
     fn plan_next(&mut self, id: u64, now: Millis) {
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(due) = node.replica.as_ref().and_then(Replica::due) else { return };
+
         // A replica may be due again immediately after a round, but one that stays due would make a driver
         // spin forever.
         node.overdue = if due <= now { node.overdue + 1 } else { 0 };
         assert!(node.overdue < 20, "node {id} was due at {due:?} in so many rounds, at {now:?} still");
+
         let due = node.clock.when(due);
         // Reschedule if the replica is due earlier than planned.
         if due < node.due {
@@ -130,6 +150,7 @@ impl World {
         if !self.blind {
             self.fold(id, &effect);
         }
+
         match effect {
             Effect::Send { to, bytes, bulk } => {
                 if !self.blind {
@@ -175,6 +196,7 @@ fn joined(mut first: Vec<Effect>, then: Vec<Effect>) -> Vec<Effect> {
     if first.is_empty() {
         return then;
     }
+
     first.extend(then);
     first
 }

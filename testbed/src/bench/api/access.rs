@@ -16,9 +16,11 @@ const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 pub async fn populate(admin: &Endpoint) -> Result<Endpoint, RequestError> {
     let client = Client::connect(admin).await?;
     client.create(ACCOUNTS, json!({"metadata": {"name": "bench"}}).to_string()).await?;
+
     let rule = json!({"apiGroups": [""], "resources": ["namespaces", "configmaps"], "verbs": ["create", "get", "list", "watch"]});
     let role = json!({"metadata": {"name": "bench"}, "rules": [rule]});
     client.create(&format!("{RBAC}/clusterroles"), role.to_string()).await?;
+
     for number in 1..=BINDINGS {
         let account = if number == BINDINGS { "bench".into() } else { format!("other-{number}") };
         let binding = json!({
@@ -27,9 +29,11 @@ pub async fn populate(admin: &Endpoint) -> Result<Endpoint, RequestError> {
         });
         client.create(&format!("{RBAC}/clusterrolebindings"), binding.to_string()).await?;
     }
+
     let issued = client.create(&format!("{ACCOUNTS}/bench/token"), json!({"spec": {}}).to_string()).await?;
     let issued: Value = serde_json::from_slice(&issued)?;
     let tls = without_certificate(&admin.tls);
     let authorization = Some(format!("Bearer {}", issued["status"]["token"].as_str().unwrap_or("")));
+
     Ok(Endpoint { address: admin.address, tls: Arc::new(tls), authorization })
 }

@@ -56,13 +56,16 @@ impl Client {
     pub async fn connect(endpoint: &Endpoint) -> Result<Client, RequestError> {
         let tcp = TcpStream::connect(endpoint.address).await?;
         tcp.set_nodelay(true)?;
+
         let name = ServerName::IpAddress(endpoint.address.ip().into());
         let tls = TlsConnector::from(endpoint.tls.clone()).connect(name, tcp).await?;
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+
         let (sender, connection) = builder.handshake(tls).await?;
         // The requests report a broken connection.
         clock::spawn(async move { drop(connection.await) });
+
         Ok(Client { endpoint: endpoint.clone(), sender })
     }
 
@@ -89,22 +92,28 @@ impl Client {
         if let Some(authorization) = &self.endpoint.authorization {
             request = request.header("authorization", authorization);
         }
+
         request = request.header("accept", "application/json").header("user-agent", "bench");
         if let Some(object) = &object {
             request = request.method(Method::POST).header("content-type", "application/json");
             request = request.header("content-length", object.len());
         }
+
         let mut sender = self.sender.clone().ready().await?;
         let (response, mut upload) = sender.send_request(request.body(())?, object.is_none())?;
+
         if let Some(object) = object {
             upload.send_data(object.into(), true)?;
         }
+
         let response = response.await?;
         let status = response.status();
         let body = Body(response.into_body());
+
         if status == expected {
             return Ok(body);
         }
+
         let body = String::from_utf8_lossy(&body.collect().await?).into_owned();
         Err(RequestError::Status { path: path.to_owned(), status, body })
     }

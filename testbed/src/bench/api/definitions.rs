@@ -14,6 +14,7 @@ fn schema(seed: usize) -> Value {
             format!("Field {seed}.{group}.{number}. {}", "It has a long description. ".repeat(4));
         (format!("field{number}"), json!({"type": "string", "description": description}))
     };
+
     let group = |group| {
         let mut schema = object((0..20).map(|number| field(group, number)).collect());
         if group < 5 {
@@ -22,6 +23,7 @@ fn schema(seed: usize) -> Value {
         }
         (format!("group{group}"), schema)
     };
+
     object(json!({"spec": object((0..74).map(group).collect())}))
 }
 
@@ -38,9 +40,11 @@ pub async fn populate(endpoint: &Endpoint) -> Result<usize, RequestError> {
         let definition = json!({"metadata": {"name": format!("{plural}.{group}")}, "spec": spec}).to_string();
         bytes += definition.len();
         client.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await?;
+
         let object = json!({"metadata": {"name": "a"}, "spec": {"group0": {"field0": "a"}}});
         client.create(&format!("/apis/{group}/v1/{plural}"), object.to_string()).await?;
     }
+
     client.get("/apis").await?;
     Ok(bytes)
 }

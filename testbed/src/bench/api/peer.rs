@@ -35,21 +35,25 @@ impl Peer {
             let problem = format!("{NAME} is not in {}: run scripts/setup.sh bench-api", source.display());
             return Err(io::Error::other(problem).into());
         }
+
         let binds = vec![Bind { source, target: PREFIX.into(), writable: false }];
         let settings = BedConfig { binds, ..BedConfig::new("bench-apiserver", 3, directory) };
         let etcd = Etcd::start_in(settings, &format!("{PREFIX}/bin/etcd"), &[])?;
         let host = etcd.host(etcd.leader()?);
         let process = host.spawn(command(host))?;
         let admin = etcd.authority.sign_client("bench", &["system:masters"], agent::clock::wall());
+
         let admin = admin.map_err(io::Error::other)?;
         let tls =
             ours::client_tls(&etcd.authority.certificate, &admin.certificate, &admin.key, client::ALPN)?;
         let endpoint =
             Endpoint { authorization: None, address: SocketAddr::new(host.address().into(), PORT), tls };
         let peer = Peer { process, etcd, endpoint };
+
         if clock::poll(START_TIMEOUT, Duration::from_millis(250), || peer.probe().ok()).is_some() {
             return Ok(peer);
         }
+
         std::fs::write(directory.join("apiserver.log"), peer.process.stderr())?;
         Err(BenchError::Late {
             what: format!("{NAME} is ready"),
@@ -88,5 +92,6 @@ fn command(host: &Host) -> Vec<String> {
         ("service-account-signing-key-file", &key),
     ]
     .map(|(name, value)| format!("--{name}={value}"));
+
     std::iter::once(format!("{PREFIX}/bin/{NAME}")).chain(flags).collect()
 }

@@ -85,6 +85,7 @@ pub async fn populate(endpoint: &Endpoint) -> Result<(), RequestError> {
     with_timeout(async {
         let client = Client::connect(endpoint).await?;
         create_namespace(&client, READ_NAMESPACE).await?;
+
         for sequence in 0..READ_OBJECTS {
             create(&client, &collection(READ_NAMESPACE), &name(0, sequence)).await?;
         }
@@ -107,6 +108,7 @@ pub async fn round(
             namespace = format!("bench-{}", NAMESPACES.fetch_add(1, Ordering::Relaxed));
             create_namespace(&control, &namespace).await?;
         }
+
         let path = collection(&namespace);
         let mut watchers = JoinSet::new();
         if operation == Operation::WatchedCreate {
@@ -119,6 +121,7 @@ pub async fn round(
                 clock::spawn_in(&mut watchers, watch(client, path.clone(), body, progress));
             }
         }
+
         let mut connections = Vec::new();
         for _ in 0..clients {
             connections.push(Client::connect(endpoint).await?);
@@ -129,6 +132,7 @@ pub async fn round(
         for (number, client) in connections.into_iter().enumerate() {
             clock::spawn_in(&mut tasks, repeat(client, number, operation, path.clone(), start + length));
         }
+
         let mut latencies = Vec::new();
         let mut completed = vec![0; clients];
         while let Some(result) = tasks.join_next().await {
@@ -136,12 +140,15 @@ pub async fn round(
             completed[number] = own.len();
             latencies.extend(own);
         }
+
         if !watchers.is_empty() {
             create(&control, &path, LAST).await?;
         }
+
         while let Some(received) = watchers.join_next().await {
             expect("events per client", &completed, &received??)?;
         }
+
         let elapsed = start.elapsed();
         latencies.sort_unstable();
         Ok(Figures::of(&latencies, 0, elapsed))
@@ -165,6 +172,7 @@ async fn repeat(
     while clock::now() < deadline {
         let sequence = latencies.len();
         let start = clock::now();
+
         match operation {
             Operation::Get => {
                 let name = name(0, (sequence * 37 + number * 101) % READ_OBJECTS);
@@ -175,8 +183,10 @@ async fn repeat(
                 create(&client, &path, &name(number, sequence)).await?;
             }
         }
+
         latencies.push(start.elapsed().as_micros() as u32);
     }
+
     Ok((number, latencies))
 }
 
@@ -203,6 +213,7 @@ fn expect<T: PartialEq + Debug>(what: &str, expected: T, received: T) -> Result<
     if expected == received {
         return Ok(());
     }
+
     Err(RequestError::Mismatch {
         expected: format!("{what} {expected:?}"),
         received: format!("{received:?}"),
@@ -242,6 +253,7 @@ async fn watch(
             body = open_watch(&client, &path, &progress.version).await?;
         }
     }
+
     Ok(progress.received)
 }
 
@@ -267,6 +279,7 @@ impl Progress {
             })?;
             self.record(&event)?;
         }
+
         buffer.drain(..complete);
         Ok(())
     }
@@ -274,18 +287,22 @@ impl Progress {
     fn record(&mut self, event: &Event) -> Result<(), RequestError> {
         let Metadata { name, resource_version } = event.object.metadata;
         resource_version.clone_into(&mut self.version);
+
         if name == ROOT_CA {
             return Ok(());
         }
+
         expect(
             "event type and value length",
             ("ADDED", VALUE_BYTES),
             (event.r#type, event.object.data.value.len()),
         )?;
+
         if name == LAST {
             self.finished = true;
             return Ok(());
         }
+
         let numbers = name.strip_prefix(PREFIX).and_then(|rest| rest.split_once('-'));
         let next = numbers.and_then(|(client, sequence)| {
             self.received.get_mut(client.parse::<usize>().ok()?).filter(|next| sequence.parse() == Ok(**next))
@@ -293,6 +310,7 @@ impl Progress {
         let unexpected =
             || RequestError::Mismatch { expected: "a client's next object".into(), received: name.into() };
         *next.ok_or_else(unexpected)? += 1;
+
         Ok(())
     }
 }
@@ -322,6 +340,7 @@ mod tests {
             buffer.extend(chunk);
             progress.consume(&mut buffer).unwrap();
         }
+
         assert_eq!((progress.finished, &*progress.received, &*progress.version), (true, &[2, 1][..], "7"));
     }
 

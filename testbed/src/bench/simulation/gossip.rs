@@ -51,6 +51,7 @@ pub fn run(nodes: usize) -> Result<(), String> {
         packets: 0,
         bytes: 0,
     };
+
     let period = GOSSIP_PROBE_PERIOD.as_millis() as u64;
     for node in 0..nodes {
         for (event, within) in [
@@ -63,39 +64,48 @@ pub fn run(nodes: usize) -> Result<(), String> {
             world.at(after, node, event);
         }
     }
+
     for _ in 0..period {
         world.tick();
     }
+
     let began = cpu_time();
     let since = world.now;
+
     for _ in 0..QUIET_MS {
         world.tick();
     }
+
     let mut times = Vec::new();
     for dead in 0..DEATHS {
         world.cores[dead] = None;
         let id = NodeId(world.ids[dead]);
         let start = world.now;
+
         while !world.suspects[dead + 1..].iter().all(|suspects| suspects.contains(&id)) {
             if world.now - start > LIMIT_MS {
                 return Err(format!("a death was not known everywhere after {LIMIT_MS} ms"));
             }
             world.tick();
         }
+
         times.push(world.now - start);
     }
+
     let node_seconds = (nodes as u64 * (world.now - since)) as f64 / 1e3;
     println!("gossip among {nodes} nodes, with {DELAY_MS} ms of delay and {}% loss", LOSS * 100.0);
     println!(
         "  from a death until every node knows: {times:?} ms; live nodes ever suspected: {}",
         world.suspected.len() - DEATHS
     );
+
     println!(
         "  per node and second: {:.0} packets and {:.1} kB sent, {:.2} ms of CPU",
         world.packets as f64 / node_seconds,
         world.bytes as f64 / node_seconds / 1e3,
         (cpu_time() - began).as_secs_f64() * 1e3 / node_seconds
     );
+
     Ok(())
 }
 
@@ -130,13 +140,16 @@ impl World {
                 self.at(GOSSIP_EXCHANGE.as_millis() as u64, node, Event::Exchange);
                 let other = (node + self.random.random_range(1..self.ids.len())) % self.ids.len();
                 let (Some(ours), Some(theirs)) = (&self.cores[node], &self.cores[other]) else { return };
+
                 for (to, state) in [(other, ours.state()), (node, theirs.state())] {
                     self.bytes += state.len();
                     self.at(DELAY_MS, to, Event::Input(Input::Exchange(state)));
                 }
+
                 return;
             }
         };
+
         let effects = self.cores[node].as_mut().map(|core| core.handle(input));
         self.act(node, effects.unwrap_or_default());
     }

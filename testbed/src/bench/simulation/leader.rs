@@ -107,6 +107,7 @@ impl Leader {
         let mut replica =
             Replica::create_first(MemDisk::new(), Config::new(NodeId(1), ClusterId([1; 16]), 1))?;
         replica.advance(Millis(1))?;
+
         let view = replica.view();
         let zero = Duration::ZERO;
         let control = Control::new(&view, 1, "", Default::default());
@@ -127,12 +128,15 @@ impl Leader {
         let began = cpu_time();
         self.sequence += 1;
         self.replica.handle(Millis(1), Input::Propose { id: ProposalId(self.sequence), command });
+
         let effects = self.replica.advance(Millis(1)).map_err(|error| error.to_string())?;
         self.storing += cpu_time() - began;
+
         let mut outcomes = effects.into_iter().filter_map(|effect| match effect {
             Effect::Answer { outcome, .. } => Some(outcome),
             _ => None,
         });
+
         outcomes.next_back().ok_or_else(|| "the store did not answer".into())
     }
 
@@ -155,6 +159,7 @@ impl Leader {
             Some(Op::Put { key: Key::from(&key), value: object.to_vec().into() })
         };
         let mut ops = objects.into_iter().filter_map(put).peekable();
+
         while ops.peek().is_some() {
             self.transact(
                 Transaction { compares: Vec::new(), ops: ops.by_ref().take(WRITES_PER_ROUND).collect() },
@@ -162,6 +167,7 @@ impl Leader {
             )?;
             self.round()?;
         }
+
         self.settle()
     }
 
@@ -169,10 +175,12 @@ impl Leader {
     fn round(&mut self) -> Result<bool, String> {
         let view = self.replica.view();
         let began = cpu_time();
+
         let changes = view.changes(std::mem::replace(&mut self.seen, view.revision()));
         for change in changes.map_err(|_| "the history was compacted")? {
             self.control.observe(change);
         }
+
         let start: Timestamp = START.parse().unwrap_or_default();
         let now = Now { millis: self.millis, wall: start + Duration::from_millis(self.millis) };
         let batches = self.control.plan(&view, now, false);
@@ -180,10 +188,12 @@ impl Leader {
         let has_writes = !batches.is_empty();
         self.planning = self.planning + took;
         self.longest = self.longest.max(took);
+
         for batch in batches {
             let revision = self.transact(batch.transaction, Some(view.epoch()))?;
             self.control.record_result(batch.id, BatchResult::Applied(revision));
         }
+
         Ok(has_writes)
     }
 
@@ -212,6 +222,7 @@ impl Leader {
         for pod in objects(&self.replica.view(), Pod::KIND).filter(|pod| !pod.is_deleting()) {
             *counts.entry(Pod::of(&pod).spec().node_name().into()).or_default() += 1;
         }
+
         let misplaced = dead.into_iter().chain([""]).filter_map(|node| counts.get(node)).sum::<usize>();
         let active = counts.values().sum::<usize>();
         let most = counts.values().copied().max().unwrap_or(0);
@@ -220,6 +231,7 @@ impl Leader {
                 "{active} of {pods} pods are active, {misplaced} have no live node, and one node has {most}"
             ));
         }
+
         Ok(())
     }
 }
@@ -234,11 +246,14 @@ fn object(kind: &Kind, namespace: &str, name: &str, body: Value) -> Object {
     let mut object = Object(body);
     object.0["apiVersion"] = kind.api_version().into();
     object.0["kind"] = kind.kind.into();
+
     let uid = format!("{}-{name}", kind.plural);
     object.0["metadata"] = json!({"name": name, "uid": uid, "creationTimestamp": START, "generation": 1});
+
     if kind.namespaced {
         object.set(&["metadata", "namespace"], namespace.into());
     }
+
     defaults::apply(kind.type_name, &mut object.0);
     object
 }
@@ -251,6 +266,7 @@ fn node(number: usize) -> Object {
     });
     let mut node = object(Node::KIND, "", &name, json!({"spec": {}, "status": status}));
     node.set_label("kubernetes.io/hostname", &name);
+
     node
 }
 
@@ -289,5 +305,6 @@ fn running((number, mut pod): (usize, Object)) -> Object {
         json!({"name": "web", "image": "web:1", "ready": true, "state": {"running": {"startedAt": START}}});
     let address = std::net::Ipv4Addr::from(0x0b00_0000 + number as u32);
     pod.0["status"] = json!({"phase": "Running", "podIP": address, "conditions": conditions, "containerStatuses": [container]});
+
     pod
 }

@@ -24,8 +24,10 @@ impl Syncs {
     pub(super) fn measure(directory: &Path) -> io::Result<Syncs> {
         let path = directory.join("sync-alone");
         fs::write(&path, vec![0; FILE as usize])?;
+
         let file = OpenOptions::new().write(true).open(&path)?;
         file.sync_all()?;
+
         let begun = clock::now();
         let mut times = Vec::new();
         while begun.elapsed() < FOR {
@@ -35,6 +37,7 @@ impl Syncs {
             file.sync_data()?;
             times.push(before.elapsed().as_secs_f64() * 1000.0);
         }
+
         fs::remove_file(&path)?;
         times.sort_by(f64::total_cmp);
         Ok(Syncs(times))

@@ -48,15 +48,18 @@ impl Etcd {
             |error: agent::keyring::pki::PkiError| BenchError::Io(std::io::Error::other(error.to_string()));
         let now = agent::clock::wall();
         let authority = Authority::create("etcd").map_err(failed)?;
+
         for host in bed.hosts() {
             certify(&authority, host, now).map_err(failed)??;
         }
+
         let members: Vec<String> =
             bed.hosts().iter().map(|host| format!("{}={}", host.name(), peer(host))).collect();
         let arguments =
             bed.hosts().iter().map(|host| arguments(program, host, &members.join(","), flags)).collect();
         let client = authority.sign_client("bench", &[], now).map_err(failed)?;
         let tls = ours::client_tls(&authority.certificate, &client.certificate, &client.key, b"h2")?;
+
         let etcd = Etcd {
             bed,
             authority,
@@ -64,6 +67,7 @@ impl Etcd {
             access: Access { tls, server_name: None, port: CLIENT_PORT },
             written: AtomicU64::new(0),
         };
+
         (0..3).try_for_each(|index| etcd.start_member(index))?;
         let limit = std::time::Duration::from_secs(30);
         let pause = std::time::Duration::from_millis(100);
@@ -72,6 +76,7 @@ impl Etcd {
             limit,
             logs: etcd.bed.directory().to_owned(),
         })?;
+
         Ok(etcd)
     }
 }
@@ -90,6 +95,7 @@ fn certify(
         now,
         std::time::Duration::from_secs(86_400),
     )?;
+
     let write = |name: &str, text: &str| std::fs::write(host.data_path().join(name), text);
     Ok(write("ca.pem", &authority.certificate)
         .and_then(|()| write("own.pem", &certificate))
@@ -123,6 +129,7 @@ fn arguments(program: &str, host: &Host, cluster: &str, more: &[&str]) -> Vec<St
         ("peer-trusted-ca-file", format!("{DATA}/ca.pem")),
         ("peer-client-cert-auth", "true".to_owned()),
     ];
+
     let flags = flags.into_iter().map(|(name, value)| format!("--{name}={value}"));
     let program = ["/usr/bin/nice", "-n", PRIORITY, program].map(String::from);
     program.into_iter().chain(flags).chain(more.iter().copied().map(String::from)).collect()
@@ -161,6 +168,7 @@ impl System for Etcd {
                     return Ok(index);
                 }
             }
+
             Err(BenchError::Io(std::io::Error::other("there is no leader")))
         })
     }

@@ -32,14 +32,17 @@ impl Client {
         let text = |error: &dyn std::fmt::Display| error.to_string();
         let tcp = TcpStream::connect(address).await.map_err(|e| text(&e))?;
         tcp.set_nodelay(true).map_err(|e| text(&e))?;
+
         let name = ServerName::IpAddress(address.ip().into());
         let tls = TlsConnector::from(access.tls.clone()).connect(name, tcp).await.map_err(|e| text(&e))?;
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW);
+
         let (send, connection) = builder.handshake(tls).await.map_err(|e| text(&e))?;
         clock::spawn(async move {
             let _ = connection.await;
         });
+
         let uri = |path: &str| format!("https://{address}/etcdserverpb.{path}").parse().map_err(|e| text(&e));
         Ok(Client {
             send,
@@ -65,11 +68,14 @@ impl Client {
                 let mut operation = BytesMut::new();
                 put_object(&mut put, key, value);
                 put_bytes(&mut operation, 2, &put);
+
                 // The success branch. It always runs, because there are no compares.
                 put_bytes(&mut message, 2, &operation);
             }
+
             self.call(&self.transact, message).await?;
         }
+
         Ok(())
     }
 
@@ -77,6 +83,7 @@ impl Client {
     pub async fn get(&self, key: &[u8], serializable: bool) -> Result<usize, String> {
         let mut message = head();
         put_bytes(&mut message, 1, key);
+
         if serializable {
             message.put_slice(&[7 << 3, 1]);
         }
@@ -96,14 +103,17 @@ impl Client {
         let text = |error: h2::Error| error.to_string();
         let length = (message.len() - 5) as u32;
         message[1..5].copy_from_slice(&length.to_be_bytes());
+
         let request = Request::builder().method(Method::POST).version(Version::HTTP_2).uri(uri.clone());
         let request = request.header("content-type", "application/grpc").header("te", "trailers").body(());
         let mut send = self.send.clone().ready().await.map_err(text)?;
         let (response, mut body) =
             send.send_request(request.map_err(|error| error.to_string())?, false).map_err(text)?;
         body.send_data(message.freeze(), true).map_err(text)?;
+
         let response = response.await.map_err(text)?;
         check(response.headers(), false)?;
+
         let mut body = response.into_body();
         let mut answer = Bytes::new();
         while let Some(chunk) = body.data().await {
@@ -111,6 +121,7 @@ impl Client {
             let _ = body.flow_control().release_capacity(chunk.len());
             answer = if answer.is_empty() { chunk } else { [answer, chunk].concat().into() };
         }
+
         check(&body.trailers().await.map_err(text)?.unwrap_or_default(), true)?;
         Ok(answer)
     }
@@ -144,6 +155,7 @@ fn put_bytes(message: &mut BytesMut, number: u8, bytes: &[u8]) {
         message.put_u8(length as u8 | 0x80);
         length >>= 7;
     }
+
     message.put_u8(length as u8);
     message.put_slice(bytes);
 }
@@ -160,11 +172,14 @@ fn field(mut message: &[u8], wanted: u64) -> Option<Result<u64, &[u8]>> {
             }
             _ => return None,
         };
+
         if tag >> 3 == wanted {
             return Some(value);
         }
+
         message = rest;
     }
+
     None
 }
 

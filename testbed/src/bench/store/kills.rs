@@ -23,6 +23,7 @@ pub fn run<S: System + Sync>(system: &S) -> Result<(), BenchError> {
         times.push(load::outside(system, async move || gap(system, leader, number).await)?);
         std::thread::sleep(REST);
     }
+
     times.sort_unstable();
     let ms = |time: Option<&Duration>| time.map_or(0, Duration::as_millis);
     println!(
@@ -32,6 +33,7 @@ pub fn run<S: System + Sync>(system: &S) -> Result<(), BenchError> {
         ms(times.last()),
         times.len()
     );
+
     Ok(())
 }
 
@@ -40,8 +42,10 @@ async fn gap<S: System>(system: &S, leader: usize, number: usize) -> Result<Dura
     for index in (0..3).filter(|index| *index != leader) {
         others.push(system.connect(index).await?);
     }
+
     let begun = clock::now();
     system.kill(leader)?;
+
     let mut writes = JoinSet::new();
     let took = loop {
         for client in &others {
@@ -50,6 +54,7 @@ async fn gap<S: System>(system: &S, leader: usize, number: usize) -> Result<Dura
             let put = async move { client.put(key.as_bytes(), b"after").await.map(|()| clock::now()) };
             clock::spawn_in(&mut writes, put);
         }
+
         if let Some(at) = first(&mut writes).await {
             break at - begun;
         }
@@ -57,6 +62,7 @@ async fn gap<S: System>(system: &S, leader: usize, number: usize) -> Result<Dura
             return Err(late("a write", system));
         }
     };
+
     writes.shutdown().await;
     back(system, leader).await?;
     Ok(took)
@@ -72,6 +78,7 @@ async fn first(writes: &mut JoinSet<Result<Instant, String>>) -> Option<Instant>
         }
         std::future::pending().await
     };
+
     tokio::time::timeout(EVERY, success).await.ok()
 }
 
@@ -86,6 +93,7 @@ async fn back<S: System>(system: &S, killed: usize) -> Result<(), BenchError> {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
     Err(late("the killed member", system))
 }
 

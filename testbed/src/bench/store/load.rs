@@ -122,9 +122,11 @@ pub fn round<S: System + Sync>(
         for step in 0..clients.min(3) {
             connections.push(system.connect((leader + step) % 3).await?);
         }
+
         if matches!(work, Work::Read | Work::Local) {
             fill(&connections[0]).await?;
         }
+
         let round = ROUND.fetch_add(1, Ordering::Relaxed);
         let begun = clock::now();
         let warm = length / 5;
@@ -134,16 +136,19 @@ pub fn round<S: System + Sync>(
             let asking = ask(client, work, (round, number as u64), begun + warm, begun + warm + length);
             clock::spawn_in(&mut tasks, asking);
         }
+
         let mut times = Vec::new();
         let mut failed = 0;
         while let Some(done) = tasks.join_next().await {
             let asked = done.map_err(std::io::Error::other)?;
             times.extend(asked.times);
             failed += asked.failed;
+
             if work == Work::Put {
                 system.written().fetch_add(asked.succeeded, Ordering::Relaxed);
             }
         }
+
         times.sort_unstable();
         Ok(Figures::of(&times, failed, length))
     })
@@ -161,18 +166,22 @@ pub fn reads_beside_writes<S: System + Sync>(
         let writing = system.connect(leader).await?;
         let reading = system.connect(host).await?;
         fill(&writing).await?;
+
         let round = ROUND.fetch_add(1, Ordering::Relaxed);
         let begun = clock::now();
         let warm = length / 5;
         let from = begun + warm;
         let until = begun + warm + length;
+
         let mut tasks = JoinSet::new();
         for number in 0..writers {
             clock::spawn_in(&mut tasks, ask(writing.clone(), Work::Put, (round, number as u64), from, until));
         }
+
         let Asked { mut times, failed, .. } = ask(reading, Work::Read, (round, 0), from, until).await;
         while tasks.join_next().await.is_some() {}
         times.sort_unstable();
+
         Ok(Figures::of(&times, failed, length))
     })
 }
@@ -223,11 +232,14 @@ async fn ask(
                 client.get(&read_key(counter * 37 + number * 101), work == Work::Local).await
             }
         };
+
         let ended = clock::now();
         asked.succeeded += u64::from(done.is_ok());
+
         if ended >= until {
             break;
         }
+
         match done {
             Ok(()) if ended >= from => asked.times.push((ended - begun).as_micros() as u32),
             Ok(()) => {}
@@ -237,5 +249,6 @@ async fn ask(
             }
         }
     }
+
     asked
 }

@@ -69,6 +69,7 @@ pub fn run(directory: &Path, named: &[usize]) -> Result<(), BenchError> {
         observed: ours::Ours::of(observed)?,
         neighbour: ours::Ours::of(neighbour)?,
     };
+
     observe(&clusters.observed)?;
     observe(&clusters.neighbour)?;
     rest(&clusters.plain, VOTERS)?;
@@ -76,6 +77,7 @@ pub fn run(directory: &Path, named: &[usize]) -> Result<(), BenchError> {
     println!(
         "µs: CPU time per write on the leader / another voter / an observer; then the rate of each round"
     );
+
     let cores = Cores::of_this_machine()?;
     if named.is_empty() {
         println!("all processes on all cores");
@@ -83,22 +85,28 @@ pub fn run(directory: &Path, named: &[usize]) -> Result<(), BenchError> {
             clusters.compare(&cores, clients, ROUNDS, &[Kind::Plain, Kind::Observed])?;
         }
     }
+
     clusters.divide(&cores)?;
     println!("voters and load generator on core {}, everything else on the other cores", cores.disk);
+
     let (clients, rounds) = if named.is_empty() { (&CLIENTS[..], ROUNDS) } else { (named, ROUNDS_NAMED) };
     for clients in clients {
         clusters.compare(&cores, *clients, rounds, &[Kind::Plain, Kind::Beside, Kind::Observed])?;
     }
+
     println!("at the end {}", sources(&clusters.observed)?);
     if !named.is_empty() {
         return Ok(());
     }
+
     let voter = (clusters.observed.leader()? + 1) % VOTERS;
     leave_few(&clusters.observed)?;
+
     for (who, host) in [("a voter", voter), ("an observer", VOTERS)] {
         let reads = load::reads_beside_writes(&clusters.observed, host, 16, ROUND)?;
         println!("linearizable reads at {who}, {READERS} observers, with 16 concurrent writers: {reads}");
     }
+
     Ok(())
 }
 
@@ -143,6 +151,7 @@ fn observe(system: &ours::Ours) -> Result<(), BenchError> {
             .wait("an agent's socket", || Ok(host.run(["test", "-S", "/run/skein/agent.sock"])?.success()))?;
         system.cluster.join(host, &["--no-voter"])?;
     }
+
     until_all_have_all(system, system.cluster.bed.hosts().len())
 }
 
@@ -186,6 +195,7 @@ impl Clusters {
                 });
             }
         }
+
         print(clients, kinds, &rounds);
         Ok(())
     }
@@ -193,6 +203,7 @@ impl Clusters {
     /// Pins the load generator and the voters of the two measured clusters to one core, and the rest to the others.
     fn divide(&self, cores: &Cores) -> Result<(), BenchError> {
         pin_process(std::process::id().cast_signed(), &cores.voters)?;
+
         for (system, voters) in [(&self.plain, VOTERS), (&self.observed, VOTERS), (&self.neighbour, 0)] {
             for (index, host) in system.cluster.bed.hosts().iter().enumerate() {
                 let (set, mask) = if index < voters {
@@ -200,10 +211,12 @@ impl Clusters {
                 } else {
                     (&cores.others, cores.mask())
                 };
+
                 pin_process(agent(&system.cluster, index)?, set)?;
                 receive_on(host, mask)?;
             }
         }
+
         Ok(())
     }
 
@@ -220,12 +233,14 @@ impl Clusters {
                 load::round(&self.neighbour, Work::PutAgain, clients, length)
             });
             let measured = measure(&self.plain, clients, length, cores);
+
             let beside = neighbour
                 .join()
                 .map_err(|_| io::Error::other("the load on the neighbour cluster failed"))??;
             if beside.rate == 0.0 {
                 return Err(io::Error::other("the neighbour cluster accepted no writes").into());
             }
+
             measured
         })
     }
@@ -248,6 +263,7 @@ impl Cores {
             (0..count).filter(|core| wanted(*core)).try_for_each(|core| set.set(core)).map(|()| set)
         };
         let voters = set(&|core| core == disk).map_err(io::Error::from)?;
+
         // On a single-core machine, both sets contain that core.
         let others = set(&|core| core != disk || count == 1).map_err(io::Error::from)?;
         Ok(Cores { disk, count, voters, others })
@@ -262,12 +278,15 @@ impl Cores {
             if core.is_none_or(|core| core == self.disk) {
                 continue;
             }
+
             let spent: Vec<f64> = words.take(8).map(|word| word.parse().unwrap_or(0.0)).collect();
             let all = spent.iter().sum::<f64>();
+
             // Subtract idle and iowait time.
             ticks.busy += all - spent.iter().skip(3).take(2).sum::<f64>();
             ticks.all += all;
         }
+
         Ok(ticks)
     }
 
@@ -286,6 +305,7 @@ fn sources(system: &ours::Ours) -> Result<String, BenchError> {
     let mut by_leader = 0;
     let mut by_voters = 0;
     let mut by_others = 0;
+
     for index in VOTERS..ALL {
         let from = &system.cluster.status(index)?["feed"]["from"];
         match names.iter().position(|name| name == from) {
@@ -294,6 +314,7 @@ fn sources(system: &ours::Ours) -> Result<String, BenchError> {
             None => by_others += 1,
         }
     }
+
     Ok(format!(
         "replicating from the leader: {by_leader}, from other voters: {by_voters}, from observers: {by_others}"
     ))
@@ -304,13 +325,16 @@ fn rest(system: &ours::Ours, hosts: usize) -> Result<(), BenchError> {
     let pids = (0..hosts).map(|index| agent(&system.cluster, index)).collect::<Result<Vec<i32>, _>>()?;
     let used = || pids.iter().map(|pid| idle::cpu(*pid)).collect::<Vec<f64>>();
     std::thread::sleep(ROUND);
+
     let before = used();
     std::thread::sleep(ROUND);
+
     let share = |(now, before)| (now - before) / ROUND.as_secs_f64() * 100.0;
     let shares: Vec<f64> = used().into_iter().zip(before).map(share).collect();
     let leader = shares[system.leader()?];
     let mean = shares.iter().sum::<f64>() / hosts as f64;
     println!("idle, {hosts} agents: {mean:.1} % of a core each, the leader {leader:.1} %");
+
     Ok(())
 }
 
@@ -321,12 +345,14 @@ fn print(clients: usize, kinds: &[Kind], measured: &[Vec<Measured>]) {
         let sum = |of: &dyn Fn(&Measured) -> f64| rounds.iter().map(of).sum::<f64>();
         let each = |who: usize| sum(&|round| round.used[who]) * 1e6 / sum(&|round| round.writes);
         let rates: Vec<u64> = rounds.iter().map(|round| round.figures.rate as u64).collect();
+
         let left = measured[..at].iter().map(|other| {
             let mut ratios: Vec<f64> =
                 rounds.iter().zip(other).map(|(one, other)| one.figures.rate / other.figures.rate).collect();
             ratios.sort_by(f64::total_cmp);
             format!("{:.2}x", ratios[ratios.len() / 2])
         });
+
         println!(
             "{clients:>3} clients | {:<24} | {figures:>38} | {:>4.0}/{:>4.0}/{:>3.0} µs | other cores {:>3.0} % | {:<12} | {rates:?}",
             kind.name(),
@@ -355,6 +381,7 @@ fn measure(
     let used = || pids.iter().map(|pid| idle::cpu(*pid)).collect::<Vec<f64>>();
     let before = used();
     let busy = cores.ticks()?;
+
     let figures = load::round(system, Work::PutAgain, clients, length)?;
     let took: Vec<f64> = used().iter().zip(before).map(|(now, before)| now - before).collect();
     let busy = cores.ticks()?.share_since(&busy);
@@ -362,6 +389,7 @@ fn measure(
     let mean = |of: Vec<f64>| of.iter().sum::<f64>() / of.len().max(1) as f64;
     let voters = (0..VOTERS).filter(|index| *index != leader).map(|index| took[index]).collect();
     let used = [took[leader], mean(voters), mean(took[VOTERS..].to_vec())];
+
     Ok(Measured { figures, writes: figures.rate * length.as_secs_f64() * 1.2, used, busy })
 }
 
@@ -390,6 +418,7 @@ fn disk_core() -> usize {
             served[core] += count;
         }
     }
+
     (0..served.len()).max_by_key(|core| served[*core]).unwrap_or(0)
 }
 
@@ -400,12 +429,14 @@ fn pin_process(pid: i32, cores: &CpuSet) -> Result<(), BenchError> {
     for thread in threads()?.chain(threads()?).flatten() {
         let thread = thread.file_name().to_str().and_then(|name| name.parse().ok());
         let Some(thread) = thread else { continue };
+
         match sched_setaffinity(Pid::from_raw(thread), cores) {
             // ESRCH: the thread has exited in the meantime.
             Ok(()) | Err(nix::Error::ESRCH) => {}
             Err(errno) => return Err(BenchError::Io(errno.into())),
         }
     }
+
     Ok(())
 }
 

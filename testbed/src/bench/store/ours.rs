@@ -46,12 +46,14 @@ pub fn access(api: &Api) -> Result<Access, BenchError> {
         String::from_utf8(bytes.unwrap_or_default()).unwrap_or_default()
     };
     let user = &config["users"][0]["user"];
+
     let tls = client_tls(
         &text(&config["clusters"][0]["cluster"]["certificate-authority-data"]),
         &text(&user["client-certificate-data"]),
         &text(&user["client-key-data"]),
         protocol::ALPN,
     )?;
+
     Ok(Access { tls, server_name: Some(agent::keyring::pki::SERVER_NAME), port: API_PORT })
 }
 
@@ -125,6 +127,7 @@ pub fn client_tls(
     let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| failed(&error));
     let mut roots = RootCertStore::empty();
     roots.add(der(authority)?).map_err(|error| failed(&error))?;
+
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| failed(&error))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
@@ -133,6 +136,7 @@ pub fn client_tls(
         .with_root_certificates(roots)
         .with_client_auth_cert(vec![der(certificate)?], key)
         .map_err(|error| failed(&error))?;
+
     config.alpn_protocols = vec![protocol.to_vec()];
     Ok(Arc::new(config))
 }

@@ -28,12 +28,15 @@ const LIMIT: Duration = Duration::from_secs(120);
 pub fn run(directory: &Path, beside_etcd: bool) -> Result<(), BenchError> {
     let ours = ours::Ours::start(&directory.join("ours"))?;
     fill(&ours)?;
+
     let etcd = beside_etcd.then(|| etcd::Etcd::start(&directory.join("etcd"), &[SNAPSHOTS])).transpose()?;
     etcd.iter().try_for_each(fill)?;
+
     for _ in 0..ROUNDS {
         restart(&ours)?;
         etcd.iter().try_for_each(restart)?;
     }
+
     // The rest measures only skein, so stop etcd to avoid interference.
     drop(etcd);
     returning::run(&ours, directory)
@@ -43,12 +46,14 @@ fn fill<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let leader = system.leader()?;
     let begun = clock::now();
     load::outside(system, async || put_objects(system, leader).await)?;
+
     let took = begun.elapsed().as_secs_f64();
     let resident = system.memory("VmRSS:");
     println!(
         "{}: {OBJECTS} objects of 1 KB written in {took:.1} s, resident MB {resident:.0?}",
         system.name()
     );
+
     Ok(())
 }
 
@@ -59,8 +64,10 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
     let host = system.host(victim);
     let first_touches = [(); 2].map(|()| touch_memory());
     host.stop_agent(Signal::SIGTERM)?;
+
     let begun = clock::now();
     system.start_member(victim)?;
+
     let answered = clock::poll(LIMIT, Duration::from_millis(10), || {
         load::outside(system, async || {
             let client = system.connect(victim).await?;
@@ -68,11 +75,13 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
         })
         .ok()
     });
+
     answered.ok_or_else(|| BenchError::Late {
         what: "the restarted node to respond".into(),
         limit: LIMIT,
         logs: system.bed().directory().to_owned(),
     })?;
+
     let took = begun.elapsed().as_millis();
     let used =
         host.agent_pid()?.map(|pid| host.machine_pid(pid)).transpose()?.flatten().map_or(0, processor_ms);
@@ -81,6 +90,7 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
          {first_touches:.1?} µs in successive samples)",
         system.name()
     );
+
     Ok(())
 }
 
@@ -88,11 +98,13 @@ fn restart<S: System + Sync>(system: &S) -> Result<(), BenchError> {
 fn touch_memory() -> f64 {
     const PAGE: usize = 4 << 10;
     const PAGES: usize = (2 << 30) / PAGE;
+
     let begun = clock::now();
     let mut memory = vec![0u8; PAGES * PAGE];
     for page in memory.chunks_mut(PAGE) {
         page[0] = 1;
     }
+
     std::hint::black_box(&memory);
     begun.elapsed().as_secs_f64() * 1e6 / PAGES as f64
 }
@@ -119,14 +131,17 @@ async fn put_objects<S: System>(system: &S, leader: usize) -> Result<(), BenchEr
         let objects = (first..first + EACH).map(object).collect();
         let client = client.clone();
         clock::spawn_in(&mut writes, async move { client.put_all(objects).await });
+
         while writes.len() >= UNDER_WAY {
             if let Some(done) = writes.join_next().await {
                 done.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
             }
         }
     }
+
     while let Some(done) = writes.join_next().await {
         done.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
     }
+
     Ok(())
 }

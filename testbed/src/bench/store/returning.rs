@@ -30,8 +30,10 @@ pub fn run(system: &ours::Ours, directory: &Path) -> Result<(), BenchError> {
         let host = system.host(away);
         host.stop_agent(Signal::SIGTERM)?;
         std::thread::sleep(AWAY);
+
         let revision = system.cluster.status(leader)?["revision"].as_u64();
         host.start_agent()?;
+
         let begun = clock::now();
         let is_back = || {
             let status = system.cluster.status(away).ok()?;
@@ -43,8 +45,10 @@ pub fn run(system: &ours::Ours, directory: &Path) -> Result<(), BenchError> {
             limit: LIMIT,
             logs: directory.to_owned(),
         })?;
+
         Ok(begun.elapsed())
     })?;
+
     measure(system, "a backup takes", || {
         let begun = clock::now();
         system.host(leader).command(["skein", "cluster", "backup", "/srv/all"]).limit(LIMIT).ok()?;
@@ -63,10 +67,13 @@ fn measure(
     let leader = system.leader()?;
     let term = || Ok::<_, BenchError>(system.cluster.status(leader)?["term"].clone());
     let before = term()?;
+
     // Reset each member's peak memory counter (proc_pid_clear_refs(5)).
     system.pids().into_iter().try_for_each(|pid| std::fs::write(format!("/proc/{pid}/clear_refs"), "5"))?;
+
     let ended = AtomicBool::new(false);
     let longest_ms = AtomicU64::new(0);
+
     let writes = AtomicU64::new(0);
     let took = clock::threads(|scope| {
         let writing = scope.spawn(|| {
@@ -74,9 +81,11 @@ fn measure(
         });
         let took = work();
         ended.store(true, Ordering::Relaxed);
+
         let written = writing.join().map_err(|_| std::io::Error::other("the writers failed"))?;
         written.and(took)
     })?;
+
     let longest_ms = longest_ms.into_inner();
     let writes = writes.into_inner();
     let most = system.memory("VmHWM:");
@@ -86,6 +95,7 @@ fn measure(
         (writes * VALUE_BYTES as u64) >> 20,
         term()?
     );
+
     Ok(())
 }
 
@@ -102,6 +112,7 @@ async fn write(
             let client = client.clone();
             let key = format!("stream/beside/{:03}", next % KEYS);
             next += 1;
+
             clock::spawn_in(&mut under_way, async move {
                 let begun = clock::now();
                 let done = client.put(key.as_bytes(), &[next as u8; VALUE_BYTES]).await;
@@ -110,11 +121,13 @@ async fn write(
                 done.map(|()| took)
             });
         }
+
         if let Some(done) = under_way.join_next().await {
             let took = done.map_err(std::io::Error::other)?.map_err(std::io::Error::other)?;
             longest_ms.fetch_max(took.as_millis() as u64, Ordering::Relaxed);
             writes.fetch_add(1, Ordering::Relaxed);
         }
     }
+
     Ok(())
 }

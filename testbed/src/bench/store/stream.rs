@@ -27,6 +27,7 @@ impl Client {
         let text = |error: std::io::Error| error.to_string();
         let tcp = TcpStream::connect(address).await.map_err(text)?;
         tcp.set_nodelay(true).map_err(text)?;
+
         let name = ServerName::try_from(access.server_name.unwrap_or_default()).map_err(|e| e.to_string())?;
         let tls = TlsConnector::from(access.tls.clone()).connect(name, tcp).await.map_err(text)?;
         let (asks, asked) = mpsc::unbounded_channel();
@@ -35,6 +36,7 @@ impl Client {
                 tracing::debug!(%error, "a store stream ended");
             }
         });
+
         Ok(Client { asks })
     }
 

@@ -39,6 +39,7 @@ impl Row<'_> {
                 }
             }
         }
+
         let rates = |rounds: &[Figures]| rounds.iter().map(|round| round.rate as u64).collect::<Vec<_>>();
         let mut all = format!("rounds: ours {:?}/s", rates(&own));
         let own = load::median(own);
@@ -51,10 +52,12 @@ impl Row<'_> {
         } else {
             println!("{name:<8} {clients:>7} | {own:>34} |");
         }
+
         println!("{:<8} {:>7} | {all}", "", "");
         if !syncs.is_empty() {
             println!("{:<8} {:>7} | {}", "", "", Syncs::joined(syncs));
         }
+
         Ok(())
     }
 }

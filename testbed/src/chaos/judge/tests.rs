@@ -30,6 +30,7 @@ fn right() -> History {
         event(15, Some(103), 50),
         event(17, None, 65),
     ];
+
     History {
         hosts: 2,
         began: 10,
@@ -75,6 +76,7 @@ fn a_lost_write_is_found() {
     let mut history = right();
     history.calls.push(call(Ask::Write(104), done(104, 16), 57, 58));
     assert!(wrong(&history).contains("C3: "), "{}", wrong(&history));
+
     // The linearizability check, which ignores revisions, also detects it.
     let mut history = right();
     history.calls[1] = call(Ask::Write(104), done(104, 500), 11, 20);
@@ -86,6 +88,7 @@ fn a_stale_linearizable_read_is_found() {
     let mut history = right();
     history.calls.push(call(Ask::Read, done(101, 12), 31, 32));
     assert_eq!(wrong(&history), "A1: the 10 operations on key 1 are not linearizable");
+
     let mut history = right();
     history.lists.push(list(false, 12, (101, 12), 45));
     assert!(wrong(&history).contains("A1: a list at 12"), "{}", wrong(&history));
@@ -110,6 +113,7 @@ fn a_watch_with_a_gap_and_an_untrue_bookmark_are_found() {
     let mut history = right();
     history.watches[1].told.remove(0);
     assert!(wrong(&history).contains("but missed 1"), "{}", wrong(&history));
+
     let mut history = right();
     history.watches[1].bookmark = Some(17);
     assert!(wrong(&history).contains("reached 17"), "{}", wrong(&history));
@@ -120,11 +124,14 @@ fn lists_that_do_not_add_up_or_go_back_are_found() {
     let mut history = right();
     history.lists[0].items[0] = (1, 100, 11);
     assert!(wrong(&history).contains("A5: host2"), "{}", wrong(&history));
+
     let mut history = right();
     history.lists.push(list(true, 12, (101, 12), 50));
     assert_eq!(wrong(&history), "A6: host2 listed 12 after 14 was shown");
+
     history.lists.last_mut().unwrap().unsure = true;
     assert_eq!(wrong(&history), "", "the agent said so");
+
     history.lists.pop();
     history.lists.push(list(true, 14, (102, 14), 2_000_000));
     history.lists.push(List { unsure: true, ..list(true, 12, (101, 12), 2_000_100) });
@@ -152,8 +159,10 @@ fn a_watch_that_is_ended_though_the_history_reaches_back_is_found() {
         "{}",
         wrong(&history)
     );
+
     history.watches[0].error = Some((410, minutes(6)));
     assert_eq!(wrong(&history), "", "the history is not kept for longer");
+
     history.watches[0].error = Some((500, minutes(6)));
     assert!(wrong(&history).contains("with error 500"), "{}", wrong(&history));
 }
@@ -163,6 +172,7 @@ fn what_no_watch_told_of_and_a_run_of_nothing_are_findings() {
     let mut history = right();
     history.calls.push(call(Ask::Write(104), done(104, 30), 80, 90));
     assert_eq!(wrong(&history), "", "the last words of a run may be missing");
+
     history.calls.push(call(Ask::Read, done(104, 30), 5_000_000, 5_000_001));
     assert!(wrong(&history).contains("1 later acknowledged writes were not checked"), "{}", wrong(&history));
     assert!(wrong(&History::default()).contains("nothing to check"));

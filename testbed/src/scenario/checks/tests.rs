@@ -21,6 +21,7 @@ fn good() -> Histories {
         let target = "10.42.0.9".into();
         Crossing { at_ms, barrier, node, target, control: true, crossed: false }
     };
+
     let other_ordinal = Instance { pod: "fenced-1".into(), ..instance("host3", 0, 30_000) };
     let instances = [instance("host1", 0, 10_000), instance("host2", 13_000, 30_000), other_ordinal];
     Histories {
@@ -52,6 +53,7 @@ type Edit = fn(&mut Histories);
 #[test]
 fn each_violation_fails_its_checker_and_no_other() {
     assert_eq!(spoiled(|_| {}), []);
+
     let cases: [(&str, Edit); 12] = [
         ("writes", |h| h.writes.found = Some((1..20).collect())),
         ("images", |h| h.pushes.found = Some((0..19).collect())),
@@ -66,6 +68,7 @@ fn each_violation_fails_its_checker_and_no_other() {
         ("agents", |h| drop(h.alarms.insert("host2".into(), set(&["panicked at"])))),
         ("leaks", |h| drop(h.after.insert("host2".into(), Ok(set(&["shim 17"]))))),
     ];
+
     for (name, change) in cases {
         assert_eq!(spoiled(change), [(name.to_owned(), Verdict::Failed)]);
     }
@@ -74,6 +77,7 @@ fn each_violation_fails_its_checker_and_no_other() {
 #[test]
 fn too_little_data_is_inconclusive() {
     assert!(all(&Histories::default(), END_MS, 0).iter().all(|check| check.verdict == Verdict::Inconclusive));
+
     let cases: [(&str, Edit); 6] = [
         ("writes", |h| h.writes.found = None),
         ("images", |h| h.pushes.acknowledged.clear()),
@@ -82,9 +86,11 @@ fn too_little_data_is_inconclusive() {
         ("freshness", |h| h.changes[0].current.clear()),
         ("leaks", |h| drop(h.after.insert("host2".into(), Err("timeout".into())))),
     ];
+
     for (name, change) in cases {
         assert_eq!(spoiled(change), [(name.to_owned(), Verdict::Inconclusive)]);
     }
+
     let prober_died_early = isolation("policy", Barrier::Policy, &good().isolation, 3_600_000);
     assert_eq!(prober_died_early.verdict, Verdict::Inconclusive);
 }

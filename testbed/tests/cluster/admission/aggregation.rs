@@ -14,6 +14,7 @@ fn register(world: &World, group: &str, version: &str, service: &str, mut spec: 
     spec["group"] = json!(group);
     spec["version"] = json!(version);
     spec["groupPriorityMinimum"] = json!(100);
+
     spec["versionPriority"] = json!(100);
     spec["service"] = json!({"namespace": "default", "name": service});
     world
@@ -43,6 +44,7 @@ pub fn forwards_authorized_requests(world: &World, server: &Server) {
     until_reason(world, 0, "v1.things.test", "Passed");
     assert!(kubectl(world, "api-resources --api-group=things.test").contains("Thing"));
     assert_eq!(world.api(1).get("/apis/things.test").unwrap()["preferredVersion"]["version"], "v1");
+
     let first = world.api(1).watch(&format!("{THINGS}?watch=true")).unwrap().next().unwrap();
     assert_eq!(first["type"], "ADDED");
 
@@ -50,6 +52,7 @@ pub fn forwards_authorized_requests(world: &World, server: &Server) {
     let mut client = ApiClient::new(world, 2, Some(token.trim()));
     client.headers += "X-Remote-User: someone\r\nX-Remote-Group: others\r\n";
     assert_eq!(client.status("GET", THINGS), 403);
+
     let rules = json!([{"apiGroups": ["things.test"], "resources": ["things"], "verbs": ["list"]}]);
     let roles = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
     world.api(0).post(roles, &json!({"metadata": {"name": "things"}, "rules": rules})).unwrap();
@@ -58,6 +61,7 @@ pub fn forwards_authorized_requests(world: &World, server: &Server) {
         &["skein", "create", "rolebinding", "things", "--role=things", "--serviceaccount=default:default"],
     );
     assert_eq!(client.status("GET", &format!("{THINGS}?watch=true")), 403);
+
     let (status, seen) = client.send("GET", THINGS, &Value::Null);
     let headers = seen["headers"].to_string();
     assert!(
@@ -65,6 +69,7 @@ pub fn forwards_authorized_requests(world: &World, server: &Server) {
         "{seen}"
     );
     assert!(["someone", "others", "authorization"].iter().all(|text| !headers.contains(text)), "{headers}");
+
     let names = world.api(0).get(AUTHENTICATION).unwrap()["data"]["requestheader-allowed-names"].take();
     assert_eq!(seen["client"], "system:node:host3");
     assert_eq!(
@@ -81,6 +86,7 @@ pub fn leaves_the_metrics_api_alone(world: &World) {
         world.api(0).get("/apis/metrics.k8s.io/v1beta1/nodes").unwrap()["items"][2].is_object()
     });
     assert!(kubectl(world, "top nodes").contains("host2"));
+
     kubectl(world, "delete apiservice v1beta1.metrics.k8s.io");
     assert!(kubectl(world, "top nodes").contains("host2"));
 }
@@ -93,6 +99,7 @@ pub fn reports_a_lost_server(world: &World, host: usize) {
         .delete("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/hook-outside")
         .unwrap();
     assert_fails(world.api(host).get(THINGS), "503: the server of APIService v1.things.test is unavailable");
+
     until_reason(world, host, "v1.things.test", "MissingEndpoints");
     world.api(host).delete(&format!("{SERVICES}/v1.things.test")).unwrap();
     assert_fails(world.api(host).get(THINGS), "404");

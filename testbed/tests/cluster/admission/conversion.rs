@@ -23,11 +23,13 @@ pub fn versions_are_converted_by_the_webhook(world: &World, server: &Server) {
         let status = object(json!({"selector": {"type": "string"}}));
         let schema = object(json!({"spec": object(json!({field: {"type": "integer"}})), "status": status}));
         let scale = json!({"specReplicasPath": format!(".spec.{field}"), "statusReplicasPath": ".status.size", "labelSelectorPath": ".status.selector"});
+
         json!({
             "name": name, "served": true, "storage": name == "v1", "schema": {"openAPIV3Schema": schema},
             "selectableFields": [{"jsonPath": format!(".spec.{field}")}], "subresources": {"scale": scale},
         })
     };
+
     let client = json!({"caBundle": server.ca_bundle, "service": {"namespace": "default", "name": "hook", "path": "/convert"}});
     let mut pools = definition("pools.test", "v1", "Pool", "pools");
     pools["spec"]["versions"] = json!([version("v1", "size"), version("v2", "replicas")]);
@@ -41,17 +43,20 @@ pub fn versions_are_converted_by_the_webhook(world: &World, server: &Server) {
         &json!({"metadata": {"name": "a"}, "spec": {"size": 1}, "status": {"selector": "app=pool"}}),
     )
     .unwrap();
+
     api.post(&v2, &json!({"metadata": {"name": "b"}, "spec": {"replicas": 2}})).unwrap();
     assert_eq!(api.get(&format!("{v1}/b")).unwrap()["spec"], json!({"size": 2}));
     assert_eq!(
         api.merge(&format!("{v2}/b"), &json!({"spec": {"replicas": 5}})).unwrap()["spec"],
         json!({"replicas": 5})
     );
+
     let selected = api.get(&format!("{v2}?fieldSelector=spec.replicas%3D5")).unwrap();
     assert_eq!(
         (selected["items"].as_array().unwrap().len(), &selected["items"][0]["metadata"]["name"]),
         (1, &json!("b"))
     );
+
     world.write_kubeconfig();
     let watch = format!(
         "kubectl --kubeconfig /srv/kubeconfig get --raw '{v2}?watch=1&timeoutSeconds=1&fieldSelector=spec.replicas=1'"
@@ -74,8 +79,10 @@ pub fn versions_are_converted_by_the_webhook(world: &World, server: &Server) {
         &json!({"spec": {"conversion": {"webhook": {"clientConfig": {"service": {"path": "/other-uid"}}}}}}),
     )
     .unwrap();
+
     assert_fails(api.get(&v2), "conversion webhook for pools.pools.test failed");
     assert_eq!(api.get(&v1).unwrap()["items"].as_array().unwrap().len(), 2);
+
     api.delete(&path).unwrap();
     world.until("the definition is gone", || {
         api.get(&path).is_err_and(|error| error.to_string().contains("not found"))

@@ -8,6 +8,7 @@ use crate::world::{World, app, pod};
 fn limit(world: &World, host: usize, namespace: &str, hard: Value) -> String {
     let path = format!("/api/v1/namespaces/{namespace}");
     world.api(host).post("/api/v1/namespaces", &json!({"metadata": {"name": namespace}})).unwrap();
+
     let defaults = json!({"limits": [{"type": "Container", "defaultRequest": {"cpu": "10m"}}]});
     world
         .api(host)
@@ -17,6 +18,7 @@ fn limit(world: &World, host: usize, namespace: &str, hard: Value) -> String {
         .api(host)
         .post(&format!("{path}/resourcequotas"), &json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}))
         .unwrap();
+
     path
 }
 
@@ -31,9 +33,11 @@ pub fn are_exact_under_concurrent_writes(world: &World) {
     let mut gated = pod("", "true", "Never");
     let mut workload = app("web", 15);
     gated["metadata"] = json!({"generateName": "p-"});
+
     for spec in [&mut gated["spec"], &mut workload["spec"]["template"]["spec"]] {
         spec["schedulingGates"] = json!([{"name": "never"}]);
     }
+
     let secret = json!({"metadata": {"generateName": "s-"}});
     let client = |index: usize| {
         let api = world.api(index % 3);
@@ -41,12 +45,14 @@ pub fn are_exact_under_concurrent_writes(world: &World) {
             if (index, round) == (0, 1) {
                 api.post("/apis/apps/v1/namespaces/race/deployments", &workload).unwrap();
             }
+
             for (resource, body) in [("pods", &gated), ("secrets", &secret)] {
                 let result = api.post(&format!("{path}/{resource}"), body);
                 result.is_err().then(|| assert_fails(result, "exceeded quota: q"));
             }
         }
     };
+
     std::thread::scope(|scope| (0..12).for_each(|index| drop(scope.spawn(move || client(index)))));
     let used = || world.api(1).get(&format!("{path}/resourcequotas/q")).unwrap()["status"]["used"].take();
     world.until("the quota is used up", || used() == json!({"requests.cpu": "250m", "count/secrets": "7"}));
@@ -60,6 +66,7 @@ pub fn are_exact_under_concurrent_writes(world: &World) {
         .unwrap();
     world.api(1).post(&format!("{path}/secrets"), &secret).unwrap();
     assert_fails(world.api(2).post(&format!("{path}/secrets?dryRun=All"), &secret), "used: count/secrets=7");
+
     world.api(0).delete(path).unwrap();
 }
 
@@ -78,6 +85,7 @@ pub fn let_pods_fail_over(world: &World, host: usize, dead: &str) {
     world.until("the dead node's pod is replaced within the quota", || {
         let all = pods(world, host, "/api/v1/namespaces/full");
         assert!(all.len() <= 3);
+
         all.iter()
             .filter(|pod| pod["status"]["phase"] == "Running" && pod["spec"]["nodeName"] != dead)
             .count()

@@ -45,6 +45,7 @@ impl Server {
         let certificate =
             authority.sign_member(&request, "hook.default.svc", &[OUTSIDE.to_string()], now, day).unwrap();
         world.until("the front proxy's CA is published", || world.api(0).get(AUTHENTICATION).is_ok());
+
         let published = world.api(0).get(AUTHENTICATION).unwrap();
         let mut roots = RootCertStore::empty();
         roots
@@ -53,9 +54,11 @@ impl Server {
                     .unwrap(),
             )
             .unwrap();
+
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())
             .allow_unauthenticated();
+
         let config =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let chain = vec![pki::certificate_der(&certificate).unwrap()];
@@ -63,9 +66,11 @@ impl Server {
         let config = Arc::new(
             config.with_single_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap()).unwrap(),
         );
+
         let listener = world.bed.outside().within(|| TcpListener::bind((OUTSIDE, 8443))).unwrap().unwrap();
         let server =
             Arc::new(Server { ca_bundle: STANDARD.encode(&authority.certificate), ..Server::default() });
+
         let shared = server.clone();
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
@@ -76,7 +81,9 @@ impl Server {
                 std::thread::spawn(move || while server.serve(&mut stream).is_some() {});
             }
         });
+
         world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443}]}}));
+
         world.apply(
             0,
             &json!({
@@ -85,6 +92,7 @@ impl Server {
                 "ports": [{"port": 8443}], "endpoints": [{"addresses": [OUTSIDE.to_string()]}],
             }),
         );
+
         server
     }
 
@@ -104,6 +112,7 @@ impl Server {
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         stream.read_exact(&mut body).ok()?;
+
         let client =
             stream.get_ref().conn.peer_certificates().map(|chain| pki::subject(&chain[0]).unwrap().0);
         let response = match target.split('?').next()? {
@@ -116,6 +125,7 @@ impl Server {
                     event.len()
                 )
                 .ok()?;
+
                 return stream.get_mut().flush().ok();
             }
             "/apis/things.test/v1" => json!({
@@ -133,6 +143,7 @@ impl Server {
                 None => return Some(()),
             },
         };
+
         // Serializing this much takes seconds in a debug build.
         let padding = " ".repeat(if target.starts_with("/huge") { 9 << 20 } else { 0 });
         let text = response.to_string() + &padding;
@@ -141,6 +152,7 @@ impl Server {
             text.len()
         );
         stream.get_mut().write_all(message.as_bytes()).ok()?;
+
         stream.get_mut().flush().ok()
     }
 
@@ -172,6 +184,7 @@ impl Server {
             }
             _ => return Some(json!({"uid": request["uid"], "allowed": true, "warnings": ["seen"]})),
         };
+
         Some(
             json!({"uid": request["uid"], "allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())}),
         )

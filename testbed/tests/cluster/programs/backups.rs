@@ -30,27 +30,34 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
     // The fourth host is the S3 server.
     let world = World::bare(4, "s3");
     copy(&world, "weed", 3);
+
     let credentials = json!([{"accessKey": "key", "secretKey": "secret"}]);
     let identities = json!({"identities": [{"name": "a", "credentials": credentials, "actions": ["Admin"]}]});
     std::fs::write(world.host(3).srv_path().join("s3.json"), identities.to_string()).unwrap();
+
     let _server = world.host(3).spawn(["sh", "-c", WEED]).unwrap();
     world.run(0, &["skein", "init"]);
+
     for index in 1..3 {
         world.join(0, index);
     }
+
     use_current_restic(&world, 1);
 
     std::fs::copy(archive, world.host(0).srv_path().join("postgres.tar")).unwrap();
     sh(&world, 0, "echo secret | skein user add jane --password-stdin && skein registry trust");
+
     let push = format!(
         "skopeo --insecure-policy copy --dest-creds jane:secret oci-archive:/srv/postgres.tar docker://{IMAGE}"
     );
     sh(&world, 0, &format!("{push} && rm /srv/postgres.tar"));
+
     let mut set = database("host2");
     set["spec"]["template"]["spec"]["containers"][0]["image"] = json!(IMAGE);
     set["spec"]["template"]["metadata"]["annotations"] =
         json!({"skein.dev/pre-backup": "psql -h 127.0.0.1 -U postgres -c checkpoint"});
     world.apply(0, &set);
+
     let query = |sql: &str| {
         attempt(&world, 0, &format!("skein exec db-0 -- psql -h 127.0.0.1 -U postgres -Atc '{sql}'"))
     };
@@ -60,8 +67,10 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
     until(&world, 0, "the S3 server answers", || {
         attempt(&world, 0, "curl -sm2 http://10.77.0.14:8333/").0 == 0
     });
+
     let keys =
         |secret: &str| format!("printf 'AWS_ACCESS_KEY_ID=key\\nAWS_SECRET_ACCESS_KEY={secret}\\n' >/srv/s3");
+
     let configure = format!("skein backup configure {REPOSITORY} --every off");
     println!(
         "{}",
@@ -73,10 +82,13 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
             "restic on host1"
         )
     );
+
     sh(&world, 0, &format!("{}; {configure}", keys("secret")));
+
     // The new recovery key is thrown away: the repository's password is enough.
     sh(&world, 0, "skein cluster recovery-key");
     expect(&world, 0, "skein backup create", 0, "is complete");
+
     println!(
         "{}",
         sh(
@@ -94,6 +106,7 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
         expect(&world, 0, &format!("skein backup restore {REPOSITORY}"), 0, "default/data-db-0   host2")
     );
     world.join(0, 2);
+
     println!("{}", sh(&world, 0, "skein volume restore data-db-0 --node host3 --yes"));
     until(&world, 0, "PostgreSQL answers again", || query("select 1").0 == 0);
     assert_eq!(query("select count(*), sum(n) from rows").1, "100000|5000050000\n");
@@ -109,8 +122,10 @@ fn the_current_restic_uses_another_nodes_directory_and_keeps_holes_and_attribute
     for index in 0..2 {
         use_current_restic(&world, index);
     }
+
     // The leader prunes through the mesh, too.
     sh(&world, 0, "skein run --rm --node host1 -v data:/data small:1 touch /data/sparse");
+
     let python = |name: &str, code: &str| {
         sh(
             &world,
@@ -118,6 +133,7 @@ fn the_current_restic_uses_another_nodes_directory_and_keeps_holes_and_attribute
             &format!("cd /var/lib/skein/volumes/*_default_{name}* && python3 -c 'import os; {code}'"),
         )
     };
+
     python(
         "data",
         r#"os.truncate("sparse", 1 << 26); [os.setxattr(path, "user.a", b"b") for path in (".", "sparse")]"#,
@@ -127,13 +143,16 @@ fn the_current_restic_uses_another_nodes_directory_and_keeps_holes_and_attribute
         1,
         "echo p | skein backup configure --repository /srv/r --password-file - --every off --keep 1",
     );
+
     for _ in 0..2 {
         assert!(!expect(&world, 0, "skein backup create", 0, "is complete").contains("arning"));
     }
+
     assert_eq!(sh(&world, 0, "skein backup ls").lines().count(), 2);
     sh(&world, 0, "skein volume restore copy --from data");
     let found = r#"s = os.stat("sparse"); print(s.st_size, s.st_blocks < 100, *[os.getxattr(path, "user.a") for path in (".", "sparse")])"#;
     assert_eq!(python("copy", found), "67108864 True b'b' b'b'\n");
+
     sh(&world, 1, "restic -r /srv/r --password-command 'echo p' --no-cache check --read-data");
 }
 
@@ -157,9 +176,11 @@ fn the_agents_memory_does_not_grow_with_a_volume() {
         0,
         "echo p | skein backup configure --repository /srv/repository --password-file - --every off",
     );
+
     expect(&world, 0, "skein backup create", 0, "is complete");
     let agents = || [0, 1].map(|index| peak(&world, index, "skein"));
     let before = agents();
+
     let random =
         format!("openssl enc -aes-128-ctr -K 0 -iv 0 </dev/zero 2>/dev/null | head -c {mebibytes}M >large");
     let small = "for d in $(seq 100); do mkdir $d; for f in $(seq 1000); do echo $d $f >$d/$f; done; done";
@@ -167,6 +188,7 @@ fn the_agents_memory_does_not_grow_with_a_volume() {
         sh(&world, 1, &format!("cd /var/lib/skein/volumes/*_default_{name}* && {line}"))
     };
     volume("data", &format!("{random}; {small}"));
+
     let measure = |line: &str| {
         let process = world.host(0).spawn(["sh", "-c", &format!("{line}; echo ended $?")]).unwrap();
         let mut restic = 0;
@@ -178,12 +200,15 @@ fn the_agents_memory_does_not_grow_with_a_volume() {
                 process.stdout().contains("ended").then_some(())
             },
         );
+
         assert!(has_ended.is_some() && process.stdout().contains("ended 0"), "{}", process.stderr());
         println!("{line}: restic {restic} MiB, agents {before:?} -> {:?} MiB", agents());
     };
+
     measure("skein backup create");
     let sums = "find . -type f | sort | xargs cksum | cksum";
     let saved = volume("data", &format!("{sums}; rm large"));
+
     measure("skein volume restore copy --from data");
     assert_eq!(volume("copy", sums), saved);
     assert!(

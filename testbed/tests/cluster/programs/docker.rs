@@ -58,6 +58,7 @@ fn dockers_cli_runs_its_everyday_commands() {
         let plain = text.split_whitespace().collect::<Vec<_>>().join(" ");
         failures.extend((!plain.contains(wanted)).then(|| format!("{line}\n{text}")));
     }
+
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
@@ -72,23 +73,28 @@ fn dockers_cli_logs_in_pushes_and_pulls() {
         let (is_ok, text) = attempt(world, script);
         assert!(!is_ok && text.contains(words), "{script}: {text}");
     };
+
     write(world, "Dockerfile", "FROM small:1\nRUN echo pushed > /file\n");
     run(world, &format!("docker build -qt {image} ."));
     refused(&format!("docker push {image}"), "login");
     refused(&login("wrong"), "rejected the username and password");
     assert!(run(world, &login("secret")).contains("Login Succeeded"));
     assert!(run(world, &format!("docker push {image}")).contains("digest: sha256:"));
+
     let text =
         run(world, &format!("docker rmi {image}; docker pull {image}; docker run --rm {image} cat /file"));
     assert!(text.contains("Downloaded newer image") && text.ends_with("pushed\n"), "{text}");
+
     refused(&format!("docker pull {image}9"), "has no team/app:19");
     run(world, &format!("docker rmi {image}; docker logout {registry}"));
     refused(&format!("docker run {image}"), "login");
 
     // A registry that only this node reaches. The testbed blocks every registry that has no hosts.toml.
     write(world, "registry.yml", "version: 0.1\nstorage: {inmemory: {}}\nhttp: {addr: '127.0.0.1:5004'}\n");
+
     let _local = world.host(0).spawn(["docker-registry", "serve", "/srv/shop/registry.yml"]).unwrap();
     world.until("the local registry answers", || attempt(world, "curl -sf 127.0.0.1:5004/v2/").0);
+
     let folder = "/etc/skein/certs.d/localhost:5004";
     let own = "localhost:5004/team/own:1";
     run(world, &format!(r#"mkdir {folder}; echo 'server = "http://localhost:5004"' > {folder}/hosts.toml"#));
@@ -103,9 +109,11 @@ fn compose_runs_a_project_through_a_change_and_a_reboot() {
     write(world, "compose.yaml", include_str!("compose.yaml"));
     write(world, "web/Dockerfile", "FROM small:1\nRUN echo built > /www/index.html\n");
     write(world, "password", "secret\n");
+
     let ids = || run(world, "for s in db web; do skein compose ps -q $s; done");
     run(world, "skein compose up -d --wait");
     assert_eq!(curl(world, &["10.77.0.11:8080"]), "built\n");
+
     let first = ids();
     run(world, "skein compose up -d --wait");
     assert_eq!(ids(), first, "nothing has changed");
@@ -113,14 +121,17 @@ fn compose_runs_a_project_through_a_change_and_a_reboot() {
     run(world, "FLAVOUR=new skein compose up -d --wait db");
     let changed: Vec<bool> = ids().lines().zip(first.lines()).map(|(new, old)| new != old).collect();
     assert_eq!(changed, [true, false]);
+
     let inside = "skein compose exec -T db cat /data/starts /run/secrets/password /etc/motd";
     assert_eq!(run(world, inside), "old\nnew\nsecret\nwelcome");
     assert!(run(world, "timeout 5 skein compose logs -f db || true").contains("started new"));
+
     let once = run(
         world,
         "skein compose run --rm --no-deps -T web sh -c 'echo GET / HTTP/1.0 | nc db 5432 && echo reached'",
     );
     assert!(once.contains("reached"), "{once}");
+
     let elsewhere = world.fails(1, &["skein", "run", "--name", "shop-db-1", "small:1"]);
     assert!(elsewhere.contains("on node host1") && elsewhere.contains("project name"), "{elsewhere}");
 
@@ -130,6 +141,7 @@ fn compose_runs_a_project_through_a_change_and_a_reboot() {
     world.until("the project is back", || attempt(world, inside).1.starts_with("old\nnew\nnew\n"));
     world.until("its port answers", || curl(world, &["10.77.0.11:8080"]) == "built\n");
     run(world, "skein compose down -v --rmi local");
+
     let left = run(world, "skein get pods,pvc,networks -o name; docker images --format '{{.Repository}}'");
     assert!(!left.contains("shop"), "{left}");
 }
@@ -142,12 +154,14 @@ fn pythons_sdk_and_testcontainers_work() {
     write(world, "reaper/Dockerfile", "FROM libc:1\nCOPY . /\nEXPOSE 8080\nCMD [\"sh\", \"/reap\"]\n");
     build_base(world);
     run(world, "docker build -qt reaper:1 reaper");
+
     // The nodes share this machine's /.dockerenv, if it has one, which would make testcontainers look for a gateway.
     let text = run(
         world,
         "TESTCONTAINERS_CONNECTION_MODE=docker_host PYTHONPATH=/srv/docker-python RYUK_CONTAINER_IMAGE=reaper:1 python3 -B clients.py",
     );
     assert!(text.ends_with("abandoned\n"), "{text}");
+
     world
         .until("the reaper has removed the container, and itself", || run(world, "docker ps -aq").is_empty());
 }
@@ -156,6 +170,7 @@ fn pythons_sdk_and_testcontainers_work() {
 fn traefik_follows_containers_through_a_mounted_socket_across_an_agent_restart() {
     let world = &cluster("docker-traefik", &["bin/traefik"]);
     build_base(world);
+
     let mounts = "-v /var/run/docker.sock:/var/run/docker.sock:ro -v /srv/traefik:/traefik";
     run(
         world,
@@ -163,6 +178,7 @@ fn traefik_follows_containers_through_a_mounted_socket_across_an_agent_restart()
             "docker run -d --name proxy -p 8000:80 {mounts} libc:1 /traefik --providers.docker --global.checknewversion=false"
         ),
     );
+
     let routes = |name: &str| {
         let rule = format!("-l 'traefik.http.routers.{name}.rule=Host(`{name}`)'");
         run(
@@ -173,9 +189,11 @@ fn traefik_follows_containers_through_a_mounted_socket_across_an_agent_restart()
             curl(world, &["-H", &format!("host: {name}"), "10.77.0.11:8000"]) == "hello\n"
         });
     };
+
     routes("before");
     let started = || run(world, "docker inspect -f '{{.State.Pid}}' proxy");
     let pid = started();
+
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
     world.host(0).start_agent_with(&["--docker-socket"], false).unwrap();
     world.until("Docker's own path leads to the agent", || {

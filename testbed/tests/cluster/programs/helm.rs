@@ -12,6 +12,7 @@ fn install_helm(world: &World, index: usize) {
     let copied =
         std::process::Command::new("cp").arg("-rL").args(from).arg(world.host(index).srv_path()).status();
     assert!(copied.unwrap().success(), "run 'scripts/setup.sh programs' first");
+
     world.run(index, &["sh", "-c", "umask 077; skein kubeconfig >/srv/kubeconfig"]);
 }
 
@@ -24,10 +25,12 @@ fn helm_installs_upgrades_rolls_back_and_uninstalls_through_a_leader_failure() {
     let world = World::of(3, "helm");
     let leader = world.status(0).unwrap()["leader"].clone();
     let leader = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
+
     let other = world.follower();
     for index in [leader, other] {
         install_helm(&world, index);
     }
+
     let helm = |index: usize, arguments: &str| world.run(index, &["sh", "-c", &command(arguments)]);
     let web = || world.get(other, "deployment", "web");
     let container = || web()["spec"]["template"]["spec"]["containers"][0].clone();
@@ -37,15 +40,18 @@ fn helm_installs_upgrades_rolls_back_and_uninstalls_through_a_leader_failure() {
 
     helm(leader, "install web /srv/chart");
     await_rollout();
+
     let stored = world.api(other).get("/apis/apps/v1/namespaces/default/deployments/web").unwrap();
     let first = &stored["metadata"]["managedFields"][0];
     assert_eq!((&first["manager"], &first["operation"]), (&json!("helm"), &json!("Apply")));
+
     let versions = || {
         ["service", "secret"].map(|kind| world.get(other, kind, "web")["metadata"]["resourceVersion"].clone())
     };
     let before = versions();
     helm(leader, "upgrade web /srv/chart --set debug=false");
     assert_eq!((is_debugging(), versions()), ((false, false), before));
+
     await_rollout();
 
     world.host(leader).kill(Kind::Silent).unwrap();
@@ -55,6 +61,7 @@ fn helm_installs_upgrades_rolls_back_and_uninstalls_through_a_leader_failure() {
     });
     helm(other, "rollback web");
     assert_eq!(is_debugging(), (true, true));
+
     await_rollout();
 
     // As in Kubernetes, a chart must leave the replica count to an autoscaler.
@@ -64,8 +71,10 @@ fn helm_installs_upgrades_rolls_back_and_uninstalls_through_a_leader_failure() {
     world.until("the autoscaler has scaled", || web()["spec"]["replicas"] == 3);
     let refused = world.fails(other, &["sh", "-c", &command("upgrade web /srv/chart --reset-values")]);
     assert!(refused.contains("\"skein-autoscaler\" with subresource \"scale\""), "{refused}");
+
     helm(other, "upgrade web /srv/chart --set replicas=null");
     assert_eq!(web()["spec"]["replicas"], 3);
+
     await_rollout();
 
     // The fix for a rollout that the cluster rolled back needs no force, and removes what the rollback restored.

@@ -20,9 +20,11 @@ fn start(world: &World, node: usize, name: &str, line: &str) {
     spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     spec["containers"][0]["image"] = json!("postgres-python:15");
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+
     if name == "traefik" {
         spec["containers"][0]["ports"] = json!([{"containerPort": 8000, "hostPort": 8000}]);
     }
+
     world.apply(node, &pod);
 }
 
@@ -41,35 +43,43 @@ fn operators_follow_custom_resources_through_a_killed_leader() {
     let world = &World::of(3, "operators");
     let node = world.follower();
     let srv = world.host(node).srv_path();
+
     for name in ["bin/traefik", "kopf", "../k9s/bin/k9s"] {
         copy(world, name, node);
     }
+
     std::fs::write(srv.join("greetings.py"), include_str!("../../../programs/greetings.py")).unwrap();
     std::fs::create_dir_all(srv.join(".config/k9s")).unwrap();
     std::fs::write(srv.join(".config/k9s/config.yaml"), "k9s: {skipLatestRevCheck: true}").unwrap();
     load_python(world, node);
+
     let setup = "skein kubeconfig > /srv/kubeconfig && skein create serviceaccount operator &&
         skein create clusterrolebinding operator --clusterrole=cluster-admin --serviceaccount=default:operator";
     sh(world, node, setup);
+
     let mut greetings = definition("example.test", "v1", "Greeting", "greetings");
     greetings["spec"]["versions"][0]["additionalPrinterColumns"] =
         json!([{"name": "Text", "type": "string", "jsonPath": ".spec.text"}]);
     world.apply(node, &greetings);
+
     for kind in TRAEFIK_KINDS.split_whitespace() {
         world.apply(node, &definition("traefik.io", "v1alpha1", kind, &format!("{}s", kind.to_lowercase())));
     }
+
     start(
         world,
         node,
         "kopf",
         "PYTHONPATH=/srv/kopf exec python3 -m kopf run --standalone -n default /srv/greetings.py",
     );
+
     start(
         world,
         node,
         "traefik",
         "exec /srv/traefik --providers.kubernetescrd --entrypoints.web.address=:8000 --global.checknewversion=false",
     );
+
     let mut web = app("web", 1);
     web["spec"]["template"]["spec"]["nodeName"] = json!(world.host(node).name());
     world.apply(node, &web);
@@ -82,6 +92,7 @@ fn operators_follow_custom_resources_through_a_killed_leader() {
         let reached = testbed::clock::poll(limit, interval, || test().then_some(()));
         assert!(reached.is_some(), "{what}: {}", sh(world, node, logs));
     };
+
     let both_follow = |name: &str| {
         let greeting = json!({"apiVersion": "example.test/v1", "kind": "Greeting", "metadata": {"name": name}, "spec": {"text": "bonjour"}});
         let rule = json!({"kind": "Rule", "match": format!("Host(`{name}`)"), "services": [{"name": "web", "port": 8080}]});
@@ -91,10 +102,12 @@ fn operators_follow_custom_resources_through_a_killed_leader() {
             world.get(node, "greeting", name)["status"]["created"]["configMap"] == name
         });
         assert_eq!(world.get(node, "configmap", name)["data"]["text"], "bonjour");
+
         let host = format!("host: {name}");
         let address = format!("{}:8000", world.host(node).address());
         until("Traefik serves the route", &|| curl(world, &["-H", &host, &address]) == "hello\n");
     };
+
     both_follow("before");
     assert_eq!(
         world.get(node, "greeting", "before")["metadata"]["finalizers"].as_array().map(Vec::len),
@@ -106,6 +119,7 @@ fn operators_follow_custom_resources_through_a_killed_leader() {
     world.until("another node leads", || {
         world.status(node).is_some_and(|now| now["leader"].is_string() && now["leader"] != leader)
     });
+
     sh(world, node, "skein delete greeting before --wait=false");
     until("the finalizer has run", &|| world.get(node, "configmap", "goodbye-before").is_object());
     until("the object and its dependent are gone", &|| {

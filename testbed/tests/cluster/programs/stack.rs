@@ -12,9 +12,11 @@ const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/stack");
 fn the_example_stack_runs_and_its_manifests_are_current() {
     let world = &World::of(2, "stack-example");
     copy(world, "../compose/bin/docker-compose", 0);
+
     for name in ["compose.yaml", "token.txt"] {
         std::fs::copy(format!("{EXAMPLE}/{name}"), world.host(0).srv_path().join(name)).unwrap();
     }
+
     let deploy = |flags: &str| {
         sh(world, 0, &format!("cd /srv; PATH=/srv:$PATH skein stack deploy -c compose.yaml {flags} tally"))
     };
@@ -22,6 +24,7 @@ fn the_example_stack_runs_and_its_manifests_are_current() {
         deploy("--dry-run -o yaml"),
         std::fs::read_to_string(format!("{EXAMPLE}/manifests.yaml")).unwrap()
     );
+
     sh(world, 0, "skein tag small:1 busybox:1.37 && skein label node host1 storage=true");
     deploy("--wait");
     world.until("the worker's records are counted", || {
@@ -37,9 +40,11 @@ fn global_services_host_ports_fixed_addresses_and_secrets_survive_a_node() {
     copy(world, "../compose/bin/docker-compose", 0);
     sh(world, 0, "mkdir /srv/keys");
     std::fs::write(world.host(0).srv_path().join("keys/compose.yaml"), include_str!("stack.yaml")).unwrap();
+
     let deploy = "cd /srv/keys; LICENCE=built PATH=/srv:$PATH skein stack deploy --wait keys 2>&1";
     let text = sh(world, 0, &format!("{deploy} || true"));
     assert!(text.contains("skein create secret generic password"), "{text}");
+
     sh(world, 0, "skein create secret generic password --from-literal=any=external");
     sh(world, 0, deploy);
 
@@ -49,9 +54,11 @@ fn global_services_host_ports_fixed_addresses_and_secrets_survive_a_node() {
             !pod.is_empty() && world.get(0, "pod", pod.trim())["spec"]["nodeName"] == format!("host{number}")
         });
     }
+
     let fetch =
         "skein run --rm --network keys_default small:1 busybox timeout 2 wget -qO- 172.30.0.5 || true";
     assert_eq!(sh(world, 0, fetch), "builtexternal");
+
     let pods = sh(world, 0, "skein stack ps keys");
     let row = pods.lines().find(|line| line.starts_with("fixed")).unwrap();
     world.bed.hosts().iter().find(|host| row.contains(host.name())).unwrap().kill(Kind::Silent).unwrap();

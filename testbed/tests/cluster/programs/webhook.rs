@@ -32,17 +32,21 @@ def forbid(spec, **_):
 fn kopf_admits_the_pods_of_clients_and_controllers() {
     let world = World::of(2, "kopf");
     copy(&world, "kopf", 1);
+
     let srv = world.host(1).srv_path();
     std::fs::write(srv.join("handlers.py"), OPERATOR).unwrap();
     load_python(&world, 1);
+
     let setup = "openssl req -x509 -newkey rsa:2048 -nodes -keyout /srv/tls.key -out /srv/tls.crt -subj /CN=kopf -addext subjectAltName=DNS:kopf.default.svc
         skein create clusterrolebinding kopf --clusterrole=cluster-admin --serviceaccount=default:default";
     world.run(1, &["sh", "-ec", setup]);
+
     let mut kopf = pod(
         "kopf",
         "PYTHONPATH=/srv/kopf exec python3 -m kopf run -A --standalone /srv/handlers.py",
         "Always",
     );
+
     kopf["metadata"]["labels"] = json!({"app": "kopf"});
     let spec = &mut kopf["spec"];
     spec["nodeName"] = json!("host2");
@@ -50,6 +54,7 @@ fn kopf_admits_the_pods_of_clients_and_controllers() {
     spec["containers"][0]["image"] = json!("postgres-python:15");
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
     world.apply(0, &kopf);
+
     let spec = json!({"selector": {"app": "kopf"}, "ports": [{"port": 443, "targetPort": 9443}]});
     world.apply(
         0,
@@ -59,11 +64,13 @@ fn kopf_admits_the_pods_of_clients_and_controllers() {
     let mut unsafe_pod = pod("p", "true", "Never");
     unsafe_pod["metadata"]["labels"] = json!({"app": "web"});
     unsafe_pod["spec"]["hostIPC"] = json!(true);
+
     let is_ready = || {
         let answer = world.api(0).post("/api/v1/namespaces/default/pods?dryRun=All", &unsafe_pod);
         answer.is_err_and(|error| error.to_string().contains("denied the request: hostIPC is not allowed"))
             && world.get(0, "mutatingwebhookconfiguration", "kopf.example.com")["webhooks"][0].is_object()
     };
+
     let limit = std::time::Duration::from_secs(120);
     let interval = std::time::Duration::from_millis(500);
     let registered = testbed::clock::poll(limit, interval, || is_ready().then_some(()));
@@ -71,12 +78,14 @@ fn kopf_admits_the_pods_of_clients_and_controllers() {
 
     world.apply(0, &app("web", 2));
     world.until("the Deployment's pods run", || world.running(0, "web").len() == 2);
+
     for name in world.pods(0, "web") {
         assert_eq!(
             world.run(0, &["skein", "exec", &name, "--", "sh", "-c", "echo $GREETING"]),
             "from kopf\n"
         );
     }
+
     let patch = json!({"spec": {"template": {"spec": {"hostIPC": true}}}});
     world.api(0).merge("/apis/apps/v1/namespaces/default/deployments/web", &patch).unwrap();
     world.until("the update is refused", || {

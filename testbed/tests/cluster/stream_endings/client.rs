@@ -156,6 +156,7 @@ impl Client {
             Protocol::Spdy if pings => spdy_frame([0x80, 3, 0, 6], 0, &[0, 0, 0, 1]),
             _ => Vec::new(),
         };
+
         let frame = match self.protocol {
             Protocol::WebSocket => websocket_frame(2, &[&[0], bytes].concat()),
             Protocol::Spdy => spdy_frame([0, 0, 0, SPDY_INPUT], 0, bytes),
@@ -164,6 +165,7 @@ impl Client {
             }
             Protocol::Skein | Protocol::Docker => bytes.into(),
         };
+
         self.socket.write_all(&[ping, frame].concat())
     }
 
@@ -233,15 +235,18 @@ impl Client {
                     length => self.read(length.into())?,
                 };
                 let channel = u8::from(!self.is_forward);
+
                 (head[0] != 0x88).then(|| payload.strip_prefix(&[channel]).unwrap_or_default().to_vec())
             }
             Protocol::Spdy => {
                 let head = self.read(5)?;
                 let payload = self.read_sized(3)?;
+
                 let stream = if self.is_forward { SPDY_INPUT } else { SPDY_STDOUT };
                 if head[..4] != [0, 0, 0, stream] {
                     return Some(Vec::new());
                 }
+
                 (head[4] == 0).then_some(payload)
             }
             Protocol::Skein if self.is_forward => self.read(1),

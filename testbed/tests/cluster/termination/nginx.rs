@@ -154,6 +154,7 @@ fn under_load(world: &World, what: &str, change: impl FnOnce(&[Client]) + Send) 
         );
         total += responses.len();
     }
+
     println!("{what}: all {total} requests succeeded");
 }
 

@@ -12,19 +12,24 @@ pub fn kubeconfigs_work_until_revoked(release: Release) {
     run("skein kubeconfig >/srv/old");
     upgrade(&world, 0, false);
     run("skein kubeconfig >/srv/mixed");
+
     for node in world.bed.hosts() {
         run(&format!("kubectl --kubeconfig /srv/mixed --server https://{}:6443 get nodes", node.address()));
     }
+
     for line in ["skein kubeconfig --ttl 1h", "skein credential revoke legacy"] {
         assert!(fails(line).contains("need cluster version 5"), "{line}");
     }
+
     for index in 1..HOSTS {
         upgrade(&world, index, false);
     }
+
     until_version_is_raised(&world);
     run("skein kubeconfig >/srv/new; skein --kubeconfig /srv/mixed get nodes");
     let listed = run("skein credential ls");
     assert!(listed.contains("legacy") && listed.lines().count() == 3, "{listed}");
+
     let watch =
         world.host(0).spawn(["skein", "--kubeconfig", "/srv/old", "get", "nodes", "--watch"]).unwrap();
     world.until("the watch runs", || !watch.stdout().is_empty());

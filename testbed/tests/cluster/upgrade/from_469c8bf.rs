@@ -83,6 +83,7 @@ fn define_widgets(world: &World) {
         "properties": {"size": {"type": "integer"}},
         "x-kubernetes-validations": [{"rule": "self.size > 0"}],
     });
+
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
     let definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1",
@@ -95,6 +96,7 @@ fn define_widgets(world: &World) {
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
         },
     });
+
     world.apply(0, &definition);
 
     for index in 0..HOSTS {

@@ -17,6 +17,7 @@ pub fn start(world: &World) -> usize {
     work["nodeName"] = json!(world.host(1).name());
     work["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     work["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
+
     world.apply(
         0,
         &json!({
@@ -24,8 +25,10 @@ pub fn start(world: &World) -> usize {
             "spec": {"completions": 2, "backoffLimit": 1, "template": {"metadata": {"labels": {"app": "work"}}, "spec": work}},
         }),
     );
+
     let mut db = pod("db", "exec sleep 100000", "Always")["spec"].take();
     db["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     world.apply(
         0,
@@ -38,6 +41,7 @@ pub fn start(world: &World) -> usize {
             },
         }),
     );
+
     sh(world, 0, "skein run -d --name kept -v notes:/notes small:1 sleep 100000");
     world.until("the pods run", || ["db-0", "kept"].iter().all(|name| world.phase(0, name) == "Running"));
     sh(world, 0, "skein exec db-0 -- sh -c 'echo in-claim >/data/f'");
@@ -45,6 +49,7 @@ pub fn start(world: &World) -> usize {
     world.until("the Job's third pod runs", || {
         counts(world) == [1, 1, 1] && world.running(0, "work").len() == 1
     });
+
     3
 }
 

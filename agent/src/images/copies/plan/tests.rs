@@ -11,6 +11,7 @@ fn nodes(text: &str) -> Nodes {
             Node { id: NodeId(id), is_up: !flags.contains('d'), is_cordoned: flags.contains('c') },
         )
     };
+
     Nodes(text.split(' ').zip(1..).map(node).collect())
 }
 
@@ -76,10 +77,12 @@ fn an_unlisted_node_with_the_blobs_is_listed_when_a_copy_is_needed() {
 fn an_image_is_assembled_from_blobs_on_different_nodes() {
     let nodes = nodes("A B");
     let record = record("AB");
+
     let mut inventory = inventory(&nodes, "AB");
     for (name, (digest, _)) in ["A", "B"].iter().zip(&record.blobs) {
         inventory.0.get_mut(*name).unwrap().insert(*digest, false);
     }
+
     let plan = plan(&nodes, &inventory, &record);
     assert_eq!((plan.holders.len(), plan.targets.len()), (0, 2));
 }
@@ -105,6 +108,7 @@ fn in_every_cluster_of_three_one_pass_leaves_true_holders_and_nothing_to_do() {
                 .map(|(name, _)| name)
                 .collect()
         };
+
         let cordoned = pick(0);
         let down = pick(1);
         let listed = pick(2) + "X";
@@ -113,6 +117,7 @@ fn in_every_cluster_of_three_one_pass_leaves_true_holders_and_nothing_to_do() {
         let words = ['A', 'B', 'C']
             .map(|name| format!("{name}{}{}", flag(&cordoned, name, "c"), flag(&down, name, "d")));
         let nodes = nodes(&words.join(" "));
+
         let first = plan(&nodes, &inventory(&nodes, &having), &record(&listed));
         let mut holders = first.holders.clone();
         for target in first.targets.iter().take(nodes.missing(&first.confirmed)) {
@@ -120,6 +125,7 @@ fn in_every_cluster_of_three_one_pass_leaves_true_holders_and_nothing_to_do() {
             having.push_str(target);
             holders.push(target.clone());
         }
+
         for name in names("ABCX") {
             let is_holder = holders.contains(&name);
             let is_down = down.contains(&name);
@@ -132,9 +138,11 @@ fn in_every_cluster_of_three_one_pass_leaves_true_holders_and_nothing_to_do() {
                 "{case}"
             );
         }
+
         let has_source = having.chars().any(|name| !down.contains(name));
         let has_taker = names("ABC").iter().any(|name| nodes.takes_copies(name));
         assert_eq!(nodes.missing(&holders) == 0, has_source && has_taker, "{case}");
+
         let second = plan(&nodes, &inventory(&nodes, &having), &record(&holders.concat()));
         assert_eq!((second.holders, second.targets), (holders, Vec::new()), "{case}");
     }

@@ -98,6 +98,7 @@ impl Simulation {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -117,6 +118,7 @@ impl Simulation {
                 return self.check_death(node);
             }
         }
+
         Ok(())
     }
 

@@ -49,6 +49,7 @@ impl Model {
             changes: Vec::new(),
             requests: 0,
         };
+
         model.run(5);
         model
     }
@@ -71,6 +72,7 @@ impl Model {
             if self.loses_writes {
                 continue;
             }
+
             self.log += 1;
             if let Effect::Verdict { node, cause } = effect {
                 self.nodes[node.0 as usize].observation.verdict = cause;
@@ -272,6 +274,7 @@ fn nodes_that_all_have_the_same_fault_keep_serving() {
         for node in &mut model.nodes {
             fault(&mut node.observation);
         }
+
         model.run(300);
         assert_eq!(model.changes, []);
     }
@@ -314,6 +317,7 @@ fn a_flapping_fault_changes_the_verdict_at_most_once() {
             model.nodes[2].observation.is_store_full = turn % 2 == 0;
             model.run(seconds);
         }
+
         assert_eq!(model.changes.len(), 2 * changes, "{:?}", model.changes);
     }
 }

@@ -195,6 +195,7 @@ impl Simulation {
         if self.voters.len() < 3 || !has_quorum || !self.voters.contains(&self.leader) {
             return Err(format!("{changes:?} leaves the voters {:?} among {:?}", self.voters, self.nodes));
         }
+
         Ok(())
     }
 
@@ -256,6 +257,7 @@ fn a_keyring_holder_replaces_a_leader_that_cannot_open_it() {
         avoid_as_voter: false,
         dead: id == 3,
     };
+
     let members: Vec<Candidate> = (1..=4).map(candidate).collect();
     let avoid_as_voter = |voters: &[u64], held: &[u64], is_available: bool| {
         let held = held.iter().map(|id| (NodeId(*id), [0; 32])).collect();
@@ -266,6 +268,7 @@ fn a_keyring_holder_replaces_a_leader_that_cannot_open_it() {
     assert_eq!(avoid_as_voter(&[1], &[2, 3], true), [1, 4]);
     assert_eq!(avoid_as_voter(&[1, 2], &[2, 3], true), [1, 4], "until the holder is the leader");
     assert_eq!(avoid_as_voter(&[1], &[1, 2], true), [0; 0], "the leader is a holder, so all may vote");
+
     assert_eq!(avoid_as_voter(&[1], &[3], true), [0; 0], "the only holder is dead");
     assert_eq!(avoid_as_voter(&[1], &[2], false), [0; 0], "the holder did not catch up, so others vote");
     assert_eq!(avoid_as_voter(&[1, 4], &[2], true), [0; 0], "and they remain voters");

@@ -27,9 +27,11 @@ impl PodTask {
         if sandbox.neighbours().next().is_none() {
             return Ok(());
         }
+
         let view = self.cluster.store.view();
         let all = neighbours(&view, pod);
         let enforced = pod_security::policy(&view, pod.namespace()).enforce;
+
         for other in &all {
             if let Some(found) = enforced.violation(PodTemplateSpec::of(other)) {
                 return Err(format!(
@@ -38,6 +40,7 @@ impl PodTask {
                 ));
             }
         }
+
         if let Some(other) = self.running(&all, "--network", sandbox.network_of.as_deref()).await? {
             let mut owner = other.uid.to_string();
             for _ in &all {
@@ -47,25 +50,31 @@ impl PodTask {
                 spec.hostname = named.hostname;
                 spec.hosts = named.hosts;
                 spec.dns = named.dns;
+
                 let Some(next) = of_owner.network_of else { break };
                 owner = next;
             }
+
             spec.host_network |= other.host_network;
             spec.joined.network = Some(other.uid);
         }
+
         if let Some(other) = self.running(&all, "--ipc", sandbox.ipc_of.as_deref()).await? {
             spec.host_ipc |= other.host_ipc;
             spec.joined.ipc = Some(other.uid);
         }
+
         if let Some(other) = self.running(&all, "--pid", sandbox.pid_of.as_deref()).await? {
             spec.host_pid = spec.host_pid || other.host_pid;
             spec.shared_pid = false;
             spec.joined.pid = Some(other.uid);
         }
+
         // The other pod may have these from a pod that no longer exists.
         if enforced.level > Level::Privileged && (spec.host_network || spec.host_ipc || spec.host_pid) {
             return Err(format!("sharing a namespace of the node violates PodSecurity \"{enforced}\""));
         }
+
         let is_of_node =
             |name: &&String| if name.starts_with("net.") { spec.host_network } else { spec.host_ipc };
         match spec.sysctls.keys().find(is_of_node) {
@@ -88,16 +97,19 @@ impl PodTask {
                 "{flag}: container {id:.12} does not exist in this namespace: recreate this container"
             ));
         };
+
         let name = names::shown(&other.0);
         let node = Pod::of(other).spec().node_name();
         if node != self.cluster.name() {
             return Err(format!("{flag}: container {name} is not on node {}", self.cluster.name()));
         }
+
         let state = self.host.runtime.pod(&PodUid::new(uid).map_err(|error| error.to_string())?).await;
         let state = state.filter(|state| {
             !plan::is_terminal(other)
                 && state.containers.iter().any(|one| matches!(one.status, ContainerStatus::Running(_)))
         });
+
         state
             .map(|state| Some(state.spec))
             .ok_or_else(|| format!("{flag}: container {name} is not running: start it first"))

@@ -40,6 +40,7 @@ impl PodTask {
                 Err(why) => failure = failure.or(Some(why)),
             }
         }
+
         let assigned = self.host.addresses.assign(pod.uid(), &requests);
         let interfaces = self.host.addresses.leases(pod.uid()).into_iter().filter_map(|lease| {
             let (network, gateway) =
@@ -48,6 +49,7 @@ impl PodTask {
             let prefix_length = network.cidr.length();
             Some(Interface { network: network.name.clone(), address, prefix_length, gateway: *gateway })
         });
+
         Report {
             interfaces: interfaces.collect(),
             failure: failure.or(assigned.err().map(|error| error.to_string())),
@@ -64,6 +66,7 @@ impl PodTask {
         {
             only.network.clone_from(&actual.name);
         }
+
         all
     }
 
@@ -72,10 +75,12 @@ impl PodTask {
         let network = networks::named(&view, &endpoint.network)?;
         let block = networks::block(&view, &network, self.cluster.identity.member.block)?;
         let mac = endpoint.mac_bytes()?.map(Mac);
+
         if let Some(address) = endpoint.address {
             network.check_fixed(address)?;
             fixed::claim(&self.cluster.store, self.cluster.name(), pod, address).await?;
         }
+
         let Network { cidr, is_internal, .. } = network;
         let previous = sandbox::addresses(pod).into_iter().find(|address| cidr.contains(*address));
         Ok((network, Request { cidr, is_internal, block, fixed: endpoint.address, previous, mac }))
@@ -94,14 +99,18 @@ impl PodTask {
     ) {
         let is_live = self.attached && !plan::is_terminal(pod);
         let Some(state) = state.filter(|state| is_live && state.sandboxed) else { return };
+
         if state.spec.host_network || state.spec.joined.network.is_some() {
             return;
         }
+
         // Admission rejects an invalid one.
         let Ok(sandbox) = Sandbox::of(pod) else { return };
+
         let addresses = &self.host.addresses;
         let before = addresses.leases(pod.uid());
         let known = addresses.report(pod.uid());
+
         let mut report = self.lease(pod, &sandbox).await;
         let leases = addresses.leases(pod.uid());
         if leases != before || known.as_ref().is_some_and(|known| known.failure.is_some()) {
@@ -113,15 +122,18 @@ impl PodTask {
                 .await;
             report.failure = report.failure.or(attached.err().map(|error| error.to_string()));
         }
+
         if leases != before
             && let Err(why) = self.update_hosts(pod, &sandbox).await
         {
             tracing::warn!(pod = %self.title(), why, "cannot update the pod's /etc/hosts");
         }
+
         self.needs_retry |= report.failure.is_some();
         if self.record(pod, report) {
             self.wake.notify_one();
         }
+
         let runs =
             state.containers.iter().any(|container| matches!(container.status, ContainerStatus::Running(_)));
         if known.is_some() && !runs {
@@ -142,6 +154,7 @@ impl PodTask {
     pub(in crate::pods::pod_task) fn with_networks(&self, pod: &Object, mut status: Value) -> Value {
         let Some(report) = self.host.addresses.report(pod.uid()) else { return status };
         let holds = if report.failure.is_none() { ConditionStatus::True } else { ConditionStatus::False };
+
         let mut old = Pod::of(pod).status().conditions();
         let before = old.find(|one| one.type_() == NETWORKS_ATTACHED && one.status() == holds);
         let since = before
@@ -149,11 +162,13 @@ impl PodTask {
         let mut own =
             json!({"type": NETWORKS_ATTACHED, "status": holds.as_str(), "lastTransitionTime": since});
         PodCondition::edit_json(&mut own).message().set_or_omit(report.message().as_str());
+
         let mut all: Vec<Value> = PodStatus::new(&status).conditions().map(Value::from).collect();
         match all.iter_mut().find(|one| PodCondition::new(one).type_() == NETWORKS_ATTACHED) {
             Some(place) => *place = own,
             None => all.push(own),
         }
+
         PodStatus::edit_json(&mut status).conditions().set_json(all);
         status
     }
@@ -163,6 +178,7 @@ impl PodTask {
         if Pod::of(pod).spec().host_network() {
             return self.cluster.host_ip();
         }
+
         let other = Sandbox::of(pod).ok().and_then(|sandbox| sandbox.network_of);
         let address = self.host.addresses.get(other.as_deref().unwrap_or(pod.uid()));
         address.map(|address| address.to_string()).unwrap_or_default()

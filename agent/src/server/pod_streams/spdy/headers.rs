@@ -60,6 +60,7 @@ impl Headers {
             packed = blocks.ok_or(Broken::Headers)?;
             self.begun = true;
         }
+
         let unpacked = self.unpack(packed)?;
         pairs(&unpacked).ok_or(Broken::Headers)
     }
@@ -73,6 +74,7 @@ impl Headers {
             unpacked.extend_from_slice(&self.window[self.position..self.position + written]);
             self.position = (self.position + written) % self.window.len();
             packed = &packed[read..];
+
             match status {
                 _ if unpacked.len() > UNPACKED_MAX => return Err(Broken::TooLong),
                 TINFLStatus::HasMoreOutput => {}
@@ -92,6 +94,7 @@ fn pairs(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
         rest = tail;
         Some(String::from_utf8_lossy(text).into_owned())
     };
+
     (0..count).map(|_| Some((text()?, text()?))).collect()
 }
 
@@ -112,6 +115,7 @@ mod tests {
             a = (a + u32::from(byte)) % 65521;
             b = (b + a) % 65521;
         }
+
         assert_eq!((b << 16 | a).to_be_bytes(), START[2..]);
     }
 

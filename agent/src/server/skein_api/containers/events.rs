@@ -45,6 +45,7 @@ impl History {
             self.bytes = self.bytes - size(&oldest);
             self.dropped = self.dropped + 1;
         }
+
         self.bytes += events.iter().map(size).sum::<usize>();
         self.events.extend(events);
     }
@@ -74,6 +75,7 @@ impl ContainerEvents {
     pub async fn record(self, store: Store) {
         // The changes that a replica catches up on are not recent.
         while store.linearizable().await.is_none() {}
+
         let mut changes = store.subscribe().kinds(&[Pod::KIND]);
         let prefix = keys::prefix(Pod::KIND, None);
         let mut seen = changes.view().revision();
@@ -86,6 +88,7 @@ impl ContainerEvents {
                     self.add(between(before.as_ref().map(Arc::as_ref), after.as_deref(), clock::wall()));
                 }
             }
+
             seen = view.revision();
         }
     }
@@ -126,6 +129,7 @@ impl Reader {
                     }
                 }
             }
+
             let left = self.selection.until.map(|until| until.duration_since(clock::wall()));
             let left = left.map_or(Ok(Duration::MAX), Duration::try_from).ok()?;
             tokio::time::timeout(left, self.history.changed()).await.ok()?.ok()?;
@@ -140,6 +144,7 @@ pub fn answer(events: &ContainerEvents, namespace: Option<&str>, query: &Query) 
             |_| ApiError::BadRequest(format!("invalid {name}: use a time such as 2026-01-31T10:00:00Z"));
         query.get(name).map(|text| text.parse::<Timestamp>().map_err(invalid)).transpose()
     };
+
     let filter = Filter::parse(query.all("filter")).map_err(ApiError::BadRequest)?;
     let namespace = namespace.map(String::from);
     Ok(stream(events.read(Selection { namespace, filter, since: time("since")?, until: time("until")? })))
@@ -153,10 +158,12 @@ pub fn stream(mut reader: Reader) -> http::Answer {
                 let _ = sender.send(format!("{}\n", event.json()).into()).await;
             }
         };
+
         tokio::select! {
             () = sending => {}
             () = sender.closed() => {}
         }
     });
+
     http::stream("application/json", body.boxed())
 }

@@ -35,6 +35,7 @@ impl Repository {
         let Some(location) = self.location else { return Ok(None) };
         let read = |path: Option<PathBuf>| path.as_deref().map(read_secret).transpose();
         let password = read(self.password_file)?.or_else(|| std::env::var("RESTIC_PASSWORD").ok());
+
         let missing =
             || CommandError::Usage("give the repository's password with --password-file FILE".into());
         let for_s3 = |name: &str| std::env::var(name).ok().filter(|_| location.starts_with("s3:"));
@@ -43,6 +44,7 @@ impl Repository {
             None if for_s3(TOKEN).is_some() => return Err(expiring()),
             None => KEY_NAMES.map(|name| for_s3(name).unwrap_or_default()),
         };
+
         let credentials = BackupCredentials {
             password: password.ok_or_else(missing)?,
             access_key_id,
@@ -50,6 +52,7 @@ impl Repository {
             region: self.s3_region.or_else(|| for_s3("AWS_DEFAULT_REGION")).unwrap_or_default(),
             ca_certificate: read(self.s3_ca)?.unwrap_or_default(),
         };
+
         Ok(Some(BackupRepository { location, credentials }))
     }
 }
@@ -65,6 +68,7 @@ fn keys(text: &str, path: &Path) -> Result<[String; 2], CommandError> {
         let own = pairs.filter(|(name, _)| name.trim().eq_ignore_ascii_case(wanted));
         own.map(|(_, value)| value.trim().trim_matches(['"', '\'']).to_string()).collect::<Vec<_>>()
     };
+
     match KEY_NAMES.map(|name| <[String; 1]>::try_from(values(name))) {
         _ if !values(TOKEN).is_empty() => Err(expiring()),
         [Ok([id]), Ok([secret])] => Ok([id, secret]),
@@ -102,6 +106,7 @@ mod tests {
         let profile = "[default]\naws_access_key_id = a\naws_secret_access_key = b=\n";
         assert_eq!(read(profile).unwrap(), ["a", "b="]);
         assert_eq!(read("export AWS_ACCESS_KEY_ID='a'\nAWS_SECRET_ACCESS_KEY=b").unwrap(), ["a", "b"]);
+
         for wrong in
             ["AWS_ACCESS_KEY_ID=a".into(), profile.repeat(2), format!("{profile}aws_session_token=c")]
         {

@@ -46,6 +46,7 @@ impl Restore {
         let claim = |name: &String| names::of_object(name).map_err(CommandError::Usage);
         let claims = names.iter().map(claim).collect::<Result<_, _>>()?;
         let from = from.map(|from| if from.contains('/') { Ok(from) } else { claim(&from) }).transpose()?;
+
         let mut request = VolumeRestore { namespace, claims, from, backup, node, dry_run: true };
         if !yes {
             let VolumeRestoring { volumes, .. } = client.post(RESTORES, &request).await?;
@@ -56,6 +57,7 @@ impl Restore {
                     "nothing was restored. To proceed without a prompt, add --yes".into(),
                 ));
             }
+
             // A backup that ends meanwhile must not take the place of the confirmed one.
             if let [first, rest @ ..] = volumes.as_slice()
                 && rest.iter().all(|other| other.backup == first.backup)
@@ -63,11 +65,13 @@ impl Restore {
                 request.backup = Some(first.backup.clone());
             }
         }
+
         request.dry_run = false;
         let VolumeRestoring { volumes, replacement } = client.post(RESTORES, &request).await?;
         for volume in volumes.iter() {
             println!("Restoring {}.", describe(volume));
         }
+
         if let Some(from) =
             replacement.as_ref().filter(|record| record.abandons_source).map(|record| &record.from)
         {
@@ -75,22 +79,26 @@ impl Restore {
                 "The old data stays on {from}: delete it there when you no longer need it. If {from} still has a StatefulSet's pod, make sure that it is off, then run 'skein node confirm-dead {from}'."
             );
         }
+
         if detach {
             return Ok(());
         }
         if let Some(record) = &replacement {
             moves::follow(client, record).await?;
         }
+
         for RestoringVolume { claim, .. } in volumes.iter().filter(|volume| !volume.replaces) {
             eprintln!(
                 "Waiting for the data. Failed attempts are repeated, and shown by 'skein describe pvc {claim}'."
             );
+
             let label = format!("{}/{claim}", request.namespace);
             let is_done =
                 |status: &BackupStatus| status.restoring.iter().all(|(waiting, _)| *waiting != label);
             super::wait_for(client, is_done).await?;
             println!("Volume {claim} is restored.");
         }
+
         Ok(())
     }
 }

@@ -83,6 +83,7 @@ impl Run {
         if !self.dry_run {
             remove_old_report(&self.directory)?;
         }
+
         let status: ClusterStatus = client.fetch(STATUS_PATH).await?;
         let facts = facts(client, &status)?;
         let site = Site {
@@ -90,37 +91,47 @@ impl Run {
             ranges: vec![status.network.pod_cidr, status.network.service_cidr],
             skein: None,
         };
+
         let scenario = Scenario::read(&self.file, &site).map_err(|e| CommandError::Input(e.to_string()))?;
         let mut objects = Objects::new(client.namespace().unwrap_or("default"));
         let plan = Plan::new(&scenario, &facts, &mut objects, self.force).map_err(|all| self.refuse(all))?;
+
         let refusals = objects.check(client).await?;
         if !refusals.is_empty() {
             return Err(self.refuse(refusals));
         }
+
         check_drills(client, &plan, &facts).await?;
         let mut lines = plan.describe(&scenario, &facts);
         if scenario.probes.iter().any(|(probe, _)| probe.from == Origin::Cluster) {
             lines.push(objects.add_prober(client, &self.probe_image).await?);
         }
+
         let endpoints = Endpoints::connect(client, &status.node).await?;
         if client.is_remote() {
             plan.check_reach(&endpoints.nodes()).map_err(|refusal| self.refuse(vec![refusal]))?;
         }
+
         let title = format!("Scenario \"{}\" on cluster {}:", scenario.name, status.cluster);
         chaos::confirm(&title, &lines, self.yes || self.dry_run)?;
+
         if self.dry_run {
             println!("{} can run on this cluster (dry run).", self.file.display());
             return Ok(ExitCode::SUCCESS);
         }
+
         let unwritable = |cause| CommandError::File { path: self.directory.clone(), cause };
         fs::create_dir_all(&self.directory)
             .and_then(|()| tempfile::tempfile_in(&self.directory))
             .map_err(unwritable)?;
+
         let interrupted = on_interrupt()?;
         let cluster = Installed::new(facts, &plan, objects, endpoints, interrupted.clone());
+
         // This thread keeps serving the connections of the blocking calls.
         let played =
             agent::clock::blocking(move || self.conduct(Session::new(cluster, interrupted), &scenario));
+
         Ok(played.await.map_err(std::io::Error::other)?)
     }
 
@@ -139,6 +150,7 @@ impl Run {
         if !matches!(passed, Ok(true)) && !session.is_interrupted() {
             self.keep_evidence(&session.cluster);
         }
+
         session.cluster.clean_up();
         match passed {
             _ if session.is_interrupted() => ExitCode::from(INTERRUPTED),
@@ -153,10 +165,12 @@ impl Run {
         let mut rng = StdRng::seed_from_u64(seed);
         let probers = play::probers(scenario);
         session.cluster.create_prober()?;
+
         for step in &scenario.setup {
             session.sleep(Duration::ZERO)?;
             step.action.execute(session, &mut rng)?;
         }
+
         let limit = if session.cluster.creates_objects() { READY_LIMIT } else { PROBE_LIMIT };
         let advice = "Load the image with 'skein load', or choose the probes' image with --probe-image";
         readiness::wait(session, limit, advice, || {
@@ -164,6 +178,7 @@ impl Run {
                 .cluster
                 .problems(|| probers.iter().filter_map(|prober| prober.check(session).err()).collect())?)
         })?;
+
         session.begin();
         let mut outcome = play::timeline(session, scenario, &probers, OnFailure::Stop, |action| {
             action.execute(session, &mut rng).map(drop)
@@ -172,6 +187,7 @@ impl Run {
         if !problems.is_empty() {
             outcome.checks.push(Check::new("drills", "not all ended as planned".into(), problems, true));
         }
+
         Ok(play::report(session, &scenario.name, seed, outcome, &self.directory)?)
     }
 
@@ -181,6 +197,7 @@ impl Run {
             format!("--- skein {}\n{text}\n", args.join(" "))
         });
         let path = self.directory.join(EVIDENCE_FILE);
+
         match path
             .parent()
             .map_or(Ok(()), fs::create_dir_all)
@@ -198,14 +215,18 @@ fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError>
         let Ok(IpAddr::V4(address)) = member.address.parse().map(|address: SocketAddr| address.ip()) else {
             return Err(CommandError::Conflict(format!("{} has no IPv4 address to probe", member.name)));
         };
+
         let state = match member.state.as_str() {
             member_state::ALIVE => NodeState::Running,
             member_state::AGENT_AWAY => NodeState::AgentStopped,
             _ => NodeState::Down,
         };
+
         nodes.push(NodeStatus { name: member.name.clone(), address, state });
     }
+
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
+
     // Only a local address can be bound, unless the kernel is set to allow all.
     let local: Vec<_> = nodes.iter().filter(|node| UdpSocket::bind((node.address, 0)).is_ok()).collect();
     let own = match local[..] {
@@ -213,6 +234,7 @@ fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError>
         [node] => Some(node.name.clone()),
         _ => None,
     };
+
     Ok(Facts {
         nodes,
         voters: status.voters.clone(),
@@ -226,15 +248,18 @@ fn facts(client: &Client, status: &ClusterStatus) -> Result<Facts, CommandError>
 async fn check_drills(client: &Client, plan: &Plan, facts: &Facts) -> Result<(), CommandError> {
     // The report needs the pods of all namespaces.
     client.get("/api/v1/pods?limit=1").await?;
+
     if plan.drills.is_empty() {
         return Ok(());
     }
+
     if let Some(drill) = chaos::list(client).await?.drills.first() {
         return Err(CommandError::Conflict(format!(
             "a {} drill is running on {}: wait {}s, or end it with 'skein chaos stop'",
             drill.kind, drill.node, drill.remaining_seconds
         )));
     }
+
     let any = facts.nodes.iter().find(|node| node.state == NodeState::Running).map(|node| node.name.as_str());
     for drill in &plan.drills {
         let node = drill.node().or(any).unwrap_or_default().to_owned();
@@ -243,6 +268,7 @@ async fn check_drills(client: &Client, plan: &Plan, facts: &Facts) -> Result<(),
             DrillRequest { kind: drill.kind, node, seconds: drill.seconds, force: true, dry_run: true };
         chaos::preview(client, &request).await?;
     }
+
     Ok(())
 }
 
@@ -250,12 +276,14 @@ async fn check_drills(client: &Client, plan: &Plan, facts: &Facts) -> Result<(),
 fn remove_old_report(directory: &Path) -> Result<(), CommandError> {
     let files = RESULTS.iter().chain([&EVIDENCE_FILE]).map(|name| directory.join(name));
     let files: Vec<PathBuf> = files.filter(|path| path.exists()).collect();
+
     let report = fs::read_to_string(directory.join("report.json")).unwrap_or_default();
     let is_report = report.parse::<Value>().is_ok_and(|report| report["failover"].is_array());
     if let Some(file) = files.iter().find(|file| !is_report && !file.ends_with(EVIDENCE_FILE)) {
         let why = format!("{} is not from an earlier run: choose another --directory", file.display());
         return Err(CommandError::Usage(why));
     }
+
     files
         .into_iter()
         .try_for_each(|path| fs::remove_file(&path).map_err(|cause| CommandError::File { path, cause }))
@@ -278,6 +306,7 @@ fn on_interrupt() -> std::io::Result<Arc<AtomicBool>> {
             }
         });
     }
+
     Ok(interrupted)
 }
 
@@ -291,6 +320,7 @@ mod tests {
         let report = directory.path().join("report.json");
         fs::write(&report, "{}").unwrap();
         assert!(remove_old_report(directory.path()).is_err() && report.exists());
+
         fs::write(&report, r#"{"failover": []}"#).unwrap();
         assert!(remove_old_report(directory.path()).is_ok() && !report.exists());
     }

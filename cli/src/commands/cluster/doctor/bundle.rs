@@ -76,15 +76,19 @@ pub async fn write(
 ) -> Result<(), CommandError> {
     let failed = |cause| CommandError::File { path: path.into(), cause };
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+
     if path == Path::new("-") {
         return Err(CommandError::Usage("--bundle needs a file name, such as bundle.tar.gz".into()));
     }
+
     if path.symlink_metadata().is_ok() {
         let why = format!("{} exists already: remove it, or choose another name", path.display());
         return Err(CommandError::Conflict(why));
     }
+
     // Fails before the checks if the directory is not writable.
     drop(tempfile::tempfile_in(directory).map_err(failed)?);
+
     let files = gather(client, checks).await;
     let missing: Vec<String> = files
         .iter()
@@ -92,14 +96,17 @@ pub async fn write(
         .collect();
     let mut texts: Vec<_> = files.into_iter().filter_map(|(name, text)| Some((name, text.ok()?))).collect();
     texts.push(("missing.txt".into(), missing.concat()));
+
     // Created with mode 0600.
     let mut file = tempfile::NamedTempFile::new_in(directory).map_err(failed)?;
     pack(&mut file, &texts).map_err(failed)?;
     file.persist_noclobber(path).map_err(|error| failed(error.error))?;
     println!("Wrote {} with {} files.", path.display(), texts.len());
+
     if !missing.is_empty() {
         output::warn(&format!("{} could not be gathered: missing.txt in the bundle says why", missing.len()));
     }
+
     println!("It has no secrets, but names and addresses. Review it before you share it.");
     Ok(())
 }
@@ -111,9 +118,11 @@ async fn gather(client: &Client, checks: impl Future<Output = Content>) -> Vec<F
             async move { Ok(output::json(&client.poll(path).await.map_err(|error| error.to_string())?)) };
         sources.push(source(name.into(), TIMEOUT, text));
     }
+
     for (plural, fields) in redact::KINDS {
         sources.push(source(format!("objects/{plural}.json"), TIMEOUT, objects(client, plural, fields)));
     }
+
     match client.socket() {
         Some(socket) => {
             sources.push(source("node/agent.log".into(), TIMEOUT, agent_log(socket)));
@@ -125,8 +134,10 @@ async fn gather(client: &Client, checks: impl Future<Output = Content>) -> Vec<F
             sources.push(source("node/".into(), TIMEOUT, std::future::ready(Err(why.into()))));
         }
     }
+
     let (mut files, metrics) = tokio::join!(join_all(sources), metrics(client));
     files.extend(metrics);
+
     let about = format!("{}\ngathered at {}\n", crate::commands::version(), agent::clock::wall());
     files.push(("version.txt".into(), Ok(about)));
     files
@@ -169,6 +180,7 @@ async fn metrics(client: &Client) -> Vec<File> {
     };
     let end = deadline(TIMEOUT);
     let own = &status.node;
+
     let pages = futures_util::stream::iter(&status.members).map(|member| async move {
         let name = escape(&member.name);
         let path = if member.name == *own { String::new() } else { format!("/api/v1/nodes/{name}/proxy") };
@@ -176,8 +188,10 @@ async fn metrics(client: &Client) -> Vec<File> {
             let bytes = client.bytes(&format!("{path}/metrics")).await.map_err(|error| error.to_string())?;
             Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
+
         (format!("metrics/{name}.txt"), until(end, page).await)
     });
+
     pages.buffer_unordered(CONCURRENT).collect().await
 }
 
@@ -201,6 +215,7 @@ async fn agent_log(socket: &Path) -> Content {
     {
         return Ok(lines);
     }
+
     let journal = run("journalctl --unit=skein --lines=10000 --output=cat --no-pager").await;
     match journal.ok().and_then(redacted) {
         Some(lines) => Ok(lines),
@@ -222,10 +237,13 @@ async fn tail(path: &Path) -> io::Result<String> {
     if !metadata.is_file() {
         return Err(io::ErrorKind::InvalidInput.into());
     }
+
     let mut options = std::fs::OpenOptions::new();
     options.read(true).custom_flags(nix::libc::O_NONBLOCK);
+
     let mut file = tokio::fs::OpenOptions::from(options).open(path).await?;
     file.seek(io::SeekFrom::Start(metadata.len().saturating_sub(LOG_BYTES))).await?;
+
     let mut bytes = Vec::new();
     file.take(LOG_BYTES).read_to_end(&mut bytes).await?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -243,5 +261,6 @@ fn pack(file: impl Write, texts: &[(String, String)]) -> io::Result<()> {
         header.set_mtime(agent::clock::wall().as_second().try_into().unwrap_or(0));
         archive.append_data(&mut header, format!("{DIRECTORY}/{name}"), text.as_bytes())?;
     }
+
     archive.into_inner()?.finish()?.flush()
 }

@@ -91,6 +91,7 @@ fn select(value: &Value, paths: &[&[&str]]) -> Value {
                 let below: Vec<_> = below.filter(|(step, _)| is_named(step)).map(|(_, rest)| rest).collect();
                 (!below.is_empty()).then(|| (name.clone(), select(value, &below)))
             };
+
             Value::Object(fields.iter().filter_map(field).collect::<Map<_, _>>())
         }
         _ => Value::Null,
@@ -109,12 +110,15 @@ pub fn log(text: &str) -> String {
             Some(_) => log_line(line),
             None => (is_fatal && !may_continue_quote).then(|| line.into()),
         };
+
         // A quote may have several lines, and those may look like anything.
         if time.is_some() {
             may_continue_quote = clean.as_deref() != Some(line);
         }
+
         kept.extend(clean.map(|line| line + "\n"));
     }
+
     kept
 }
 
@@ -122,6 +126,7 @@ fn log_line(line: &str) -> Option<String> {
     let mut words = line.split_whitespace();
     let time = words.next()?;
     let level = words.next()?;
+
     let module = words.next()?;
     if !["INFO", "WARN", "ERROR"].contains(&level) || !CRATES.contains(&module.split(':').next()?) {
         return None;
@@ -129,11 +134,13 @@ fn log_line(line: &str) -> Option<String> {
     if !QUOTING_MODULES.iter().any(|quoting| module.starts_with(quoting)) {
         return Some(line.into());
     }
+
     let words: Vec<&str> = words.collect();
     let text = words.iter().take_while(|word| !word.contains('=')).count();
     let is_plain = |word: &&&str| PLAIN_FIELDS.iter().any(|field| word.starts_with(field));
     let kept = text + words[text..].iter().take_while(is_plain).count();
     let rest = if kept < words.len() { REDACTED } else { "" };
+
     Some(format!("{time} {level:>5} {module} {} {rest}", words[..kept].join(" ")).trim_end().into())
 }
 
@@ -156,8 +163,10 @@ pub fn credentials(text: &str) -> String {
             (Some(at), None) => clean.extend([&word[..at], REDACTED]),
             (None, None) => clean.push_str(word),
         }
+
         clean.push_str(&piece[word.len()..]);
     }
+
     clean
 }
 
@@ -174,11 +183,13 @@ mod tests {
             "spec": {"containers": [{"name": "c", "args": ["secret"], "env": [{"value": "secret"}]}], "volumes": "secret"},
             "status": {"containerStatuses": [{"state": {"terminated": {"exitCode": 1, "message": "secret"}}}]},
         });
+
         let expected = json!({
             "metadata": {"name": "a"}, "spec": {"containers": [{"name": "c"}], "volumes": null},
             "status": {"containerStatuses": [{"state": {"terminated": {"exitCode": 1}}}]},
         });
         assert_eq!(summary(&pod, KINDS[2].1), expected);
+
         let message = |reason| summary(&json!({"reason": reason, "message": "text"}), "")["message"].clone();
         assert_eq!(["FailedScheduling", "Unhealthy"].map(message), [json!("text"), Value::Null]);
     }

@@ -16,12 +16,14 @@ pub fn binary(file: &Path) -> Result<Vec<u8>, CommandError> {
     let unreadable = |cause| CommandError::File { path: file.into(), cause };
     let mut start = Vec::new();
     std::fs::File::open(file).and_then(|open| open.take(4).read_to_end(&mut start)).map_err(unreadable)?;
+
     let found = match start.as_slice() {
         b"!<ar" => unpack(file, "dpkg-deb", "--fsys-tarfile")?,
         [0x1f, 0x8b, ..] => unpack(file, "gzip", "-dc")?,
         b"\x7fELF" | [b'#', b'!', ..] => Some(std::fs::read(file).map_err(unreadable)?),
         _ => None,
     };
+
     match found {
         Some(binary) if !is_cut(&binary) && (!fits(&binary, api::ARCHITECTURE) || runs(&binary)?) => {
             Ok(binary)
@@ -46,6 +48,7 @@ fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, Com
             "unpacking this file requires {program}: install it, or pass the binary itself"
         ))
     };
+
     let unpacked = Command::new(program).args([flag, "--"]).arg(file).output().map_err(lacking)?;
     let mut archive = tar::Archive::new(unpacked.stdout.as_slice());
     let found = archive.entries()?.map_while(Result::ok).find(|entry| {
@@ -53,6 +56,7 @@ fn unpack(file: &Path, program: &str, flag: &str) -> Result<Option<Vec<u8>>, Com
         is_program && entry.path().is_ok_and(|path| path.ends_with("skein"))
     });
     let Some(mut entry) = found.filter(|_| unpacked.status.success()) else { return Ok(None) };
+
     let mut binary = Vec::new();
     entry.read_to_end(&mut binary)?;
     Ok(Some(binary))
@@ -72,6 +76,7 @@ fn is_cut(binary: &[u8]) -> bool {
 fn runs(binary: &[u8]) -> io::Result<bool> {
     let mut copy = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempfile()?;
     copy.write_all(binary)?;
+
     let copy = copy.into_temp_path();
     Ok(match Command::new(&copy).arg("version").output() {
         Ok(said) => said.status.success() && said.stdout.starts_with(b"skein "),
@@ -89,6 +94,7 @@ pub fn of(architecture: &str, programs: &[(&str, Vec<u8>)]) -> io::Result<(Strin
         files.push((format!("blobs/sha256/{id}"), bytes));
         descriptor
     };
+
     let layer = blob("layer.v1.tar", tar(programs)?);
     let config = json!({"architecture": architecture, "os": "linux", "config": {}, "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
     let config = blob("config.v1+json", config.to_string().into());
@@ -98,6 +104,7 @@ pub fn of(architecture: &str, programs: &[(&str, Vec<u8>)]) -> io::Result<(Strin
     );
     files
         .push(("index.json".into(), json!({"schemaVersion": 2, "manifests": [manifest]}).to_string().into()));
+
     Ok((id, tar(&files)?))
 }
 
@@ -107,10 +114,12 @@ fn tar(files: &[(impl AsRef<Path>, impl AsRef<[u8]>)]) -> io::Result<Vec<u8>> {
     header.set_mode(0o755);
     header.set_uid(0);
     header.set_gid(0);
+
     for (path, bytes) in files {
         header.set_size(bytes.as_ref().len() as u64);
         archive.append_data(&mut header, path, bytes.as_ref())?;
     }
+
     archive.into_inner()
 }
 
@@ -130,13 +139,16 @@ mod tests {
             printf 'Package: skein\nVersion: 9\nArchitecture: all\nMaintainer: us\nDescription: it\n' >p/DEBIAN/control
             dpkg-deb --build p deb; tar -czf tarball p; tar -czf without p/etc
             head -c -4 tarball >cut-tarball; head -c -40 deb >cut-deb; : >empty";
+
         let made =
             std::process::Command::new("sh").args(["-c", script]).current_dir(&directory).output().unwrap();
         assert!(made.status.success(), "{made:?}");
+
         let found = |name| super::binary(&directory.path().join(name)).map_err(|error| error.to_string());
         for name in ["bare", "deb", "tarball"] {
             assert_eq!(found(name).unwrap(), b"#!/bin/sh\necho skein 9", "{name}");
         }
+
         for name in ["other", "without", "cut-tarball", "cut-deb", "empty", "/dev/zero"] {
             assert!(found(name).unwrap_err().contains("is not a skein binary"), "{name}");
         }

@@ -22,6 +22,7 @@ pub struct Context {
 fn git_parts(text: &str) -> Option<(String, &str, &str)> {
     let (url, fragment) = text.split_once('#').unwrap_or((text, ""));
     let (reference, directory) = fragment.split_once(':').unwrap_or((fragment, ""));
+
     let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| url.starts_with(prefix));
     let url = if starts(&["git://", "git@", "ssh://"]) {
         url.into()
@@ -32,6 +33,7 @@ fn git_parts(text: &str) -> Option<(String, &str, &str)> {
     } else {
         return None;
     };
+
     Some((url, if reference.is_empty() { "HEAD" } else { reference }, directory))
 }
 
@@ -40,6 +42,7 @@ fn clone(url: &str, reference: &str, into: &Path) -> Result<(), CommandError> {
     let git = |arguments: &[&str]| {
         let mut command = Command::new("git");
         command.arg("-C").arg(into).args(arguments).env_remove("GIT_DIR").env_remove("GIT_WORK_TREE");
+
         match command.stdin(Stdio::null()).output() {
             Ok(output) if output.status.success() => Ok(()),
             Ok(output) => Err(CommandError::Input(format!(
@@ -52,12 +55,15 @@ fn clone(url: &str, reference: &str, into: &Path) -> Result<(), CommandError> {
             }
         }
     };
+
     git(&["init", "-q"])?;
     git(&["remote", "add", "--", "origin", url])?;
+
     // Some servers cannot send a single commit.
     git(&["fetch", "-q", "--depth=1", "--", "origin", reference])
         .or_else(|_| git(&["fetch", "-q", "--", "origin", reference]))?;
     git(&["checkout", "-q", "FETCH_HEAD"])?;
+
     git(&["submodule", "update", "-q", "--init", "--recursive"])
 }
 
@@ -73,27 +79,33 @@ impl Context {
                         "build context {text} is not a directory: specify one, as in 'skein build .'"
                     ))
                 })?;
+
             return Ok(Context { directory, dockerfile: None, temporary: None });
         }
+
         let temporary = tempfile::Builder::new().prefix("skein-context-").tempdir()?;
         let directory = temporary.path().canonicalize()?.join("files");
         let path = temporary.path().join("Dockerfile");
         std::fs::create_dir(&directory)?;
+
         let mut context = Context { directory, dockerfile: None, temporary: Some(temporary) };
         if let Some((url, reference, inner)) = git {
             clone(&url, reference, &context.directory)?;
             if !keeps_git {
                 std::fs::remove_dir_all(context.directory.join(".git"))?;
             }
+
             context.directory = context.inner(Path::new(inner))?;
             return Ok(context);
         }
+
         let failed = |error| CommandError::Input(format!("build context {text}: {error}"));
         let mut file = if is_url || text == "-" {
             File::create_new(&path)?
         } else {
             File::open(text).map_err(failed)?
         };
+
         if is_url {
             ::images::registry::download(text, &mut file).await.map_err(failed)?;
         } else if text == "-" {
@@ -102,7 +114,9 @@ impl Context {
             }
             io::copy(&mut io::stdin(), &mut file).map_err(failed)?;
         }
+
         file.rewind()?;
+
         match ::images::build::unpack_context(file, &context.directory).map_err(failed)? {
             true => {}
             false if path.exists() => context.dockerfile = Some(path),
@@ -113,6 +127,7 @@ impl Context {
                 return Err(CommandError::Usage(why));
             }
         }
+
         Ok(context)
     }
 

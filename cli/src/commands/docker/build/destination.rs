@@ -36,6 +36,7 @@ pub fn parse(text: &str) -> Result<Destination, String> {
         _ if !text.contains("type=") => [("type", "local"), ("dest", text)].into(),
         _ => text.split(',').map(|field| field.split_once('=').unwrap_or((field, "true"))).collect(),
     };
+
     let word = fields.remove("type").unwrap_or("");
     let path = fields.remove("dest").map(PathBuf::from);
     let kind = match (word, path) {
@@ -49,6 +50,7 @@ pub fn parse(text: &str) -> Result<Destination, String> {
             return Err("use type=local, tar, docker or oci with dest=PATH, or type=image or registry".into());
         }
     };
+
     let name = fields.remove("name").map(String::from);
     let push = fields.remove("push") == Some("true");
     match (fields.keys().next(), &kind) {
@@ -81,14 +83,17 @@ impl Kind {
                         "it is a file: name a directory, or use -o type=tar,dest=FILE",
                     ));
                 }
+
                 std::fs::create_dir_all(path)?;
                 let into = Confinement::Local { directory: &File::open(path)?.into(), name: Path::new(".") };
                 let owner = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
+
                 extract(BufReader::new(&archive), &into, Some(owner)).map(drop)
             }
             _ if self.is_stdout() => io::copy(&mut archive, &mut io::stdout()).map(drop),
             _ => io::copy(&mut archive, &mut File::create(path)?).map(drop),
         };
+
         write().map_err(|cause| CommandError::File { path: path.clone(), cause })
     }
 }

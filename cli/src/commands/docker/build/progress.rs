@@ -91,8 +91,10 @@ impl Progress {
         } else {
             ""
         };
+
         self.plain(&format!("{}{:.1}s\n", if word.is_empty() { "DONE " } else { word }, self.seconds()));
         self.draw(word, if has_failed { "31" } else { "34" }, 0);
+
         if has_failed && self.style != Style::Plain {
             for text in self.output.iter() {
                 crate::output::styled_error_line(text);
@@ -110,14 +112,17 @@ impl Progress {
         if self.style != Style::Tty || self.number == 0 {
             return;
         }
+
         let room = columns().unwrap_or(80) - 13;
         let title = printable(&format!("{word}{}", self.title));
+
         // Move the cursor back to the start, and disable wrapping so that wide characters cannot add lines.
         let mut text = format!(
             "{}\x1b[J\x1b[?7l\x1b[{colour}m => {title:room$.room$} {:>6.1}s\x1b[0m",
             "\x1b[A".repeat(self.drawn),
             self.seconds()
         );
+
         let last = self.output.range(self.output.len().saturating_sub(lines)..);
         self.drawn = 1 + last.len();
         text.extend(last.map(|line| format!("\n\x1b[2m => => # {:.room$}\x1b[0m", printable(line))));

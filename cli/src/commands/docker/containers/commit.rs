@@ -43,6 +43,7 @@ impl Commit {
             CommitRequest { container, tag, author, message: message.unwrap_or_default(), changes, pause };
         let ImageId { id } = client.post(&format!("{path}/commit"), &request).await?;
         println!("{id}");
+
         Ok(())
     }
 }
@@ -54,6 +55,7 @@ pub async fn diff(client: &Client, namespace: &str, name: &str) -> Result<(), Co
     for line in changes {
         println!("{}", line.replace(char::is_control, "?"));
     }
+
     Ok(())
 }
 
@@ -70,5 +72,6 @@ async fn found(
         escape(namespace),
         pod["metadata"]["name"].as_str().unwrap_or("")
     );
+
     Ok((path, pods::containers(&pod, asked, false).concat()))
 }

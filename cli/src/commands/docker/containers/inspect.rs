@@ -61,9 +61,11 @@ pub async fn show(
             (Err(error), _) => failures.push(error),
         }
     }
+
     if template.is_none() {
         output::raw(&output::json(&json!(found)));
     }
+
     outcome(failures)
 }
 

@@ -67,12 +67,14 @@ impl Ps {
         let namespace = (!self.all_namespaces).then_some(self.namespace.as_str());
         let list = client.get(&resources::kind("pods")?.path(namespace)).await?;
         let now = ::agent::clock::wall();
+
         let mut pods: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
         if let Some(node) = &self.node {
             let node = if node.is_empty() { select_node(client, None).await? } else { Some(node.clone()) };
             let node = node
                 .ok_or_else(|| CommandError::Usage("with a kubeconfig, --node needs a node's name".into()))?;
             pods.retain(|pod| pod["spec"]["nodeName"] == node);
+
             if pods.is_empty()
                 && let Err(unknown @ CommandError::UnknownNode { .. }) =
                     select_node(client, Some(&node)).await
@@ -80,21 +82,25 @@ impl Ps {
                 return Err(unknown);
             }
         }
+
         if self.size {
             output::warn(
                 "--size is not supported and has no effect: 'skein diff NAME' lists a container's own files",
             );
         }
+
         pods.sort_by_key(|pod| {
             let revision =
                 pod["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse::<u64>().ok());
             std::cmp::Reverse((pod["metadata"]["creationTimestamp"].as_str(), revision))
         });
+
         let filters = Filters::parse(
             &self.filter,
             &["name", "id", "status", "exited", "ancestor", "label", "volume", "network", "health", "node"],
         )
         .map_err(CommandError::Usage)?;
+
         let mut known = BTreeMap::new();
         for pod in pods.iter().filter(|_| !self.quiet).map(|pod| Object((*pod).clone())) {
             for key in pod.list("/spec/containers").iter().map(|spec| image_key(&pod, spec)) {
@@ -104,6 +110,7 @@ impl Ps {
                 }
             }
         }
+
         // JSON and templates are read by programs, and keep showing the requested address.
         let is_table = !self.quiet && self.format.as_deref().is_none_or(|format| format.starts_with("table"));
         let nodes = ports::NodeAddresses::of(client, if is_table { &pods } else { &[] }).await;
@@ -111,11 +118,13 @@ impl Ps {
             let rows = rows(pod, &known, nodes.for_pod(pod), now, self.no_trunc).into_iter();
             rows.filter(|row| filters.hold(|field, wanted| matches(pod, row, field, wanted)))
         });
+
         let mut rows: Vec<Value> = rows.collect();
         let states_asked = self.filter.iter().any(|filter| filter.starts_with("status="));
         if !self.all && !self.latest && self.last.is_none() && !states_asked {
             rows.retain(|row| !matches!(row["State"].as_str(), Some("exited" | "created")));
         }
+
         rows.truncate(if self.latest { 1 } else { self.last.unwrap_or(usize::MAX) });
         if rows.is_empty() && self.namespace.parse::<usize>().is_ok() {
             output::warn(&format!(
@@ -123,12 +132,14 @@ impl Ps {
                 self.namespace
             ));
         }
+
         if self.quiet {
             for row in rows.iter() {
                 println!("{}", row["ID"].as_str().unwrap_or(""));
             }
             return Ok(());
         }
+
         let titles = [("IMAGE ID", "CONTAINER ID"), ("RUNNING FOR", "CREATED")];
         output::print(&images::titled(self.format.as_deref().unwrap_or(TABLE), TABLE, &rows, &titles)?);
         Ok(())
@@ -175,6 +186,7 @@ fn rows(
     let text = |pointer: &str| pod.pointer(pointer).and_then(Value::as_str).unwrap_or("");
     let id = pods::id(pod);
     let object = Object(pod.clone());
+
     let specs = pod["spec"]["containers"].as_array().map_or(&[][..], Vec::as_slice);
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
     let mounts: Vec<&str> = volumes
@@ -182,6 +194,7 @@ fn rows(
             one["persistentVolumeClaim"]["claimName"].as_str().or(one["hostPath"]["path"].as_str())
         })
         .collect();
+
     let networks: Vec<String> =
         sandbox::attached(&object).into_iter().map(|one| one.endpoint.network).collect();
     let row = |spec: &Value| {
@@ -189,6 +202,7 @@ fn rows(
         let statuses = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
         let status = statuses.clone().find(|status| status["name"] == name).cloned().unwrap_or_default();
         let (state, words) = state(&object, &status, now);
+
         let image = known.get(image_key(&object, spec)).unwrap_or(&Value::Null);
         let command = command(spec, image).concat().join(" ").replace(['\n', '\t'], " ");
         let command = if whole || command.chars().count() <= 20 {
@@ -196,6 +210,7 @@ fn rows(
         } else {
             command.chars().take(19).chain(['…']).collect()
         };
+
         let labels = labels(pod).into_iter();
         let labels: Vec<String> =
             labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
@@ -210,6 +225,7 @@ fn rows(
             "Namespace": text("/metadata/namespace"),
         })
     };
+
     specs.iter().map(row).collect()
 }
 
@@ -228,6 +244,7 @@ mod tests {
                 "status": {"containerStatuses": [{"name": "web", "state": state}]},
             })
         };
+
         let row = &rows(
             &pod(json!({"running": {"startedAt": "2026-01-01T00:05:00Z"}})),
             &BTreeMap::new(),
@@ -237,6 +254,7 @@ mod tests {
         )[0];
         assert_eq!((&row["ID"], &row["Status"]), (&json!("0a1b2c3d4e5f"), &json!("Up 5 minutes")));
         assert_eq!((&row["Ports"], &row["Command"]), (&json!("0.0.0.0:8080->80/tcp"), &json!("\"sleep 9\"")));
+
         let ended = json!({"terminated": {"exitCode": 137, "finishedAt": "2026-01-01T00:09:00Z"}});
         assert_eq!(
             rows(&pod(ended), &BTreeMap::new(), &[], now, false)[0]["Status"],

@@ -25,12 +25,14 @@ impl NodeAddresses {
         if !containers.any(|container| container.ports().any(|port| port.host_port() > 0)) {
             return NodeAddresses::default();
         }
+
         let nodes = resources::all(client, "nodes").await.unwrap_or_default();
         let published = nodes.iter().filter_map(|node| {
             let primary = || Some(Node::of(node).status().addresses().next()?.address());
             let addresses = node.annotation(PUBLISHED_ON).or_else(primary)?;
             Some((node.name().into(), addresses.split(',').map(String::from).collect()))
         });
+
         NodeAddresses(published.collect())
     }
 
@@ -98,6 +100,7 @@ fn merged<'a>(ports: impl Iterator<Item = Range<'a>>) -> Vec<Range<'a>> {
             _ => ranges.push(port),
         }
     }
+
     ranges
 }
 
@@ -129,6 +132,7 @@ mod tests {
         let mut ports: Vec<Value> = (10_000..=13_000).map(|number| port(number, number, "UDP")).collect();
         ports.extend([port(13_001, 13_001, "TCP"), port(90, 80, "TCP"), port(91, 81, "TCP")]);
         ports.extend([port(95, 82, "TCP"), json!({"containerPort": 83})]);
+
         let container = json!({"ports": ports});
         assert_eq!(
             summary(&container, &[]).join(", "),

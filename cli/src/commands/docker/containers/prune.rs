@@ -66,13 +66,16 @@ impl System {
             if all { "" } else { " without a tag" },
             if volumes { "\n  - unused anonymous volumes" } else { "" }
         );
+
         if !force && !output::is_confirmed(&warning)? {
             return Ok(());
         }
+
         Prune { force: true, filter: Vec::new(), namespace: namespace.clone() }.run(client).await?;
         if volumes {
             volume::prune(client, &namespace, false, &[]).await?;
         }
+
         images::Prune { all, force: true }.run(client).await
     }
 }

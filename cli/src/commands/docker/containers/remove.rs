@@ -39,11 +39,13 @@ impl Rm {
         if !self.yes && stdin().is_terminal() && stdout().is_terminal() {
             self.confirm(client).await?;
         }
+
         let mut failures =
             each(client, &self.named, AT_ONCE, async |pod| self.remove(client, &pod).await).await;
         failures.retain(|error| {
             !(self.force && matches!(error, CommandError::Client(error) if error.code() == Some(404)))
         });
+
         outcome(failures)
     }
 
@@ -53,11 +55,13 @@ impl Rm {
         let foreign = foreign(pods, &self.named.containers, select_node(client, None).await?.as_deref());
         let mut lines: Vec<String> = foreign.iter().take(NAMED).map(|line| format!("\n  {line}")).collect();
         lines.extend((foreign.len() > NAMED).then(|| format!("\n  and {} more", foreign.len() - NAMED)));
+
         let question =
             format!("This will remove containers of other nodes or of workloads:{}", lines.concat());
         if foreign.is_empty() || output::is_confirmed(&question)? {
             return Ok(());
         }
+
         Err(CommandError::Usage(
             "nothing was removed: 'skein ps -aq --node' lists only this node's containers".into(),
         ))
@@ -66,17 +70,20 @@ impl Rm {
     async fn remove(&self, client: &Client, pod: &Value) -> Result<(), CommandError> {
         let name = names::shown(pod);
         let node = pod["spec"]["nodeName"].as_str().unwrap_or("");
+
         if is_lost(pod) && !self.force {
             return Err(CommandError::Conflict(format!(
                 "container {name} is on node {node}, which is unreachable: wait for the node, or use 'skein rm -f {name}'"
             )));
         }
+
         if is_up(pod) && !self.force {
             let state = if lifecycle::is_paused(&Object(pod.clone())) { "paused" } else { "running" };
             return Err(CommandError::Conflict(format!(
                 "container {name} is {state}: stop it with 'skein stop {name}', or use 'skein rm -f {name}'"
             )));
         }
+
         if is_up(pod) && is_container(pod) {
             // Free the ports and volumes for the next container.
             let killed = tokio::time::timeout(TIMEOUT, end(client, pod, "kill")).await;
@@ -86,6 +93,7 @@ impl Rm {
                 ));
             }
         }
+
         delete(client, pod, self.volumes).await
     }
 }
@@ -104,6 +112,7 @@ fn foreign(pods: &[Value], words: &[String], here: Option<&str>) -> Vec<String> 
             _ => None,
         }
     });
+
     described.collect()
 }
 
@@ -118,6 +127,7 @@ mod tests {
         let pod = |name: &str, node: &str| json!({"metadata": {"name": name, "uid": format!("0{name}")}, "spec": {"nodeName": node}});
         let mut pods = [pod("a", "host1"), pod("b", "host2"), pod("c", "host1")];
         pods[2]["metadata"]["ownerReferences"] = json!([{"kind": "Job", "name": "fill"}]);
+
         let asked = |words: &[&str]| {
             foreign(&pods, &words.iter().map(ToString::to_string).collect::<Vec<_>>(), Some("host1"))
         };

@@ -61,12 +61,14 @@ impl Top {
         if processes.is_empty() {
             return Err(CommandError::Conflict(format!("container {name} is not running")));
         }
+
         let row = |Process { uid, pid, parent, cpu_seconds: seconds, command }: &Process| {
             let time = format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
             vec![uid.to_string(), pid.to_string(), parent.to_string(), time, command.clone()]
         };
         let rows: Vec<Vec<String>> = processes.iter().map(row).collect();
         output::print(&output::layout(&cells(["UID", "PID", "PPID", "TIME", "CMD"]), &rows));
+
         Ok(())
     }
 }
@@ -76,18 +78,22 @@ impl Stats {
         let is_terminal = std::io::stdout().is_terminal();
         let mut before = BTreeMap::new();
         self.sample(client, &mut before).await?;
+
         while !output::has_ended() {
             tokio::time::sleep(SECOND).await;
             let text = self.sample(client, &mut before).await?;
+
             if !self.no_stream && is_terminal {
                 // Move the cursor home and clear the screen.
                 output::raw("\x1b[H\x1b[2J");
             }
+
             output::print(&text);
             if self.no_stream {
                 break;
             }
         }
+
         Ok(())
     }
 
@@ -101,10 +107,12 @@ impl Stats {
         for word in &self.containers {
             found.push(pods::found(client, &self.namespace, word).await?);
         }
+
         if self.containers.is_empty() {
             let list = client.get(&resources::kind("pods")?.path(Some(&self.namespace))).await?;
             found = list["items"].as_array().cloned().unwrap_or_default();
         }
+
         let mut rows = Vec::new();
         for pod in &found {
             let running = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
@@ -115,6 +123,7 @@ impl Stats {
                 rows.push(row(pod, container, &usage, before));
             }
         }
+
         let titles = cells(["CONTAINER ID", "NAME", "CPU %", "MEM USAGE / LIMIT", "MEM %", "PIDS", "NODE"]);
         Ok(output::layout(&titles, &rows))
     }
@@ -129,6 +138,7 @@ fn row(
     let id = pods::id(pod);
     let now = ::agent::clock::monotonic();
     let Usage { cpu_ns, memory_bytes: memory, .. } = *usage;
+
     let last = before.insert(format!("{id}/{container}"), (cpu_ns, now));
     let share = last.map_or(0.0, |(ns, at)| {
         cpu_ns.saturating_sub(ns) as f64 / now.duration_since(at).as_nanos().max(1) as f64 * 100.0
@@ -138,6 +148,7 @@ fn row(
         Some(limit) => (size(limit), format!("{:.2}%", memory as f64 / limit.max(1) as f64 * 100.0)),
         None => ("none".into(), "-".into()),
     };
+
     vec![
         id.chars().take(SHORT).collect(),
         super::names::shown(pod).into(),

@@ -90,6 +90,7 @@ impl Remote<'_> {
         let container = escape(self.container.as_deref().unwrap_or_default());
         let route =
             format!("/skein/v1/copy/{namespace}/{pod}?container={container}&path={path}&action={action}");
+
         self.client.upgrade(&route, "skein-exec").await
     }
 
@@ -117,6 +118,7 @@ impl Remote<'_> {
         let (path, stat) = if cp.follow_link { self.followed(stat).await? } else { (self.path.into(), stat) };
         let stat = stat.ok_or_else(|| self.missing(&path))?;
         let read = async |name: &str| self.session(&path, &format!("read&name={}", escape(name))).await;
+
         if cp.to == STANDARD_STREAM {
             let print = async |bytes: Vec<u8>| {
                 output::write(&bytes);
@@ -124,6 +126,7 @@ impl Remote<'_> {
             };
             return receive(read(name_of(self.path)).await?, print).await;
         }
+
         // A symlink that is the destination itself is followed.
         let real = fs::canonicalize(&cp.to).ok().filter(|_| Path::new(&cp.to).is_symlink());
         let to = real.map_or(cp.to.clone(), |real| real.to_string_lossy().into());
@@ -137,9 +140,11 @@ impl Remote<'_> {
             Err(cause) if cause.kind() == ErrorKind::NotFound => None,
             Err(cause) => return Err(CommandError::File { path: to.into(), cause }),
         };
+
         let (directory, name) = target((self.path, stat.is_directory()), (&to, existing))?;
         let directory = open(directory, OFlag::O_DIRECTORY)?;
         let session = read(name).await?;
+
         let owner = (!cp.archive).then(|| (geteuid().as_raw(), getegid().as_raw()));
         let (ours, theirs) = Pipe::pair()?;
         let name = name.to_owned();
@@ -148,16 +153,19 @@ impl Remote<'_> {
             runtime::extract(BufReader::with_capacity(CHUNK, &theirs), &into, owner)?;
             io::copy(&mut &theirs, &mut io::sink()).map(drop)
         });
+
         let mut ours = tokio_end(ours)?;
         // The extractor reports why it stopped reading.
         let received = receive(session, async |bytes: Vec<u8>| ours.write_all(&bytes).await.is_ok()).await;
         drop(ours);
+
         received.and(ended(extracting).await)
     }
 
     pub(super) async fn upload(&self, stat: Option<FileStat>, cp: &Cp) -> Result<(), CommandError> {
         let (path, stat) = self.followed(stat).await?;
         let existing = stat.map(|stat| stat.is_directory());
+
         if cp.from == STANDARD_STREAM {
             if existing != Some(true) || io::stdin().is_terminal() {
                 let why =
@@ -166,20 +174,24 @@ impl Remote<'_> {
             }
             return self.send(&path, cp, standard_input()?, async { Ok(()) }).await;
         }
+
         let source = open(&cp.from, if cp.follow_link { OFlag::empty() } else { OFlag::O_NOFOLLOW })?;
         let kind = File::from(source.try_clone()?).metadata()?.file_type();
         if !kind.is_dir() && !kind.is_file() && !kind.is_symlink() {
             return Err(CommandError::Usage(format!("{} is not a file or directory", cp.from)));
         }
+
         let (directory, name) = target((&cp.from, kind.is_dir()), (&path, existing))?;
         if existing.is_none() && self.stat(directory).await?.is_none() {
             return Err(self.missing(directory));
         }
+
         let (ours, theirs) = Pipe::pair()?;
         let name = name.to_owned();
         let packing = beside(move || {
             runtime::export(source, Path::new(&name), BufWriter::with_capacity(CHUNK, theirs))
         });
+
         self.send(directory, cp, tokio_end(ours)?, ended(packing)).await
     }
 
@@ -201,10 +213,12 @@ impl Remote<'_> {
                     return std::future::pending().await;
                 }
             }
+
             complete.await?;
             let _ = write_frame(&mut writer, &ExecFrame::StdinEnd).await;
             std::future::pending().await
         };
+
         tokio::select! {
             failed = sending => failed,
             result = receive(reader, async |_| true) => result,

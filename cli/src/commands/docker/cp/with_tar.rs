@@ -37,23 +37,29 @@ impl Remote<'_> {
             }
             false => (split(self.path).0, Some(split(self.path).1.to_owned())),
         };
+
         let name = name.unwrap_or_else(|| ".".into());
         let (ours, theirs) = Pipe::pair()?;
+
         let source = from.to_owned();
         let packing = beside(move || {
             let mut archive = tar::Builder::new(std::io::BufWriter::new(theirs));
             archive.follow_symlinks(false);
+
             if metadata.is_dir() {
                 archive.append_dir_all(&name, &source)?;
             } else {
                 archive.append_path_with_name(source.canonicalize()?, &name)?;
             }
+
             archive.into_inner()?.flush()
         });
+
         let (code, said) = self.run(&["tar", "xmf", "-", "-C", directory], Some(ours), None).await?;
         if code != 0 {
             return Err(self.failed(code, &said));
         }
+
         ended(packing).await
     }
 
@@ -65,9 +71,11 @@ impl Remote<'_> {
         let unpacking = beside(move || unpack(theirs, &base, &target));
         let (code, said) = self.run(&["tar", "cf", "-", "-C", directory, name], None, Some(ours)).await?;
         let unpacked = ended(unpacking).await;
+
         if code != 0 {
             return Err(self.failed(code, &said));
         }
+
         unpacked
     }
 
@@ -94,9 +102,11 @@ impl Remote<'_> {
         for word in args.iter() {
             path.push_str(&format!("&command={}", escape(word)));
         }
+
         if let Some(container) = &self.container {
             path.push_str(&format!("&container={}", escape(container)));
         }
+
         let (mut reader, mut writer) = tokio::io::split(self.client.upgrade(&path, "skein-exec").await?);
         if let Some(input) = input {
             let mut input = tokio_end(input)?;
@@ -107,10 +117,12 @@ impl Remote<'_> {
                     && write_frame(&mut writer, &ExecFrame::Stdin(buffer[..count].to_vec())).await.is_ok()
                 {
                 }
+
                 let _ = write_frame(&mut writer, &ExecFrame::StdinEnd).await;
                 std::future::pending::<()>().await;
             });
         }
+
         let mut output = output.map(tokio_end).transpose()?;
         let mut said = Vec::new();
         while let Some(frame) = read_frame(&mut reader).await {
@@ -123,6 +135,7 @@ impl Remote<'_> {
                 _ => {}
             }
         }
+
         Err(ClientError::Broken("the copy stream closed without an exit status".into()).into())
     }
 }
@@ -133,6 +146,7 @@ fn unpack(archive: impl Read, base: &str, target: &Path) -> std::io::Result<()> 
         let mut entry = entry?;
         let path = entry.path()?.into_owned();
         let below: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
+
         let below = below.strip_prefix(base).unwrap_or(&below);
         if below.components().any(|part| !matches!(part, Component::Normal(_))) {
             return Err(std::io::Error::other(format!(
@@ -140,6 +154,7 @@ fn unpack(archive: impl Read, base: &str, target: &Path) -> std::io::Result<()> 
                 path.display()
             )));
         }
+
         let to = if below.as_os_str().is_empty() { target.to_owned() } else { target.join(below) };
         let kind = entry.header().entry_type();
         if kind.is_dir() {
@@ -153,6 +168,7 @@ fn unpack(archive: impl Read, base: &str, target: &Path) -> std::io::Result<()> 
             crate::output::warn(&format!("skipping {}: not a regular file", path.display()));
         }
     }
+
     Ok(())
 }
 
@@ -170,6 +186,7 @@ mod tests {
     fn an_archive_from_a_container_cannot_escape_the_target() {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("new");
+
         let archive = |names: &[&str]| {
             let mut archive = tar::Builder::new(Vec::new());
             for name in names {
@@ -180,13 +197,17 @@ mod tests {
                 header.set_cksum();
                 archive.append(&header, &b"x"[..]).unwrap();
             }
+
             archive.into_inner().unwrap()
         };
+
         unpack(&archive(&["./base/a", "base/b/c"])[..], "base", &target).unwrap();
         assert!(target.join("a").is_file() && target.join("b/c").is_file());
+
         for bad in ["base/../../x", "/x"] {
             assert!(unpack(&archive(&[bad])[..], "base", &target).is_err(), "{bad}");
         }
+
         assert!(!directory.path().join("x").exists());
     }
 }

@@ -57,10 +57,12 @@ impl Inspect {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let template =
             self.format.as_deref().filter(|format| *format != "json").map(Template::parse).transpose()?;
+
         let mut found = Vec::new();
         for image in &self.images {
             found.push(described(&fetch(client, image).await?));
         }
+
         match template {
             None => output::raw(&output::json(&json!(found))),
             Some(template) => {
@@ -69,6 +71,7 @@ impl Inspect {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -77,12 +80,14 @@ impl History {
     pub async fn run(self, client: &Client) -> Result<(), CommandError> {
         let response = fetch(client, &self.image).await?;
         let rows = steps(&response, ::agent::clock::wall(), self.no_trunc);
+
         if self.quiet {
             for row in rows.iter() {
                 println!("{}", row["ID"].as_str().unwrap_or(""));
             }
             return Ok(());
         }
+
         output::print(&formatted(self.format.as_deref().unwrap_or(HISTORY), HISTORY, &rows)?);
         Ok(())
     }
@@ -102,10 +107,12 @@ fn steps(response: &ImageDetails, now: jiff::Timestamp, no_trunc: bool) -> Vec<V
             })
         })
         .collect();
+
     rows.reverse();
     if let Some(newest) = rows.first_mut() {
         newest["ID"] = json!(id(text(&response.image, "/spec/digest"), no_trunc));
     }
+
     rows
 }
 
@@ -132,6 +139,7 @@ mod tests {
                 {"created_by": format!("RUN {}", "x".repeat(60)), "comment": "c"},
             ]},
         });
+
         let rows = steps(&decode(response).unwrap(), "2026-01-03T00:00:00Z".parse().unwrap(), false);
         let column =
             |name: &str| rows.iter().map(|row| row[name].as_str().unwrap().to_string()).collect::<Vec<_>>();
@@ -149,6 +157,7 @@ mod tests {
             "image": name("docker.io/library/a:1"), "names": [name("docker.io/library/a:1"), name("r.io/b@sha256:aa")],
             "config": {"architecture": "amd64", "os": "linux", "config": {"Cmd": ["x"]}, "rootfs": {"diff_ids": ["sha256:bb"]}},
         });
+
         let shown = described(&decode(response).unwrap());
         assert_eq!((&shown["Id"], &shown["RepoTags"]), (&json!("sha256:aa"), &json!(["a:1"])));
         assert_eq!(shown["RepoDigests"], json!(["a@sha256:aa", "r.io/b@sha256:aa"]));

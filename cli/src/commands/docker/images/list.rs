@@ -54,22 +54,28 @@ impl Images {
         let list = client.get(&resources::kind("images")?.path(None)).await?;
         let mut images: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
         images.sort_by_key(|image| std::cmp::Reverse(text(image, "/metadata/creationTimestamp")));
+
         let filters = self.filter.iter().map(|filter| Filter::parse(filter, &images));
         let mut filters = filters.collect::<Result<Vec<_>, _>>()?;
         filters.extend(self.name.clone().map(Filter::Reference));
         images.retain(|image| filters.iter().all(|filter| filter.takes(image)));
+
         let now = ::agent::clock::wall();
         let rows = images.into_iter().map(|image| self.row(image, now));
         let rows: Vec<Value> = rows.collect();
+
         if self.quiet {
             let mut ids: Vec<&str> = rows.iter().filter_map(|row| row["ID"].as_str()).collect();
             let mut known = std::collections::BTreeSet::new();
             ids.retain(|id| known.insert(*id));
+
             for id in ids.iter() {
                 println!("{id}");
             }
+
             return Ok(());
         }
+
         let usual = if self.digests { WITH_DIGESTS } else { TABLE };
         output::print(&formatted(self.format.as_deref().unwrap_or(usual), usual, &rows)?);
         Ok(())
@@ -107,15 +113,18 @@ pub fn titled(
     if format == "json" {
         return Ok(rows.iter().map(|row| format!("{row}\n")).collect());
     }
+
     let (text, is_table) = match format.strip_prefix("table ") {
         Some(text) => (text, true),
         None => (format, false),
     };
     let template = Template::parse(text)?;
+
     let mut lines = rows.iter().map(|row| template.fill(row)).collect::<Result<Vec<_>, _>>()?;
     if !is_table {
         return Ok(lines.iter().map(|line| format!("{line}\n")).collect());
     }
+
     lines.insert(0, titles.iter().fold(template.titles(), |line, (given, own)| line.replace(given, own)));
     Ok(aligned(&lines))
 }
@@ -139,6 +148,7 @@ impl Filter {
                 "invalid filter {filter:?}: use reference=PATTERN, dangling=true, dangling=false, before=IMAGE or since=IMAGE"
             ))
         };
+
         let (name, value) = filter.split_once('=').ok_or_else(refused)?;
         match (name, value) {
             ("reference", pattern) => Ok(Filter::Reference(pattern.into())),
@@ -190,6 +200,7 @@ mod tests {
         let old = image("docker.io/library/nginx:1", "2026-01-01T00:00:00Z");
         let new = image("r.io/team/app@sha256:aa", "2026-02-01T00:00:00Z");
         let all = [&old, &new];
+
         for (filter, taken) in [
             ("reference=nginx", [true, false]),
             ("reference=ngin?:*", [true, false]),
@@ -204,6 +215,7 @@ mod tests {
             let parsed = Filter::parse(filter, &all).unwrap();
             assert_eq!(all.map(|image| parsed.takes(image)), taken, "{filter}");
         }
+
         for wrong in ["nginx", "label=a", "dangling=x", "before=none"] {
             assert!(Filter::parse(wrong, &all).is_err(), "{wrong}");
         }

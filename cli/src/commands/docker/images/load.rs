@@ -48,9 +48,11 @@ impl Load {
         if self.quiet {
             return self.run(client).await;
         }
+
         for image in self.load(client).await?.iter() {
             println!("{}", held(image));
         }
+
         Ok(())
     }
 
@@ -59,19 +61,24 @@ impl Load {
         if let Some(Err(why)) = self.name.as_deref().map(Reference::parse) {
             return Err(CommandError::Usage(format!("--name is not a valid image name: {why}")));
         }
+
         let path = self.file.or(self.input).filter(|path| path != Path::new("-"));
         let mut archive = open(path.as_deref()).await?;
         let shown = path.unwrap_or_else(|| "standard input".into());
         let failed = |cause| CommandError::File { path: shown.clone(), cause };
         let mut buffer = vec![0u8; 256 << 10];
+
         let mut count = archive.read(&mut buffer).await.map_err(failed)?;
         if count == 0 {
             return Err(CommandError::Input(format!("{}: the archive is empty", shown.display())));
         }
+
         // The archive can be read only once, so first wait until the agent has started.
         client.get("/version").await?;
+
         let size = std::fs::metadata(&shown).ok().filter(std::fs::Metadata::is_file).map(|file| file.len());
         let width = transfer::terminal().filter(|_| !self.quiet && size.is_some()).map(|(width, _)| width);
+
         let (mut sender, body) = Channel::<Bytes, std::io::Error>::new(8);
         start(async move {
             let mut sent = 0;
@@ -84,22 +91,27 @@ impl Load {
                     output::raw(&format!("\r\x1b[2KLoading {}", transfer::bar(sent, size, width)));
                     said = now;
                 }
+
                 count = match archive.read(&mut buffer).await {
                     Ok(count) => count,
                     Err(error) => return sender.abort(error),
                 };
             }
         });
+
         let query = self.name.map(|name| format!("?name={}", escape(&name))).unwrap_or_default();
         let request = build(Method::POST, &format!("/skein/v1/images{query}")).body(body.boxed());
         let response = client.send(request.map_err(|error| ClientError::Broken(error.to_string()))?).await;
+
         if width.is_some() {
             output::raw("\r\x1b[2K");
         }
+
         let images = decode::<LoadedImages>(read_json(response?.into_body()).await?)?.items;
         for image in images.iter() {
             transfer::warn_about_platform(client, image);
         }
+
         Ok(images)
     }
 }
@@ -121,6 +133,7 @@ async fn open(path: Option<&Path>) -> Result<Box<dyn AsyncRead + Send + Unpin>, 
         }
         return Ok(Box::new(tokio::io::stdin()));
     };
+
     let file = tokio::fs::File::open(path).await;
     Ok(Box::new(file.map_err(|cause| CommandError::File { path: path.into(), cause })?))
 }

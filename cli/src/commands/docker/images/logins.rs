@@ -50,6 +50,7 @@ impl Login {
         let registry = registry(self.server.as_deref())?;
         let mut config = Config::read(docker_file()?)?;
         let known = config.login(&registry)?;
+
         let is_asked = self.username.is_none() && self.password.is_none();
         if let Some(login) = known.as_ref().filter(|_| is_asked) {
             println!("Authenticating with existing credentials...");
@@ -58,10 +59,12 @@ impl Login {
                 return Ok(());
             }
         }
+
         let login = self.ask(known)?;
         check(client, &registry, &login).await?;
         config.keep(&registry, &login)?;
         println!("Login Succeeded");
+
         Ok(())
     }
 
@@ -71,6 +74,7 @@ impl Login {
             let how = "standard input is not a terminal: use --username and --password-stdin";
             return Err(CommandError::Usage(how.into()));
         }
+
         let user = match (self.username, known) {
             (Some(user), _) => user,
             (None, known) => {
@@ -82,6 +86,7 @@ impl Login {
                 if line.trim().is_empty() { before } else { line.trim().into() }
             }
         };
+
         let password = if let Some(password) = self.password {
             output::warn(
                 "a password on the command line is visible to other users of this machine: use --password-stdin",
@@ -95,9 +100,11 @@ impl Login {
             output::print("Password: ");
             terminal::read_hidden()?
         };
+
         if user.is_empty() || password.is_empty() {
             return Err(CommandError::Input("a username and a password are required".into()));
         }
+
         Ok(Credentials { user, password })
     }
 }
@@ -111,6 +118,7 @@ impl Logout {
         } else {
             println!("Not logged in to {registry}");
         }
+
         for path in podman_files() {
             if Config::read(path.clone()).is_ok_and(|config| !config.entries(&registry).is_empty()) {
                 output::warn(&format!(
@@ -119,6 +127,7 @@ impl Logout {
                 ));
             }
         }
+
         Ok(())
     }
 }
@@ -140,6 +149,7 @@ pub fn fitting<'a>(registries: impl Iterator<Item = &'a str>) -> Result<Vec<u8>,
             Err(error) => output::warn(&format!("{error}: these credentials are ignored")),
         }
     }
+
     let mut auths = Map::new();
     for registry in registries {
         // The first file with credentials for a registry takes precedence.
@@ -151,6 +161,7 @@ pub fn fitting<'a>(registries: impl Iterator<Item = &'a str>) -> Result<Vec<u8>,
                 .unwrap_or_default(),
         );
     }
+
     Ok(if auths.is_empty() { Vec::new() } else { json!({"auths": auths}).to_string().into_bytes() })
 }
 
@@ -193,6 +204,7 @@ fn docker_file() -> Result<PathBuf, CommandError> {
             "HOME is not set: set DOCKER_CONFIG to the directory for credentials".into(),
         )
     })?;
+
     Ok(folder.join("config.json"))
 }
 
@@ -226,9 +238,11 @@ impl Config {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             Err(cause) => return Err(CommandError::File { path, cause }),
         };
+
         if text.trim_ascii().is_empty() {
             return Ok(Config { path, document: Map::new() });
         }
+
         match serde_json::from_slice(&text) {
             Ok(document) => Ok(Config { path, document }),
             Err(error) => Err(CommandError::Input(format!("{} is not valid JSON: {error}", path.display()))),
@@ -247,9 +261,11 @@ impl Config {
             };
             auths.insert(registry.into(), entry);
         }
+
         for (place, entry) in self.entries(registry) {
             auths.entry(place).or_insert(entry);
         }
+
         auths
     }
 
@@ -261,6 +277,7 @@ impl Config {
                 .iter()
                 .any(|field| entry[*field].as_str().is_some_and(|text| !text.is_empty()))
         };
+
         let fitting = auths.filter(|(place, entry)| host(place) == registry && filled(entry));
         fitting.map(|(place, entry)| (place.clone(), entry.clone())).collect()
     }
@@ -285,6 +302,7 @@ impl Config {
                 return None;
             }
         };
+
         let text = |field: &str| answer[field].as_str().filter(|text| !text.is_empty()).map(String::from);
         Some(Credentials { user: text("Username")?, password: text("Secret")? })
     }
@@ -293,6 +311,7 @@ impl Config {
         if let Some(login) = self.helped(registry) {
             return Ok(Some(login));
         }
+
         let auth = self.document.get("auths").and_then(|all| all.get(key(registry))?["auth"].as_str());
         let both = auth.and_then(|auth| String::from_utf8(STANDARD.decode(auth).ok()?).ok());
         Ok(both
@@ -315,9 +334,11 @@ impl Config {
                 json!({"auth": STANDARD.encode(format!("{user}:{password}"))})
             }
         };
+
         let auths = self.document.entry("auths").or_insert_with(|| json!({}));
         let not_good = || CommandError::Input(format!("{}: auths is not a JSON object", self.path.display()));
         auths.as_object_mut().ok_or_else(not_good)?.insert(key(registry).into(), entry);
+
         self.write()
     }
 
@@ -327,6 +348,7 @@ impl Config {
         if let Some(helper) = self.helper(registry).filter(|_| helped) {
             ask_helper(helper, "erase", key(registry).as_bytes())?;
         }
+
         let auths = self.document.get_mut("auths").and_then(Value::as_object_mut);
         let removed = auths.is_some_and(|auths| {
             let before = auths.len();
@@ -335,11 +357,14 @@ impl Config {
                 place != key(registry)
                     && place.trim_start_matches("https://").trim_end_matches('/') != registry
             });
+
             auths.len() < before
         });
+
         if removed {
             self.write()?;
         }
+
         Ok(helped || removed)
     }
 
@@ -350,12 +375,15 @@ impl Config {
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
         let folder = path.parent().unwrap_or(Path::new("/"));
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+
         let aside = path.with_extension(format!("json.{}", std::process::id()));
         let written = self.write_to(&aside, fs::metadata(&path).ok());
+
         let written = written.and_then(|()| fs::rename(&aside, &path));
         if written.is_err() {
             let _ = fs::remove_file(&aside);
         }
+
         written.map_err(failed)
     }
 
@@ -364,6 +392,7 @@ impl Config {
         if let Some(before) = before {
             std::os::unix::fs::fchown(&file, Some(before.uid()), Some(before.gid()))?;
         }
+
         file.write_all(format!("{}\n", serde_json::to_string_pretty(&self.document)?).as_bytes())?;
         file.sync_all()
     }
@@ -376,11 +405,13 @@ fn ask_helper(name: &str, verb: &str, input: &[u8]) -> io::Result<Vec<u8>> {
         |error: io::Error| io::Error::new(error.kind(), format!("credential helper {program}: {error}"));
     let mut command = Command::new(&program);
     command.arg(verb).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+
     let mut helper = command.spawn().map_err(named)?;
     if let Some(mut stdin) = helper.stdin.take() {
         // A helper that does not read its input reports its own error.
         let _ = stdin.write_all(input);
     }
+
     let output = helper.wait_with_output().map_err(named)?;
     if output.status.success() {
         Ok(output.stdout)
@@ -391,6 +422,7 @@ fn ask_helper(name: &str, verb: &str, input: &[u8]) -> io::Result<Vec<u8>> {
             .filter(|c| !c.is_control())
             .take(200)
             .collect::<String>();
+
         Err(io::Error::other(format!("{program} {verb}: {said}")))
     }
 }
@@ -412,18 +444,22 @@ mod tests {
         let open = || Config::read(path.clone()).unwrap();
         open().keep("docker.io", &login("hub")).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+
         let mut other = open();
         other.document.insert("psFormat".into(), json!("table"));
         other.keep("r.io:5000", &login("me")).unwrap();
+
         let document = open().document;
         assert_eq!(document["psFormat"], "table");
         assert_eq!(document["auths"][HUB]["auth"], STANDARD.encode("hub:a:b"));
         assert_eq!(open().login("r.io:5000").unwrap(), Some(login("me")));
         assert_eq!(open().entries("docker.io").len(), 1);
+
         assert!(open().entries("r.io").is_empty());
         assert!(open().forget("docker.io").unwrap());
         assert!(!open().forget("docker.io").unwrap());
         assert_eq!(open().login("r.io:5000").unwrap(), Some(login("me")));
+
         fs::write(&path, "{").unwrap();
         assert!(Config::read(path.clone()).unwrap_err().to_string().contains("is not valid JSON"));
     }
@@ -438,6 +474,7 @@ mod tests {
         ] {
             assert_eq!(registry(typed).unwrap(), meant);
         }
+
         for wrong in ["plain", "", "a b.io", "r.io:x"] {
             let said = registry(Some(wrong)).unwrap_err().to_string();
             assert!(said.contains("invalid registry"), "{said}");

@@ -29,6 +29,7 @@ impl Save {
                 let how = "refusing to write an archive to a terminal: use -o FILE, or a pipe such as 'skein save IMAGE | docker load'";
                 return Err(CommandError::Usage(how.into()));
             }
+
             let out = io::stdout();
             return match write(client, &path, |bytes| out.lock().write_all(bytes)).await {
                 // The reader has closed the pipe.
@@ -39,19 +40,23 @@ impl Save {
                 done => done,
             };
         };
+
         let failed = |cause| CommandError::File { path: file.clone(), cause };
         let named = |error| match error {
             CommandError::Io(cause) => failed(cause),
             other => other,
         };
+
         // Devices and pipes are written directly.
         if fs::metadata(&file).is_ok_and(|found| !found.is_file()) {
             let mut out = OpenOptions::new().write(true).open(&file).map_err(failed)?;
             return write(client, &path, |bytes| out.write_all(bytes)).await.map_err(named);
         }
+
         // An existing file is replaced only when the archive is complete.
         let mut aside = file.clone().into_os_string();
         aside.push(format!(".{}.part", std::process::id()));
+
         let aside = PathBuf::from(aside);
         let mut out = OpenOptions::new().write(true).create_new(true).open(&aside).map_err(failed)?;
         let written = write(client, &path, |bytes| out.write_all(bytes)).await;
@@ -59,6 +64,7 @@ impl Save {
         if ended.is_err() {
             let _ = fs::remove_file(&aside);
         }
+
         ended.map_err(named)
     }
 }
@@ -76,5 +82,6 @@ async fn write(
             take(bytes)?;
         }
     }
+
     Ok(())
 }

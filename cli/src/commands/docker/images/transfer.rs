@@ -62,16 +62,19 @@ impl Pull {
                 if reference.digest().is_none() && !name.ends_with(&format!(":{}", reference.tag())) {
                     println!("Using default tag: {}", reference.tag());
                 }
+
                 println!(
                     "{}: Pulling from {}",
                     reference.digest().unwrap_or(reference.tag()),
                     reference.path()
                 );
             }
+
             let path = format!("/skein/v1/images/pull?progress=true&name={}", escape(name));
             let mut layers = Layers::new(PULL, self.quiet);
             let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
             warn_about_platform(client, &result["image"]);
+
             if !self.quiet {
                 let PulledImage { image, is_new } = decode(result)?;
                 if is_new {
@@ -79,6 +82,7 @@ impl Pull {
                     let blobs = image["spec"]["blobs"].as_array().into_iter().flatten().skip(2);
                     layers.end(blobs.filter_map(|blob| blob["digest"].as_str()));
                 }
+
                 println!("Digest: {}", digest(&image));
                 if is_new {
                     println!("Status: Downloaded newer image for {name}")
@@ -86,8 +90,10 @@ impl Pull {
                     println!("Status: Image is up to date for {name}")
                 }
             }
+
             println!("{reference}");
         }
+
         Ok(())
     }
 }
@@ -96,6 +102,7 @@ pub fn warn_about_platform(client: &Client, image: &Value) {
     let spec = api::typed::ImageSpec::new(&image["spec"]);
     let present = spec.platforms().filter(|platform| !platform.digest().is_empty());
     let present: Vec<&str> = present.map(|platform| platform.architecture()).collect();
+
     // A node that joined later pulls its own version of an index.
     let may_follow = !spec.index().is_empty()
         && spec.platforms().all(|platform| platform.architecture() != api::ARCHITECTURE);
@@ -128,9 +135,11 @@ impl Push {
             }
             false => vec![self.name.clone()],
         };
+
         for name in names {
             self.push(client, &name).await?;
         }
+
         Ok(())
     }
 
@@ -139,16 +148,20 @@ impl Push {
         if !self.quiet {
             println!("The push refers to repository [{}/{}]", reference.registry(), reference.path());
         }
+
         let path = format!("/skein/v1/images/push?name={}", escape(name));
         let mut layers = Layers::new(PUSH, self.quiet);
         let result = follow(client, &path, logins(client, &reference).await?, &mut layers).await?;
+
         if self.quiet {
             println!("{reference}");
             return Ok(());
         }
+
         let pushed: PushedImage = decode(result)?;
         layers.show(&pushed.layers);
         println!("{}: digest: {} size: {}", pushed.tag, pushed.digest, pushed.size);
+
         Ok(())
     }
 }
@@ -159,6 +172,7 @@ async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> 
     if familiar_name(&wanted.to_string()) == name {
         return Err(CommandError::Usage("a tag cannot be used with --all-tags".into()));
     }
+
     let list = client.get(&resources::kind("images")?.path(None)).await?;
     let references =
         list["items"].as_array().into_iter().flatten().map(|image| text(image, "/spec/reference"));
@@ -168,6 +182,7 @@ async fn tags(client: &Client, name: &str) -> Result<Vec<String>, CommandError> 
     };
     let mut found: Vec<String> = references.filter(is_there).map(String::from).collect();
     found.sort();
+
     if found.is_empty() {
         Err(CommandError::NotFound(format!("no image found in repository {name}: add one with 'skein tag'")))
     } else {
@@ -183,6 +198,7 @@ async fn logins(client: &Client, image: &Reference) -> Result<Vec<u8>, CommandEr
         Err(ClientError::Api { code: 404, .. }) => Mirrors::default(),
         response => response?,
     };
+
     logins::fitting(std::iter::once(image.registry()).chain(mirrors.iter().map(String::as_str)))
 }
 
@@ -198,6 +214,7 @@ async fn follow(
         request.body(client::full(logins.clone()))
     };
     let mut lines = Lines::new(client.send_patiently(make).await.map_err(missing)?.into_body());
+
     while let Some(line) = lines.next().await {
         let event = TransferEvent::deserialize(&line).unwrap_or_default();
         if let Some(status) = event.error
@@ -211,11 +228,14 @@ async fn follow(
             }
             .into());
         }
+
         if line.as_object().is_some_and(|fields| fields.len() > 1) {
             return Ok(line);
         }
+
         layers.show(&event.layers.unwrap_or_default());
     }
+
     Err(ClientError::Broken("the progress stream closed without a result".into()).into())
 }
 
@@ -293,17 +313,20 @@ impl Layers {
         if self.quiet {
             return;
         }
+
         let before = self.order.len();
         let mut news = Vec::new();
         for (id, line) in now {
             if !self.shown.contains_key(&id) {
                 self.order.push(id.clone());
             }
+
             if self.shown.get(&id) != Some(&line) {
                 news.push(format!("{id}: {line}\n"));
                 self.shown.insert(id, line);
             }
         }
+
         match self.terminal {
             Some(_) if !news.is_empty() => {
                 let up = if before > 0 { format!("\x1b[{before}A") } else { String::new() };
@@ -340,8 +363,10 @@ mod tests {
         let bar = format!("Downloading [{}>{}] 3.0MB/10.0MB", "=".repeat(15), " ".repeat(35));
         assert_eq!(layers.line(&layer("moving")), bar);
         assert_eq!(layers.line(&layer("there")), "Already exists");
+
         layers.terminal = Some((80, 40));
         assert_eq!(layers.line(&layer("moving")), "Downloading 3.0MB/10.0MB");
+
         layers.terminal = None;
         assert_eq!(layers.line(&layer("moving")), "Downloading");
     }

@@ -19,12 +19,14 @@ pub async fn select_node(client: &Client, requested: Option<&str>) -> Result<Opt
         Some("any") => return Ok(None),
         Some(name) => name,
     };
+
     let Some(nodes) = if_allowed(client.get(&resources::kind("nodes")?.path(None)).await)? else {
         // A pod for a mistyped node would wait forever.
         return Err(CommandError::Usage(
             "--node needs the permission to list nodes: omit it, or ask an administrator for the role skein:cluster-viewer".into(),
         ));
     };
+
     let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
     match items(&nodes["items"]).find(|node| node["metadata"]["name"] == name) {
         Some(node) if items(&node["status"]["conditions"]).any(is_ready) => Ok(Some(name.into())),

@@ -20,17 +20,20 @@ pub fn of(flags: &Flags, is_detached: bool, environment: &Environment<'_>) -> Re
             files.iter().map(|file| (environment.file)(file)).collect::<Result<_, _>>()?;
         let lines =
             texts.iter().flat_map(|text| text.trim_start_matches('\u{feff}').lines()).map(str::trim_start);
+
         Ok(lines
             .filter(|line| !line.is_empty() && !line.starts_with('#'))
             .map(String::from)
             .chain(own.to_vec())
             .collect())
     };
+
     let variables =
         with_files(&flags.env_file, &flags.env)?.into_iter().map(|line| match line.contains('=') {
             false if let Some(value) = (environment.variable)(&line) => format!("{line}={value}"),
             _ => line,
         });
+
     let mut request = json!({
         "Image": flags.image(), "Cmd": flags.command(), "Entrypoint": flags.entrypoint.as_ref().map(|entry| [entry]),
         "Env": variables.collect::<Value>(), "Labels": labels::parse(&with_files(&flags.label_file, &flags.label)?),
@@ -46,6 +49,7 @@ pub fn of(flags: &Flags, is_detached: bool, environment: &Environment<'_>) -> Re
             "LogConfig": {"Type": flags.log_driver, "Config": values::pairs("--log-opt", &flags.log_opt)?},
         },
     });
+
     let parts =
         [limits(flags)?, storage(flags, environment.directory, &mut request)?, network(flags, &mut request)?];
     let fields = parts
@@ -53,21 +57,25 @@ pub fn of(flags: &Flags, is_detached: bool, environment: &Environment<'_>) -> Re
         .filter_map(Value::as_object)
         .flatten()
         .map(|(name, value)| (name.as_str(), value.clone()));
+
     for (name, value) in fields.chain(flags.unsupported.host_config.clone()) {
         request["HostConfig"][name] = value;
     }
+
     Ok(request)
 }
 
 fn health_check(flags: &Flags) -> Result<Value, String> {
     let nanos =
         |flag, text: &Option<String>| text.as_deref().map(|text| values::nanos(flag, text)).transpose();
+
     let test = match &flags.health_cmd {
         _ if flags.no_healthcheck => Some(vec!["NONE"]),
         command => {
             command.as_deref().filter(|command| !command.is_empty()).map(|command| vec!["CMD-SHELL", command])
         }
     };
+
     Ok(json!({
         "Test": test, "Retries": flags.health_retries,
         "Interval": nanos("--health-interval", &flags.health_interval)?,
@@ -94,6 +102,7 @@ fn limits(flags: &Flags) -> Result<Value, String> {
 fn storage(flags: &Flags, directory: &str, request: &mut Value) -> Result<Value, String> {
     let mut binds = Vec::new();
     let mut tmpfs = json!({});
+
     for text in &flags.volume {
         binds.push(match (mounts::volume(text, directory)?.source, text.split_once(':')) {
             (mounts::Source::Host { path, .. }, Some((_, rest))) if !path.contains(':') => {
@@ -105,10 +114,12 @@ fn storage(flags: &Flags, directory: &str, request: &mut Value) -> Result<Value,
             _ => text.clone(),
         });
     }
+
     for text in &flags.tmpfs {
         let (path, options) = text.split_once(':').unwrap_or((text, ""));
         tmpfs[path] = json!(options);
     }
+
     let long = flags.mount.iter().map(|text| mounts::mount(text, directory).map(|mount| mount.to_request()));
     request["HostConfig"]["ReadonlyRootfs"] = json!(flags.read_only);
     Ok(
@@ -121,6 +132,7 @@ pub fn host_path(request: &Value) -> Option<&str> {
     let list = |name: &str| request["HostConfig"][name].as_array().into_iter().flatten();
     let binds = list("Binds").filter_map(|bind| Some(bind.as_str()?.split_once(':')?.0));
     let long = list("Mounts").filter_map(|mount| mount["Source"].as_str());
+
     binds
         .chain(long)
         .chain(list("Devices").filter_map(|device| device["PathOnHost"].as_str()))
@@ -131,6 +143,7 @@ fn network(flags: &Flags, request: &mut Value) -> Result<Value, String> {
     let mut bindings = json!({});
     let mut exposed = json!({});
     let mut endpoints = json!({});
+
     for text in &flags.publish {
         for (port, binding) in values::ports(text)? {
             match bindings[&port].as_array_mut() {
@@ -139,6 +152,7 @@ fn network(flags: &Flags, request: &mut Value) -> Result<Value, String> {
             }
         }
     }
+
     for text in &flags.expose {
         let ports = values::ports(text).ok().filter(|_| !text.contains(':'));
         for (port, _) in
@@ -147,19 +161,23 @@ fn network(flags: &Flags, request: &mut Value) -> Result<Value, String> {
             exposed[port] = json!({});
         }
     }
+
     let mut networks =
         flags.network.iter().map(|text| values::network(text)).collect::<Result<Vec<_>, _>>()?;
+
     let own = [
         ("/Aliases", json!(Some(&flags.network_alias).filter(|all| !all.is_empty()))),
         ("/MacAddress", json!(flags.mac_address)),
         ("/IPAMConfig/IPv4Address", json!(flags.ip)),
         ("/IPAMConfig/IPv6Address", json!(flags.unsupported.ip6)),
     ];
+
     for (pointer, value) in own.into_iter().filter(|(_, value)| !value.is_null()) {
         if networks.is_empty() {
             // The namespace's network.
             networks.push(values::network("")?);
         }
+
         match networks[0].1.pointer_mut(pointer) {
             Some(field) if field.is_null() => *field = value,
             _ => {
@@ -169,11 +187,13 @@ fn network(flags: &Flags, request: &mut Value) -> Result<Value, String> {
             }
         }
     }
+
     for (name, settings) in &networks {
         if !std::mem::replace(&mut endpoints[name], settings.clone()).is_null() {
             return Err(format!("--network {name} is given twice"));
         }
     }
+
     request["ExposedPorts"] = exposed;
     request["NetworkingConfig"] = json!({"EndpointsConfig": endpoints});
     Ok(json!({

@@ -39,6 +39,7 @@ async fn watch(client: &Client, pod: &Object) -> Result<Lines, CommandError> {
         escape(&format!("metadata.name={}", pod.name())),
         pod.text("/metadata/resourceVersion")
     );
+
     Ok(Lines::new(across_restart(|| client.stream(&path, "application/json")).await?))
 }
 
@@ -60,18 +61,22 @@ impl<'a> StatusWatch<'a> {
                 None => return self.reconnect().await,
             }
         }
+
         Ok(status_of(&self.pod.0))
     }
 
     async fn reconnect(&mut self) -> Result<Status, CommandError> {
         tokio::time::sleep(RETRY_INTERVAL).await;
+
         // The pod's resource version may be too old to start a watch from.
         self.lines = watch(self.client, &self.pod.clone().without_resource_version()).await?;
+
         let path = self.path()?;
         match across_restart(|| self.client.get(&path)).await {
             Err(error) if error.code() == Some(404) => return Ok(Status::Removed),
             pod => self.pod = Object(pod?),
         }
+
         Ok(status_of(&self.pod.0))
     }
 
@@ -116,6 +121,7 @@ impl<'a> StatusWatch<'a> {
                 _ if let Some((_, why)) = self.cannot_run() => why,
                 _ => return Ok(()),
             };
+
             return Err(CommandError::Remote(why));
         }
     }
@@ -137,21 +143,25 @@ impl<'a> StatusWatch<'a> {
         if streams.signals {
             forward_signals(self.client, &self.pod.0);
         }
+
         let Some(code) = self.output(streams).await? else {
             // Once detached, a container with `--rm` is removed by its node.
             let patch = json!({"metadata": {"annotations": {ATTACHED: null}}}).to_string().into_bytes();
             self.client.ask(Method::PATCH, &self.path()?, "application/merge-patch+json", patch).await?;
             return Ok(ExitCode::SUCCESS);
         };
+
         // Wait for the status, so that events and the next command see the exit. If only the reader closed, the
         // container still runs.
         self.is_first = true;
+
         let _ = tokio::time::timeout(EXIT_REPORT_TIMEOUT, self.stopped()).await;
         if is(&self.pod, REMOVE)
             && let Err(error) = containers::delete(self.client, &self.pod.0, true).await
         {
             output::warn(&format!("could not remove the container: {error}"));
         }
+
         Ok(code)
     }
 
@@ -170,6 +180,7 @@ impl<'a> StatusWatch<'a> {
                 Err(CommandError::Client(_)) => {}
                 ended => return ended,
             }
+
             match self.reconnect().await? {
                 Status::Running | Status::Waiting | Status::Created => {}
                 Status::Blocked(why) => return Err(CommandError::Remote(why)),
@@ -184,6 +195,7 @@ impl<'a> StatusWatch<'a> {
                 }
             }
         }
+
         Err(CommandError::Incomplete(format!(
             "lost the connection to the container: reconnect with 'skein attach {}'",
             self.pod.name()

@@ -7,11 +7,13 @@ use super::*;
 
 fn parsed(line: &str) -> Run {
     use clap::Parser;
+
     #[derive(Parser)]
     struct Arguments {
         #[command(flatten)]
         run: Run,
     }
+
     Arguments::parse_from(["run"].into_iter().chain(line.split_whitespace())).run
 }
 
@@ -23,6 +25,7 @@ fn translated(line: &str) -> Result<create::Translation, String> {
         },
         directory: "/home",
     };
+
     let run = parsed(line);
     let image = match run.flags.image() {
         "postgres" => json!({"Volumes": {"/": {}, "/data/": {}, "/lib/db": {}, "/lib/db/": {}, "run": {}}}),
@@ -30,6 +33,7 @@ fn translated(line: &str) -> Result<create::Translation, String> {
             json!({"ExposedPorts": {"80/tcp": {}, "53/udp": {}}, "Healthcheck": {"Test": ["CMD", "true"], "Retries": 7}})
         }
     };
+
     let other =
         json!({"metadata": {"name": "db", "uid": "1-2"}, "spec": {"nodeName": "host1", "containers": [{}]}});
     let context = create::Context {
@@ -45,6 +49,7 @@ fn translated(line: &str) -> Result<create::Translation, String> {
         is_shared_volume: &|_| false,
         new_volume_name: &|| "generated".into(),
     };
+
     create::translate(request::of(&run.flags, run.detach, &environment)?, &context)
 }
 
@@ -109,6 +114,7 @@ fn no_unsupported_flag_is_dropped_silently() {
             "--isolation" => "hyperv",
             _ => "5",
         };
+
         let line = format!("{flag} {value} nginx");
         let reported = translated(&line).map_or_else(|why| vec![why], |new| new.warnings);
         let reported = [reported, parsed(&line).flags.unsupported.warnings].concat();
@@ -117,6 +123,7 @@ fn no_unsupported_flag_is_dropped_silently() {
             "{flag}: {reported:?}"
         );
     }
+
     assert!(made("--gpus all nginx").unwrap_err().contains("--device"));
 }
 
@@ -131,6 +138,7 @@ fn an_images_ports_are_added_to_the_explicit_ones() {
 fn an_images_volumes_are_anonymous_unless_a_flag_mounts_their_path() {
     let (pod, volumes) = made("-v own:/data -v /cache --tmpfs /run:mode=700,noexec postgres").unwrap();
     assert_eq!(volumes, ["own", "generated", "generated"]);
+
     let pod = Object(pod);
     let mounts = pod.list("/spec/containers/0/volumeMounts").iter();
     let paths: Vec<&Value> = mounts.map(|mount| &mount["mountPath"]).collect();
@@ -148,11 +156,13 @@ fn flags_become_fields_of_a_pod() {
     let container = &pod["spec"]["containers"][0];
     assert_eq!(volumes, ["data"]);
     assert_eq!((spec["nodeName"].as_str(), spec["restartPolicy"].as_str()), (Some("host1"), Some("Always")));
+
     let variables = json!([{"name": "B", "value": "2"}, {"name": "A", "value": "9"}, {"name": "HOME", "value": "/home/jane"}]);
     assert_eq!(container["env"], variables);
     assert_eq!(container["args"], json!(["sh", "-c", "ls"]));
     assert_eq!(container["ports"], json!([{"containerPort": 80, "hostPort": 8080, "protocol": "TCP"}]));
     assert_eq!(container["resources"]["limits"], json!({"cpu": "1500m", "memory": "67108864"}));
+
     let security = &container["securityContext"];
     assert_eq!((&security["runAsUser"], &security["runAsGroup"]), (&json!(1000), &json!(100)));
     assert_eq!(security["capabilities"]["add"], json!(["NET_ADMIN"]));
@@ -166,11 +176,14 @@ fn options_without_a_pod_field_become_annotations() {
         made("--rm -it -u www --reschedule --label com.example/a=b --label team=x.y -e PRICE=$(5) busybox")
             .unwrap();
     let notes = &pod["metadata"]["annotations"];
+
     for name in [containers::CONTAINER, containers::REMOVE, containers::RESCHEDULE] {
         assert_eq!(notes[name], "true", "{name}");
     }
+
     assert_eq!(notes[containers::USER], "www");
     assert_eq!(pod["metadata"]["labels"], json!({"com.example/a": "b", "team": "x.y"}));
+
     let container = &pod["spec"]["containers"][0];
     assert_eq!((&container["tty"], &container["stdinOnce"]), (&json!(true), &json!(true)));
     assert_eq!(container["env"][0]["value"], "$$(5)", "text stays text");

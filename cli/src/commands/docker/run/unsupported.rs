@@ -64,6 +64,7 @@ impl FromArgMatches for Unsupported {
             );
         let warnings =
             ignored.map(|(flag, _)| format!("--{flag} is not supported and has no effect")).collect();
+
         Ok(Unsupported { host_config: fields.collect(), ip6: value("ip6").cloned(), warnings })
     }
 

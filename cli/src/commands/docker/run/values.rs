@@ -11,12 +11,14 @@ pub fn ports(text: &str) -> Result<Vec<(String, Value)>, String> {
     let (before, inner) = rest.rsplit_once(':').unwrap_or(("", rest));
     let (address, host) = before.rsplit_once(':').unwrap_or(("", before));
     let address = address.trim_matches(['[', ']']);
+
     let protocol = protocol.to_lowercase();
     if !matches!(protocol.as_str(), "tcp" | "udp")
         || !(address.is_empty() || address.parse::<std::net::IpAddr>().is_ok())
     {
         return Err(wrong());
     }
+
     let inner = range(inner).ok_or_else(wrong)?;
     let hosts: Vec<String> = match host {
         "" | "0" => vec![String::new(); inner.len()],
@@ -27,6 +29,7 @@ pub fn ports(text: &str) -> Result<Vec<(String, Value)>, String> {
             _ => return Err(format!("-p {text:?}: the two ranges have different lengths")),
         },
     };
+
     Ok(inner
         .zip(hosts)
         .map(|(port, host)| (format!("{port}/{protocol}"), json!({"HostIp": address, "HostPort": host})))
@@ -39,6 +42,7 @@ pub fn network(text: &str) -> Result<(String, Value), String> {
     if !text.contains('=') {
         return Ok((text.into(), settings));
     }
+
     let mut name = None;
     let mut aliases = Vec::new();
     for field in text.split(',') {
@@ -55,6 +59,7 @@ pub fn network(text: &str) -> Result<(String, Value), String> {
             }
         }
     }
+
     settings["Aliases"] = json!(Some(aliases).filter(|all| !all.is_empty()));
     Ok((name.ok_or_else(|| format!("--network {text:?} lacks name=NETWORK"))?.into(), settings))
 }
@@ -100,6 +105,7 @@ pub fn ulimit(text: &str) -> Result<Value, String> {
         let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
         Some(json!({"Name": name, "Soft": soft.parse::<i64>().ok()?, "Hard": hard.parse::<i64>().ok()?}))
     });
+
     parsed.ok_or_else(|| {
         format!("invalid --ulimit {text:?}: use NAME=SOFT or NAME=SOFT:HARD, such as nofile=4096:8192")
     })
@@ -114,6 +120,7 @@ pub fn device(text: &str) -> Result<Value, String> {
         [path, target, permissions] => (path, target, permissions),
         _ => return Err(format!("invalid --device {text:?}: use /dev/NAME, or /dev/NAME:/PATH:rwm")),
     };
+
     Ok(json!({"PathOnHost": path, "PathInContainer": target, "CgroupPermissions": permissions}))
 }
 
@@ -146,6 +153,7 @@ mod tests {
             };
             assert_eq!(ports(text).unwrap().into_iter().map(shown).collect::<Vec<_>>().join(", "), wanted);
         }
+
         for bad in ["", "a:80", "80:a", "80:0", "70000:80", "1-3:1-2", "80/sctp", "host:80:80", "8080:80:"] {
             assert!(ports(bad).is_err(), "{bad}");
         }

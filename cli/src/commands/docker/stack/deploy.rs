@@ -63,20 +63,26 @@ impl Deploy {
                 read: &project::read,
                 existing: &existing,
             };
+
             stack::translate(project.clone(), &context).map_err(CommandError::Input)
         };
+
         // This finds mistakes before the builds. Only then are the images' health checks and volumes known.
         let services = translate(&BTreeMap::new())?.services;
+
         if !self.dry_run {
             project::provide_images(client, &services, !self.no_build).await?;
         }
+
         let stack = translate(&project::inspect_images(client, &services).await?)?;
         for warning in stack.warnings.iter() {
             output::warn(warning);
         }
+
         if self.dry_run {
             return self.print(&stack);
         }
+
         deployed.check(&stack).await?;
         self.apply(deployed, stack, existing).await
     }
@@ -94,6 +100,7 @@ impl Deploy {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -113,20 +120,25 @@ impl Deploy {
             }
             deployed.apply(&object).await?;
         }
+
         for object in &stack.files {
             stored.push(deployed.apply(object).await?);
         }
+
         stored.extend(existing);
         for service in stack.services.iter_mut() {
             service.record_versions(&stored);
         }
+
         // These go first, because their ports may be needed.
         for object in deployed.own(&[&[Service::KIND], &WORKLOADS[..]].concat()).await? {
             if has_left(&stack, &object) || loses_a_port(&stack, &object) {
                 deployed.delete(&object).await?;
             }
         }
+
         self.start(deployed, &stack).await?;
+
         for object in deployed
             .own(&FILES)
             .await?
@@ -135,6 +147,7 @@ impl Deploy {
         {
             deployed.delete(object).await?;
         }
+
         let mut networks = deployed.networks().await?;
         networks.retain(|network| has_left(&stack, network) && !is_used(&stack, network));
         deployed.delete_networks(&networks).await
@@ -147,18 +160,22 @@ impl Deploy {
                 let Some(other) = stack.services.iter().find(|other| other.name == dependency.service) else {
                     continue;
                 };
+
                 match deployed.until(other, dependency.condition, timeout).await {
                     Err(error) if !dependency.is_required => output::warn(&error.to_string()),
                     outcome => outcome?,
                 }
             }
+
             for object in service.published.iter().chain([&service.workload]) {
                 deployed.apply(object).await?;
             }
         }
+
         if self.wait || self.detach == Some(false) {
             deployed.until_stable(&stack.services, timeout).await?;
         }
+
         Ok(())
     }
 }
@@ -174,6 +191,7 @@ fn is_used(stack: &Stack, object: &Object) -> bool {
         let mounts = |volume: &Value| {
             [&volume["secret"]["secretName"], &volume["configMap"]["name"]].contains(&&json!(object.name()))
         };
+
         pod.list("/spec/volumes").iter().any(mounts)
             || api::containers::sandbox::attached(&pod)
                 .iter()
@@ -188,6 +206,7 @@ fn loses_a_port(stack: &Stack, stored: &Object) -> bool {
         .iter()
         .flat_map(|service| &service.published)
         .filter(|other| other.name() != stored.name());
+
     let mut wanted =
         others.flat_map(|other| other.list("/spec/ports")).filter_map(|port| port.get("nodePort"));
     wanted.any(|number| stored.list("/spec/ports").iter().any(|port| port["nodePort"] == *number))
@@ -203,12 +222,14 @@ impl Deployed<'_> {
             ("secrets", Secret::KIND),
             ("configs", ConfigMap::KIND),
         ];
+
         let mut all = self.own(&WORKLOADS).await?;
         for (_, kind) in kinds.into_iter().filter(|(key, _)| project.get(key).is_some()) {
             all.extend(
                 if_allowed(list(self.client, &[kind], self.namespace, None).await)?.unwrap_or_default(),
             );
         }
+
         Ok(all)
     }
 
@@ -227,6 +248,7 @@ impl Deployed<'_> {
         for warning in response.warnings.iter().filter(|_| query.is_empty()) {
             output::warn(warning);
         }
+
         Ok(response.value)
     }
 
@@ -243,12 +265,14 @@ impl Deployed<'_> {
                     self.name
                 )));
             }
+
             match object.kind() {
                 "Service" if ports_move => {}
                 "Job" if stored.is_some() => {}
                 _ => drop(self.send(object, "&dryRun=All").await?),
             }
         }
+
         Ok(())
     }
 
@@ -264,6 +288,7 @@ impl Deployed<'_> {
                 before = None;
             }
         }
+
         let applied = Applied { before: before.map(|before| before.0), after: self.send(object, "").await? };
         println!("{} {}", resources::title(kind_of(object)?, object.name()), applied.word());
         Ok(Object(applied.after))

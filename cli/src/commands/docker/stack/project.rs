@@ -33,16 +33,19 @@ impl Project {
         self.compose_file.iter().for_each(|file| _ = command.arg("--file").arg(file));
         self.env_file.iter().for_each(|file| _ = command.arg("--env-file").arg(file));
         self.profile.iter().for_each(|profile| _ = command.arg("--profile").arg(profile));
+
         let output = command
             .args(["config", "--format", "json"])
             .stdin(Stdio::inherit())
             .stderr(Stdio::inherit())
             .output()?;
+
         if !output.status.success() {
             return Err(CommandError::Input(
                 "Compose could not read the project: see its message above".into(),
             ));
         }
+
         serde_json::from_str(&String::from_utf8_lossy(&output.stdout)).map_err(|error| {
             CommandError::Environment(format!(
                 "Compose printed invalid JSON ({error}): install version 2 or later"
@@ -72,9 +75,11 @@ pub async fn provide_images(
             run_build(client, build).await?;
         }
     }
+
     for service in services.iter().filter(|service| service.build.is_none() || !may_build) {
         images::ready(client, &service.image, service.pull, false).await?;
     }
+
     Ok(())
 }
 
@@ -84,12 +89,14 @@ async fn run_build(client: &Client, build: &Build) -> Result<(), CommandError> {
         #[command(flatten)]
         build: build::Build,
     }
+
     let mut words = vec!["skein build".to_string()];
     let inline = tempfile::NamedTempFile::new()?;
     if let Some(text) = &build.dockerfile {
         std::fs::write(&inline, text)?;
         words.push(format!("--file={}", inline.path().display()));
     }
+
     let line = Line::try_parse_from(words.iter().chain(&build.arguments));
     line.map_err(|error| CommandError::Input(format!("invalid build: {error}")))?.build.run(client).await
 }
@@ -112,5 +119,6 @@ pub async fn inspect_images(
             Err(error) => return Err(error.into()),
         }
     }
+
     Ok(all)
 }

@@ -52,26 +52,32 @@ impl Deployed<'_> {
             Condition::Healthy => "become ready",
             Condition::Completed => "complete",
         };
+
         let mut shown = Vec::new();
         let waiting = async {
             loop {
                 let workload = Object(self.client.get(&path).await?);
                 let mut all = self.own(&[Pod::KIND]).await?;
                 all.retain(|pod| pod.label(SERVICE) == Some(&service.name));
+
                 if is_met(condition, &workload, &all)? {
                     return Ok(());
                 }
+
                 let trouble = all.iter().find_map(|pod| pods::trouble(&pod.0)).map(|why| format!(": {why}"));
                 if !shown.contains(&trouble) {
                     eprintln!("Waiting for {} to {goal}{}", service.name, trouble.as_deref().unwrap_or(""));
                     shown.push(trouble);
                 }
+
                 tokio::time::sleep(INTERVAL).await;
             }
         };
+
         let late = |_| Err(CommandError::Timeout(format!("timed out: see 'skein stack ps {}'", self.name)));
         let outcome: Result<(), CommandError> =
             tokio::time::timeout(timeout, waiting).await.unwrap_or_else(late);
+
         outcome.map_err(|why| {
             CommandError::Incomplete(format!("service {} did not {goal}: {why}", service.name))
         })
@@ -84,6 +90,7 @@ impl Deployed<'_> {
             pods.retain(|pod| !pod.is_deleting() && pod.text("/spec/restartPolicy") == "Always");
             Ok::<_, CommandError>(pods)
         };
+
         let run = |pod: &Object| {
             (pod.uid().to_string(), pod.0["status"]["containerStatuses"][0]["state"].get("running").cloned())
         };
@@ -92,15 +99,19 @@ impl Deployed<'_> {
             for service in services {
                 self.until(service, Condition::Healthy, timeout).await?;
             }
+
             let before: Vec<_> = runs().await?.iter().map(run).collect();
             tokio::time::sleep(STABLE).await;
+
             let mut after = runs().await?.into_iter();
             let Some(pod) = after.find(|pod| run(pod).1.is_none() || !before.contains(&run(pod))) else {
                 return Ok(());
             };
+
             unstable = pod.label(SERVICE).unwrap_or("").into();
             eprintln!("Waiting for {unstable} to keep running");
         }
+
         Err(CommandError::Incomplete(format!(
             "service {unstable} does not keep running: see 'skein stack ps {}'",
             self.name
@@ -113,11 +124,13 @@ impl Deployed<'_> {
         loop {
             let mut all = self.own(&[Pod::KIND]).await?;
             all.retain(|pod| sandbox::attached(pod).iter().any(|one| one.endpoint.network == network));
+
             let grace =
                 all.iter().map(|pod| pod.int("/spec/terminationGracePeriodSeconds").unsigned_abs()).max();
             if grace.is_none_or(|grace| waited.as_secs() > grace + LEAVING_SECONDS) {
                 return Ok(());
             }
+
             tokio::time::sleep(INTERVAL).await;
             waited += INTERVAL;
         }

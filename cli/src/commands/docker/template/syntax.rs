@@ -43,6 +43,7 @@ pub fn parse(mut text: &str) -> Result<Vec<Part>, String> {
 fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a str>), String> {
     let depth = depth.checked_sub(1).ok_or("blocks are nested too deeply")?;
     let plain = |text: &str| Part::Text(text.replace("\\t", "\t").replace("\\n", "\n"));
+
     let mut all = Vec::new();
     while let Some((before, from)) = rest.split_once("{{") {
         let (before, from) = from.strip_prefix("- ").map_or((before, from), |from| (before.trim_end(), from));
@@ -51,22 +52,26 @@ fn parts<'a>(rest: &mut &'a str, depth: usize) -> Result<(Vec<Part>, Option<&'a 
             inner.strip_suffix(" -").map_or((inner, after), |inner| (inner, after.trim_start()));
         *rest = after;
         all.push(plain(before));
+
         match inner.trim().split_once(' ').unwrap_or((inner.trim(), "")) {
             (word @ ("end" | "else"), "") => return Ok((all, Some(word))),
             (word @ ("range" | "if" | "with"), head) => {
                 let (names, head) = head.split_once(":=").unwrap_or(("", head));
                 let names = names.split_terminator(',').map(|name| name.trim().into()).collect();
                 let (body, last) = parts(rest, depth)?;
+
                 let (other, last) =
                     if last == Some("else") { parts(rest, depth)? } else { (Vec::new(), last) };
                 if last != Some("end") {
                     return Err(format!("'{word}' without a matching {{{{end}}}}"));
                 }
+
                 all.push(Part::Block { word: word.into(), names, term: term(head)?, body, other });
             }
             _ => all.push(Part::Shown(term(inner)?)),
         }
     }
+
     all.push(plain(rest));
     Ok((all, None))
 }
@@ -91,15 +96,18 @@ fn words(text: &str) -> Vec<&str> {
             is_escaped = c == '\\' && !was_escaped;
             c == '"' && !was_escaped
         };
+
         let end = match first {
             '(' | '|' => Some(1),
             '"' => others.find(|(_, c)| closes(*c)).map(|(at, _)| at + 1),
             _ => others.find(|(_, c)| c.is_whitespace() || "()|".contains(*c)).map(|(at, _)| at),
         };
+
         let (word, after) = rest.split_at(end.unwrap_or(rest.len()));
         all.push(word);
         rest = after.trim_start();
     }
+
     all
 }
 
@@ -111,11 +119,13 @@ fn pipeline(words: &mut Tokens<'_>, depth: usize) -> Option<Term> {
         while words.peek().is_some_and(|word| !word.starts_with(['|', ')'])) {
             terms.push(operand(words, depth.checked_sub(1)?)?);
         }
+
         terms.extend(before);
         before = Some(match function {
             Some(name) => Term::Call(name.into(), terms),
             None => terms.pop().filter(|_| terms.is_empty())?,
         });
+
         if words.next_if_eq(&"|").is_none() {
             return before;
         }
@@ -131,6 +141,7 @@ fn operand(words: &mut Tokens<'_>, depth: usize) -> Option<Term> {
         }
         word => return serde_json::from_str(word).ok().map(Term::Literal),
     };
+
     let names = path.split('.').filter(|name| !name.is_empty());
     Some(names.fold(base, |of, name| Term::Field(Box::new(of), name.into())))
 }

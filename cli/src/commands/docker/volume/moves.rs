@@ -47,6 +47,7 @@ impl Move {
         let claim = names::of_object(&self.name).map_err(CommandError::Usage)?;
         let name = &self.name;
         let running = running(client, &self.namespace, &claim).await?;
+
         if self.cancel {
             let running =
                 running.ok_or_else(|| CommandError::NotFound(format!("volume {name} is not being moved")))?;
@@ -57,9 +58,11 @@ impl Move {
                     ended.to
                 )));
             }
+
             println!("Cancelled. {} on {}.", subject(&ended, "stays", "stay"), ended.from);
             return Ok(());
         }
+
         let is_same =
             |running: &VolumeMove| running.origin.is_none() && Some(&running.to) == self.node.as_ref();
         let record = match running.filter(is_same) {
@@ -71,6 +74,7 @@ impl Move {
                 client.post(MOVES, &MoveRequest { namespace, claims, node, ..Default::default() }).await?
             }
         };
+
         announce(&record);
         if self.detach { Ok(()) } else { follow(client, &record).await }
     }
@@ -84,6 +88,7 @@ async fn running(client: &Client, namespace: &str, claim: &str) -> Result<Option
         }
         _ => error.into(),
     })?;
+
     Ok(all.into_iter().find(|record| {
         let has_claim = record.volumes.iter().any(|moved| moved.claim == claim);
         has_claim && record.namespace == namespace && !record.phase.has_ended()
@@ -105,6 +110,7 @@ fn announce(record: &VolumeMove) {
         record.from,
         record.to
     );
+
     if let Some(first) = record.volumes.first() {
         eprintln!(
             "This continues if the command is interrupted. To cancel: skein volume move --cancel -n {} {}",
@@ -138,6 +144,7 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
     let mut shown = String::new();
     let mut shown_at = 0;
     let mut answered_at = clock::millis();
+
     // On a terminal, each line replaces the previous one.
     let erase = |shown: &str| if is_terminal && !shown.is_empty() { "\x1b[1A\x1b[2K" } else { "" };
     let ended = loop {
@@ -146,12 +153,14 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
             Ok(status) => {
                 let line = output::one_line(&describe(&status));
                 let now = clock::millis();
+
                 let is_new_step = line.split(':').next() != shown.split(':').next();
                 if line != shown && (is_terminal || is_new_step || now - shown_at >= LOG_INTERVAL_MS) {
                     output::styled_error_line(&format!("{}{line}", erase(&shown)));
                     shown = line;
                     shown_at = now;
                 }
+
                 answered_at = now;
             }
             Err(error) if is_transient(&error) && clock::millis() - answered_at < PATIENCE_MS => {}
@@ -160,14 +169,17 @@ pub async fn follow(client: &Client, record: &VolumeMove) -> Result<(), CommandE
                 return Err(CommandError::Incomplete(format!("{error}. {hint}")));
             }
         }
+
         tokio::time::sleep(POLL).await;
     };
+
     if ended.phase == MovePhase::Failed {
         return Err(CommandError::Remote(format!(
             "{}. Existing data is unchanged on {}",
             ended.reason, ended.from
         )));
     }
+
     println!("{} on {}.", subject(&ended, "is now", "are now"), ended.to);
     Ok(())
 }
@@ -184,12 +196,14 @@ async fn volumes_on(client: &Client, node: &str) -> Result<Vec<Object>, CommandE
     };
     let mut volumes = list("persistentvolumes").await?;
     volumes.retain(|volume| volume_node(volume) == Some(node) && !volume.is_deleting());
+
     for claim in list("persistentvolumeclaims").await? {
         let mut owners = claim.meta().owner_references();
         if claim.is_deleting() || owners.any(|owner| owner.is_controller() && owner.is(Pod::KIND)) {
             volumes.retain(|volume| PersistentVolume::of(volume).spec().claim_ref().uid() != claim.uid());
         }
     }
+
     Ok(volumes)
 }
 
@@ -209,6 +223,7 @@ pub async fn plan_all(
         let namespace = claim.namespace().to_string();
         let claims = vec![claim.name().to_string()];
         let request = MoveRequest { namespace, claims, node: None, respects_budgets: true, dry_run: true };
+
         if running(client, claim.namespace(), claim.name()).await?.is_none() {
             match client.post::<VolumeMove>(MOVES, &request).await {
                 Err(error) if skips_refused && error.code() == Some(400) => continue,
@@ -222,8 +237,10 @@ pub async fn plan_all(
                 checked => drop(checked?),
             }
         }
+
         pending.push(MoveRequest { dry_run: false, ..request });
     }
+
     Ok(pending)
 }
 
@@ -236,9 +253,11 @@ pub async fn move_all(client: &Client, mut pending: Vec<MoveRequest>) -> Result<
         };
         announce(&record);
         follow(client, &record).await?;
+
         let is_done = |claim: &String| record.volumes.iter().any(|moved| moved.claim == *claim);
         pending.retain(|other| other.namespace != record.namespace || !is_done(&other.claims[0]));
     }
+
     Ok(())
 }
 
@@ -254,6 +273,7 @@ pub async fn warn_about_remaining(client: &Client, node: &str) {
             names.join(", ")
         ));
     }
+
     if !others.is_empty() {
         let names: Vec<_> = others.iter().map(|volume| volume.name()).collect();
         output::warn(&format!(

@@ -56,12 +56,14 @@ impl Ownership {
             client.ask(Method::PATCH, &target, managed::MEDIA_TYPE, body.into()).await.map_err(with_remedy)
         };
         let mut response = send().await?;
+
         for attempt in 1..=MIGRATION_ATTEMPTS {
             let object = api::Object(response.value.clone());
             let Some(entries) = client_side::migrate(kind, &object, self.manager()).filter(|_| !is_dry)
             else {
                 break;
             };
+
             let patch =
                 json!({"metadata": {"resourceVersion": object.resource_version(), "managedFields": entries}});
             match client
@@ -71,8 +73,10 @@ impl Ownership {
                 Err(ClientError::Api { code: 409, .. }) if attempt < MIGRATION_ATTEMPTS => {}
                 patched => drop(patched?),
             }
+
             response = send().await?;
         }
+
         Ok(response)
     }
 }
@@ -84,5 +88,6 @@ fn with_remedy(mut error: ClientError) -> ClientError {
         message
             .push_str("\n  remove these fields from the manifest, or take them over with --force-conflicts");
     }
+
     error
 }

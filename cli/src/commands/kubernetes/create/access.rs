@@ -42,6 +42,7 @@ impl Binding {
         let groups = self.group.iter().map(|name| named("Group", name));
         let subjects: Vec<Value> = users.chain(groups).chain(self.serviceaccount).collect();
         let role = named(role_kind, role);
+
         (
             self.common,
             json!({"kind": kind, "metadata": {"name": self.name}, "roleRef": role, "subjects": subjects}),

@@ -36,12 +36,14 @@ impl Sources {
             })?;
             entries.push((key.into(), value.into()));
         }
+
         for text in &self.from_file {
             match text.split_once('=') {
                 Some((key, path)) => entries.push((key.into(), read(Path::new(path))?)),
                 None => entries.extend(files(Path::new(text))?),
             }
         }
+
         for path in &self.from_env_file {
             let bytes = read(path)?;
             let text = String::from_utf8_lossy(&bytes);
@@ -55,8 +57,10 @@ impl Sources {
                 entries.push((key.into(), value.into_bytes()));
             }
         }
+
         let mut keys: Vec<&String> = entries.iter().map(|(key, _)| key).collect();
         keys.sort();
+
         match keys.windows(2).find(|pair| pair[0] == pair[1]) {
             Some(pair) => Err(CommandError::Input(format!("duplicate key {:?}", pair[0]))),
             None => Ok(entries),
@@ -73,10 +77,12 @@ impl Sources {
                 Err(error) => binary.insert(key, json!(base64(error.as_bytes()))),
             };
         }
+
         let mut object = json!({"kind": "ConfigMap", "metadata": {"name": name}, "data": data});
         if !binary.is_empty() {
             object["binaryData"] = json!(binary);
         }
+
         Ok(object)
     }
 }
@@ -106,10 +112,12 @@ fn files(path: &Path) -> Result<Entries, CommandError> {
         paths.retain(|path| path.is_file());
         paths.sort();
     }
+
     let entry = |path: PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         Ok((name, read(&path)?))
     };
+
     paths.into_iter().map(entry).collect()
 }
 
@@ -125,18 +133,23 @@ mod tests {
         std::fs::write(at("d/b.txt"), "b").unwrap();
         std::fs::write(at("d/a.bin"), [0xff, 0]).unwrap();
         std::fs::write(at("env"), "# note\nA=1=2\n\n").unwrap();
+
         let mut sources = Sources {
             from_literal: vec!["x=y=z".into()],
             from_file: vec![at("d").display().to_string(), format!("k={}", at("env").display())],
             from_env_file: vec![at("env")],
         };
+
         let map = sources.config_map("m").unwrap();
         assert_eq!(map["data"], json!({"x": "y=z", "b.txt": "b", "k": "# note\nA=1=2\n\n", "A": "1=2"}));
         assert_eq!(map["binaryData"], json!({"a.bin": "/wA="}));
+
         let kept = secret("s", "Opaque", sources.read().unwrap());
         assert_eq!(kept["data"]["x"], "eT16");
+
         sources.from_literal.push("A=3".into());
         assert!(sources.read().unwrap_err().to_string().contains("duplicate key \"A\""));
+
         sources.from_literal = vec!["x".into()];
         assert!(sources.read().unwrap_err().to_string().contains("use KEY=VALUE"));
     }

@@ -14,14 +14,17 @@ pub fn node(object: &Value, pods: &[Value]) -> Page {
     opening(&mut page, object);
     labels(&mut page, object);
     page.some(0, "CreationTimestamp", &object["metadata"]["creationTimestamp"]);
+
     let taint = |taint: &Value| {
         let value = at(taint, "/value");
         let key = plain(&taint["key"]);
         let key = if value.is_empty() { key } else { format!("{key}={value}") };
         format!("{key}:{}", plain(&taint["effect"]))
     };
+
     page.list(0, "Taints", items(object, "/spec/taints").iter().map(taint).collect());
     page.field(0, "Unschedulable", (object["spec"]["unschedulable"] == true).to_string());
+
     conditions(
         &mut page,
         object,
@@ -33,32 +36,39 @@ pub fn node(object: &Value, pods: &[Value]) -> Page {
             ("Message", "message"),
         ],
     );
+
     page.head(0, "Addresses");
     for address in items(object, "/status/addresses") {
         page.field(1, &plain(&address["type"]), plain(&address["address"]));
     }
+
     for (label, field) in [("Capacity", "capacity"), ("Allocatable", "allocatable")] {
         page.head(0, label);
         map(&mut page, &object["status"][field]);
     }
+
     page.head(0, "System Info");
     map(&mut page, &object["status"]["nodeInfo"]);
     page.some(0, "PodCIDR", &object["spec"]["podCIDR"]);
+
     let requested = |pod: &Value, name: &str| {
         let containers = items(pod, "/spec/containers").iter();
         let asked: Vec<String> = containers.map(|one| plain(&one["resources"]["requests"][name])).collect();
         let asked: Vec<String> = asked.into_iter().filter(|text| !text.is_empty()).collect();
         if asked.is_empty() { "0".to_string() } else { asked.join("+") }
     };
+
     let row = |pod: &Value| {
         let namespace = at(pod, "/metadata/namespace");
         let name = at(pod, "/metadata/name");
         vec![namespace, name, at(pod, "/status/phase"), requested(pod, "cpu"), requested(pod, "memory")]
     };
+
     let rows: Vec<Vec<String>> = pods.iter().map(row).collect();
     let headers = ["Namespace", "Name", "Status", "CPU Requests", "Memory Requests"];
     page.table(0, &format!("Non-terminated Pods ({} in total)", pods.len()), &headers, &rows);
     page.table(0, "Allocated resources", &["Resource", "Requests"], &allocated(object, pods));
+
     page
 }
 
@@ -69,14 +79,17 @@ fn allocated(node: &Value, pods: &[Value]) -> Vec<Vec<String>> {
         let requests = pods.iter().map(|pod| api::resources::request(Pod::new(pod).spec(), name).0);
         let total = Quantity(requests.fold(0, i128::saturating_add));
         let percent = total.0.saturating_mul(100) / allocatable.quantity().unwrap_or_default().0.max(1);
+
         let text = match name {
             "memory" | "ephemeral-storage" if total.0 > 0 => {
                 format!("{}Mi", (total.units() + (1 << 20) - 1) >> 20)
             }
             _ => total.to_string(),
         };
+
         vec![name.to_string(), format!("{text} ({percent}%)")]
     });
+
     rows.collect()
 }
 
@@ -91,10 +104,12 @@ pub fn service(object: &Value, slices: &[Value]) -> Page {
     let mut page = Page::default();
     opening(&mut page, object);
     labels(&mut page, object);
+
     let selector = pairs(&object["spec"]["selector"]);
     page.field(0, "Selector", if selector.is_empty() { "<none>".into() } else { selector.join(",") });
     page.field(0, "Type", or(object, "/spec/type", "ClusterIP"));
     page.field(0, "IP", or(object, "/spec/clusterIP", "<none>"));
+
     for port in items(object, "/spec/ports") {
         let name = or(port, "/name", "<unset>");
         let protocol = or(port, "/protocol", "TCP");
@@ -104,11 +119,14 @@ pub fn service(object: &Value, slices: &[Value]) -> Page {
             "TargetPort",
             format!("{}/{protocol}", or(port, "/targetPort", &port["port"].to_string())),
         );
+
         if port["nodePort"].as_i64().is_some_and(|number| number > 0) {
             page.field(0, "NodePort", format!("{name}  {}/{protocol}", port["nodePort"]));
         }
+
         page.field(0, "Endpoints", endpoints(slices, &port["name"]));
     }
+
     page.some(0, "Session Affinity", &object["spec"]["sessionAffinity"]);
     page.some(0, "External Traffic Policy", &object["spec"]["externalTrafficPolicy"]);
     page
@@ -124,6 +142,7 @@ fn endpoints(slices: &[Value], name: &Value) -> String {
         let addresses = ready.flat_map(|one| items(one, "/addresses"));
         found.extend(addresses.map(|address| format!("{}:{}", plain(address), port["port"])));
     }
+
     found.sort();
     match found.len() {
         0 => "<none>".into(),

@@ -58,6 +58,7 @@ impl Page {
         if rows.is_empty() {
             return self.field(depth, label, "<none>");
         }
+
         self.head(depth, label);
         let line: Vec<String> = headers.iter().map(|header| "-".repeat(header.len())).collect();
         let body: Vec<Vec<String>> = std::iter::once(line).chain(rows.iter().cloned()).collect();
@@ -82,6 +83,7 @@ impl Page {
                 }
             }
         }
+
         text
     }
 
@@ -93,6 +95,7 @@ impl Page {
         };
         let before = self.0[..at].iter().rev().map_while(label).max().unwrap_or(0);
         let after = self.0[at..].iter().map_while(label).max().unwrap_or(0);
+
         before.max(after) + 3
     }
 }

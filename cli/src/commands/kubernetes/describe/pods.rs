@@ -11,16 +11,19 @@ use crate::commands::docker::containers::ports;
 pub fn pod(object: &Value) -> Page {
     let mut page = Page::default();
     opening(&mut page, object);
+
     let spec = Pod::new(object).spec();
     let status = Pod::new(object).status();
     page.some(0, "Priority", &spec.priority().into());
     page.some(0, "Priority Class Name", &spec.priority_class_name().into());
     page.some(0, "NominatedNodeName", &status.nominated_node_name().into());
+
     let node = at(object, "/spec/nodeName");
     let host = at(object, "/status/hostIP");
     page.field(0, "Node", if node.is_empty() { "<none>".into() } else { format!("{node}/{host}") });
     page.some(0, "Start Time", &object["status"]["startTime"]);
     labels(&mut page, object);
+
     let status = match object["metadata"]["deletionTimestamp"].as_str() {
         Some(time) => format!("Terminating (until {time})"),
         None => at(object, "/status/phase"),
@@ -28,9 +31,11 @@ pub fn pod(object: &Value) -> Page {
     page.field(0, "Status", status);
     page.some(0, "Reason", &object["status"]["reason"]);
     page.some(0, "Message", &object["status"]["message"]);
+
     page.field(0, "IP", or(object, "/status/podIP", "<none>"));
     owner(&mut page, object);
     containers(&mut page, 0, &object["spec"], &object["status"]);
+
     if !spec.readiness_gates().is_empty() {
         page.list(
             0,
@@ -38,11 +43,13 @@ pub fn pod(object: &Value) -> Page {
             spec.readiness_gates().map(|gate| gate.condition_type().into()).collect(),
         );
     }
+
     conditions(&mut page, object, &[("Type", "type"), ("Status", "status"), ("Reason", "reason")]);
     volumes(&mut page, 0, &object["spec"]);
     page.some(0, "QoS Class", &object["status"]["qosClass"]);
     page.pairs(0, "Node-Selectors", &object["spec"]["nodeSelector"]);
     page.list(0, "Tolerations", items(object, "/spec/tolerations").iter().map(toleration).collect());
+
     page
 }
 
@@ -52,6 +59,7 @@ fn toleration(toleration: &Value) -> String {
     if !value.is_empty() {
         text = format!("{text}={value}");
     }
+
     let effect = at(toleration, "/effect");
     if !effect.is_empty() {
         text = format!("{text}:{effect}");
@@ -59,6 +67,7 @@ fn toleration(toleration: &Value) -> String {
     if toleration["operator"] == "Exists" {
         text.push_str(" op=Exists");
     }
+
     match toleration["tolerationSeconds"].as_i64() {
         Some(seconds) => format!("{text} for {seconds}s"),
         None => text,
@@ -75,6 +84,7 @@ fn containers(page: &mut Page, depth: usize, spec: &Value, status: &Value) {
         if !list.is_empty() {
             page.head(depth, label);
         }
+
         for one in list {
             let found = status[statuses].as_array().into_iter().flatten();
             let now = found.clone().find(|status| status["name"] == one["name"]);
@@ -86,13 +96,16 @@ fn containers(page: &mut Page, depth: usize, spec: &Value, status: &Value) {
 fn container(page: &mut Page, depth: usize, spec: &Value, status: Option<&Value>) {
     page.head(depth, &plain(&spec["name"]));
     let depth = depth + 1;
+
     if let Some(status) = status {
         page.some(depth, "Container ID", &status["containerID"]);
     }
+
     page.some(depth, "Image", &spec["image"]);
     if let Some(status) = status {
         page.some(depth, "Image ID", &status["imageID"]);
     }
+
     page.field(depth, "Ports", join(ports::of_container(spec)));
     for (label, field) in [("Command", "command"), ("Args", "args")] {
         let words: Vec<String> = spec[field].as_array().into_iter().flatten().map(plain).collect();
@@ -100,20 +113,24 @@ fn container(page: &mut Page, depth: usize, spec: &Value, status: Option<&Value>
             page.list(depth, label, words);
         }
     }
+
     if let Some(status) = status {
         state(page, depth, "State", &status["state"]);
         if status["lastState"].as_object().is_some_and(|state| !state.is_empty()) {
             state(page, depth, "Last State", &status["lastState"]);
         }
+
         page.field(depth, "Ready", truth(status["ready"] == true));
         page.field(depth, "Restart Count", status["restartCount"].as_i64().unwrap_or(0).to_string());
     }
+
     for (label, field) in [("Limits", "limits"), ("Requests", "requests")] {
         let amounts = pairs(&spec["resources"][field]);
         if !amounts.is_empty() {
             page.list(depth, label, amounts);
         }
     }
+
     page.list(depth, "Environment", items(spec, "/env").iter().map(variable).collect());
     page.list(depth, "Mounts", items(spec, "/volumeMounts").iter().map(mount).collect());
 }
@@ -139,6 +156,7 @@ fn state(page: &mut Page, depth: usize, label: &str, state: &Value) {
     let Some((word, details)) = state.as_object().and_then(|state| state.iter().next()) else {
         return page.field(depth, label, "Waiting");
     };
+
     let mut letters = word.chars();
     let first = letters.next().map(|letter| letter.to_uppercase().to_string()).unwrap_or_default();
     let mut lines = vec![first + letters.as_str()];
@@ -155,6 +173,7 @@ fn state(page: &mut Page, depth: usize, label: &str, state: &Value) {
             lines.push(format!("  {title}: {text}"));
         }
     }
+
     page.list(depth, label, lines);
 }
 
@@ -163,7 +182,9 @@ fn volumes(page: &mut Page, depth: usize, spec: &Value) {
     if list.is_empty() {
         return page.field(depth, "Volumes", "<none>");
     }
+
     page.head(depth, "Volumes");
+
     for volume in list {
         let source = volume.as_object().into_iter().flatten().find(|(key, _)| *key != "name");
         let text = source.map(|(kind, source)| {
@@ -189,6 +210,7 @@ pub fn deployment(object: &Value, sets: &[Value]) -> Page {
     page.some(0, "CreationTimestamp", &object["metadata"]["creationTimestamp"]);
     labels(&mut page, object);
     page.pairs(0, "Selector", &object["spec"]["selector"]["matchLabels"]);
+
     let count = |field: &str| object["status"][field].as_i64().unwrap_or(0);
     page.field(
         0,
@@ -202,16 +224,20 @@ pub fn deployment(object: &Value, sets: &[Value]) -> Page {
             count("unavailableReplicas")
         ),
     );
+
     page.some(0, "StrategyType", &object["spec"]["strategy"]["type"]);
     page.field(0, "MinReadySeconds", object["spec"]["minReadySeconds"].as_i64().unwrap_or(0).to_string());
+
     let rolling = &object["spec"]["strategy"]["rollingUpdate"];
     if rolling.is_object() {
         let less = plain(&rolling["maxUnavailable"]);
         let more = plain(&rolling["maxSurge"]);
         page.field(0, "RollingUpdateStrategy", format!("{less} max unavailable, {more} max surge"));
     }
+
     template(&mut page, object);
     conditions(&mut page, object, &[("Type", "type"), ("Status", "status"), ("Reason", "reason")]);
+
     let revision =
         |object: &Value| object["metadata"]["annotations"]["deployment.kubernetes.io/revision"].clone();
     let (new, old): (Vec<&Value>, Vec<&Value>) =
@@ -219,6 +245,7 @@ pub fn deployment(object: &Value, sets: &[Value]) -> Page {
     let used = old.into_iter().filter(|set| set["spec"]["replicas"].as_i64().unwrap_or(0) > 0);
     page.field(0, "OldReplicaSets", join(used.map(replica_set).collect()));
     page.field(0, "NewReplicaSet", join(new.into_iter().map(replica_set).collect()));
+
     page
 }
 
@@ -235,11 +262,13 @@ pub fn job(object: &Value) -> Page {
     opening(&mut page, object);
     page.pairs(0, "Selector", &object["spec"]["selector"]["matchLabels"]);
     labels(&mut page, object);
+
     page.some(0, "Parallelism", &object["spec"]["parallelism"]);
     page.field(0, "Completions", or(object, "/spec/completions", "<unset>"));
     page.some(0, "Backoff Limit", &object["spec"]["backoffLimit"]);
     page.some(0, "Start Time", &object["status"]["startTime"]);
     page.some(0, "Completed At", &object["status"]["completionTime"]);
+
     let count = |field: &str| object["status"][field].as_i64().unwrap_or(0);
     let statuses = format!(
         "{} Active ({} Ready) / {} Succeeded / {} Failed",
@@ -248,8 +277,10 @@ pub fn job(object: &Value) -> Page {
         count("succeeded"),
         count("failed")
     );
+
     page.field(0, "Pods Statuses", statuses);
     template(&mut page, object);
+
     let columns = [("Type", "type"), ("Status", "status"), ("Reason", "reason"), ("Message", "message")];
     conditions(&mut page, object, &columns);
     page

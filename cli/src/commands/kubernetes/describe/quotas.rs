@@ -24,6 +24,7 @@ fn usage(page: &mut Page, label: &str, quota: &Value) {
 
 fn limits(page: &mut Page, label: &str, range: &Value) {
     const FIELDS: [&str; 5] = ["min", "max", "defaultRequest", "default", "maxLimitRequestRatio"];
+
     let rows = items(range, "/spec/limits").iter().flat_map(|item| {
         let names: BTreeSet<&String> = FIELDS.iter().flat_map(|field| keys(&item[field])).collect();
         let row = |name: &String| {
@@ -32,6 +33,7 @@ fn limits(page: &mut Page, label: &str, range: &Value) {
         };
         names.into_iter().map(row).collect::<Vec<_>>()
     });
+
     let headers =
         ["Type", "Resource", "Min", "Max", "Default Request", "Default Limit", "Max Limit/Request Ratio"];
     page.table(0, label, &headers, &rows.collect::<Vec<_>>());
@@ -61,6 +63,7 @@ pub fn limit_range(object: &Value) -> Page {
 pub fn namespace(object: &Value, quotas: &[Value], ranges: &[Value]) -> Page {
     let mut page = opened(object);
     page.field(0, "Status", at(object, "/status/phase"));
+
     if !items(object, "/status/conditions").is_empty() {
         page::conditions(
             &mut page,
@@ -68,12 +71,15 @@ pub fn namespace(object: &Value, quotas: &[Value], ranges: &[Value]) -> Page {
             &[("Type", "type"), ("Status", "status"), ("Message", "message")],
         );
     }
+
     for one in quotas.iter() {
         usage(&mut page, &format!("ResourceQuota {}", at(one, "/metadata/name")), one);
     }
+
     for one in ranges.iter() {
         limits(&mut page, &format!("LimitRange {}", at(one, "/metadata/name")), one);
     }
+
     page
 }
 

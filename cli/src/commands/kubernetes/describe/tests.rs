@@ -29,6 +29,7 @@ fn a_pod_is_described_in_the_familiar_layout() {
                 "state": {"running": {"startedAt": "2026-01-01T00:00:09Z"}},
                 "lastState": {"terminated": {"exitCode": 1, "reason": "Error", "finishedAt": "2026-01-01T00:00:05Z"}}}]},
     });
+
     let text = "\
 Name:           web-1
 Namespace:      default
@@ -67,6 +68,7 @@ QoS Class:       Burstable
 Node-Selectors:  disk=fast
 Tolerations:     a:NoExecute op=Exists for 300s
 ";
+
     assert_eq!(pods::pod(&pod).text(), text);
 }
 
@@ -76,6 +78,7 @@ fn a_deployment_lists_its_old_and_new_replica_sets() {
         json!({"metadata": {"name": name, "annotations": {"deployment.kubernetes.io/revision": revision}},
             "spec": {"replicas": wanted}, "status": {"replicas": 1}})
     };
+
     let deployment = json!({
         "metadata": {"name": "web", "namespace": "default", "creationTimestamp": "2026-01-01T00:00:00Z",
             "annotations": {"deployment.kubernetes.io/revision": "2"}},
@@ -84,6 +87,7 @@ fn a_deployment_lists_its_old_and_new_replica_sets() {
         "status": {"replicas": 3, "updatedReplicas": 2, "availableReplicas": 2, "unavailableReplicas": 1,
             "conditions": [{"type": "Available", "status": "True", "reason": "MinimumReplicasAvailable"}]},
     });
+
     let text = "\
 Name:                   web
 Namespace:              default
@@ -114,6 +118,7 @@ Conditions:
 OldReplicaSets:  web-a (1/1 replicas created)
 NewReplicaSet:   web-b (1/2 replicas created)
 ";
+
     let sets = [set("web-a", "1", 1), set("web-b", "2", 2), set("web-0", "0", 0)];
     assert_eq!(pods::deployment(&deployment, &sets).text(), text);
 }
@@ -125,6 +130,7 @@ fn a_job_counts_its_pods() {
         "spec": {"parallelism": 2, "completions": 2, "backoffLimit": 6, "template": template()},
         "status": {"startTime": "2026-01-01T00:00:00Z", "succeeded": 1, "active": 1, "ready": 1},
     });
+
     let text = pods::job(&job).text();
     assert!(text.contains("Completions:    2\n"), "{text}");
     assert!(text.contains("Pods Statuses:  1 Active (1 Ready) / 1 Succeeded / 0 Failed\n"), "{text}");
@@ -141,8 +147,10 @@ fn a_node_shows_its_capacity_and_its_pods() {
             "nodeInfo": {"architecture": "amd64", "bootID": ""},
             "conditions": [{"type": "Ready", "status": "True", "reason": "AgentReady", "message": "the agent runs", "lastTransitionTime": "2026-01-01T00:00:01Z"}]},
     });
+
     let pod = json!({"metadata": {"name": "web-1", "namespace": "default"}, "status": {"phase": "Running"},
         "spec": {"containers": [{"resources": {"requests": {"cpu": "100m"}}}, {"resources": {"requests": {"cpu": "50m"}}}]}});
+
     let text = "\
 Name:               host1
 Labels:             kubernetes.io/os=linux
@@ -175,6 +183,7 @@ Allocated resources:
   --------   --------
   cpu        150m (7%)
 ";
+
     assert_eq!(nodes::node(&node, &[pod]).text(), text);
 }
 
@@ -185,10 +194,12 @@ fn a_service_lists_its_ready_endpoints_by_port() {
         "spec": {"type": "NodePort", "clusterIP": "10.43.0.9", "selector": {"app": "web"}, "sessionAffinity": "None",
             "ports": [{"port": 80, "targetPort": "http", "protocol": "TCP", "nodePort": 30080}]},
     });
+
     let endpoint =
         |address: &str, ready: bool| json!({"addresses": [address], "conditions": {"ready": ready}});
     let slice = json!({"ports": [{"name": "", "port": 8080}],
         "endpoints": [endpoint("10.42.0.3", true), endpoint("10.42.0.2", true), endpoint("10.42.0.9", false)]});
+
     let text = "\
 Name:              web
 Namespace:         default
@@ -203,6 +214,7 @@ NodePort:          <unset>  30080/TCP
 Endpoints:         10.42.0.2:8080,10.42.0.3:8080
 Session Affinity:  None
 ";
+
     assert_eq!(nodes::service(&service, &[slice]).text(), text);
     assert!(nodes::service(&service, &[]).text().contains("Endpoints:         <none>\n"));
 }
@@ -214,6 +226,7 @@ fn events_come_last_oldest_first_and_only_of_this_object() {
             "count": count, "message": "a\nb", "source": {"component": "host1"}}})
     };
     let table = json!({"rows": [event("1", "Late", "2026-01-02", 3), event("2", "Other", "2026-01-01", 1), event("1", "Early", "2026-01-01", 1)]});
+
     let text = "\
 Events:
   Type     Reason   Age       From    Message

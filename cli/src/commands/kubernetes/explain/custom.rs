@@ -49,6 +49,7 @@ impl Document {
         let found = schemas.find(|one| {
             one["x-kubernetes-group-version-kind"].as_array().is_some_and(|ids| ids.iter().any(is_own))
         });
+
         found.unwrap_or(&Value::Null)
     }
 
@@ -82,6 +83,7 @@ impl Document {
             at = format!("{at}.{name}");
             last = Some(cells(parent, name, schema, 0));
         }
+
         Ok((schema, last))
     }
 
@@ -97,6 +99,7 @@ impl Document {
             page += "\nDESCRIPTION:\n";
             page.extend(description.lines().map(|line| format!("  {line}").trim_end().to_string() + "\n"));
         }
+
         let mut rows = Vec::new();
         self.list(schema, 1, if recursive { MAX_DEPTH } else { 1 }, &mut rows);
         Ok(if rows.is_empty() { page } else { page + &table(&rows) })
@@ -132,6 +135,7 @@ fn cells(parent: &Value, name: &str, field: &Value, depth: usize) -> Vec<String>
         field["enum"].as_array().map(|values| format!("one of {}", choices(values))),
         field["description"].as_str().filter(|_| depth > 0).map(summary),
     ];
+
     let notes: Vec<String> = notes.into_iter().flatten().collect();
     vec!["  ".repeat(depth) + name, format!("<{}>", spelled(field)), notes.join("; ")]
 }

@@ -45,14 +45,17 @@ impl<'a> Resolver<'a> {
             }
             Err(error) => error,
         };
+
         let Some(unknown) = error.unknown_kind.take() else { return Ok(Err(error)) };
         let (file, manifest) = *unknown;
         let text = |field: &str| manifest.value[field].as_str().unwrap_or_default();
         let version = text("apiVersion");
         let name = text("kind");
+
         if self.discovered.is_none() {
             self.discovered = Some(Discovered::fetch(self.client).await?);
         }
+
         let served = self.discovered.as_ref().and_then(|discovered| discovered.of(version, name));
         let declared = self.declared.iter().find(|kind| kind.kind == name && kind.api_version() == version);
         let Some(kind) = served.or(declared.copied()) else {
@@ -61,6 +64,7 @@ impl<'a> Resolver<'a> {
                 kinds.find(|kind| kind.kind == name && version.starts_with(&format!("{}/", kind.group)));
             return Ok(Err(other.map_or(error, |other| super::unknown_kind(&file, manifest, Some(other)))));
         };
+
         if served.is_none()
             && !self.is_dry
             && let Some(why) = self.wait_for(kind).await?
@@ -68,6 +72,7 @@ impl<'a> Resolver<'a> {
             let message = format!("the kind {} is not available: {why}", kind.kind);
             return Ok(Err(ManifestError { message, ..error }));
         }
+
         let is_served = served.is_some() || !self.is_dry;
         Ok(super::object(&file, manifest, self.scope, Some(kind))
             .map(|object| Object { is_served, ..object }))
@@ -78,6 +83,7 @@ impl<'a> Resolver<'a> {
         if let Some((_, why)) = self.unavailable.iter().find(|(other, _)| *other == kind) {
             return Ok(Some(why.clone()));
         }
+
         let name = kind.resource();
         let mut why = format!("its definition is not established; see 'skein describe crd {name}'");
         for _ in 0..POLLS {
@@ -86,6 +92,7 @@ impl<'a> Resolver<'a> {
                     Err(error) if error.code().is_some() => Value::Null,
                     response => response?,
                 };
+
             let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
             let conflict = conditions.find(|one| one["type"] == "NamesAccepted" && one["status"] == "False");
             if let Some(conflict) = conflict {
@@ -98,12 +105,15 @@ impl<'a> Resolver<'a> {
                 why = "its definition was not applied".into();
                 break;
             }
+
             let discovered = self.discovered.insert(Discovered::fetch(self.client).await?);
             if discovered.of(&kind.api_version(), kind.kind).is_some() {
                 return Ok(None);
             }
+
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         self.unavailable.push((kind, why.clone()));
         Ok(Some(why))
     }
@@ -115,6 +125,7 @@ fn declared(definition: &Value) -> ApiObject {
     if names.text("/singular").is_empty() {
         names.set(&["singular"], names.text("/kind").to_lowercase().into());
     }
+
     let mut declared = ApiObject(definition.clone());
     declared.set(&["status"], serde_json::json!({"acceptedNames": names.0, "conditions": [{"type": "Established", "status": "True"}]}));
     declared

@@ -25,6 +25,7 @@ impl Shape {
         if let Ok(format) = Format::from_str(text, false) {
             return Ok(Shape::Plain(format));
         }
+
         match text.split_once('=') {
             Some(("jsonpath" | "jsonpath-as-json", template)) => Template::parse(template).map(Shape::Path),
             Some(("custom-columns", columns)) => {
@@ -34,6 +35,7 @@ impl Shape {
                     })?;
                     Ok((title.to_string(), Path::parse(path)?))
                 };
+
                 columns.split(',').map(column).collect::<Result<_, String>>().map(Shape::Columns)
             }
             _ => {
@@ -102,6 +104,7 @@ pub fn add_labels(table: &mut Value, named: &[String], all: bool) {
     if let Some(definitions) = table.get_mut("columnDefinitions").and_then(Value::as_array_mut) {
         definitions.extend(titles.iter().map(|title| json!({"name": title, "priority": 0})));
     }
+
     for row in table.get_mut("rows").and_then(Value::as_array_mut).into_iter().flatten() {
         let labels = row["object"]["metadata"]["labels"].as_object().cloned().unwrap_or_default();
         let one = |label: &String| labels.get(label).cloned().unwrap_or_else(|| json!(NONE));
@@ -128,6 +131,7 @@ mod tests {
         let Ok(Shape::Columns(own)) = Shape::parse("custom-columns=NAME:.metadata.name,N:{.count}") else {
             panic!("no columns")
         };
+
         assert_eq!(columns(&pods(), &own, true), "NAME   N\nb      10\na      9\nc      <none>\n");
         assert_eq!(columns(&pods()[..1], &own, false), "b   10\n");
         assert!(Shape::parse("custom-columns=.metadata.name").unwrap_err().contains("TITLE:PATH"));
@@ -150,6 +154,7 @@ mod tests {
             .collect();
         let mut table = json!({"columnDefinitions": [{"name": "Name", "priority": 0}], "rows": rows[1..]});
         add_labels(&mut table, &["a/app".into()], true);
+
         let text = "NAME   APP      LABELS\na      a        a/app=a\nc      <none>   <none>\n";
         assert_eq!(output::table(&table, false, false), text);
     }

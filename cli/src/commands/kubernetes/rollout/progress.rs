@@ -16,11 +16,13 @@ pub fn of(kind: &str, object: &Value) -> Result<Progress, CommandError> {
     if object.int("/status/observedGeneration") < object.generation() {
         return Ok(Progress::Waiting("Waiting for the change to be observed...".into()));
     }
+
     if kind != "Deployment" && object.text("/spec/updateStrategy/type") == "OnDelete" {
         let why =
             "the update strategy OnDelete has no automatic rollout: each pod is updated when you delete it";
         return Err(CommandError::Conflict(why.into()));
     }
+
     match kind {
         "Deployment" => deployment(&object),
         "StatefulSet" => Ok(stateful_set(&object)),
@@ -45,13 +47,16 @@ fn deployment(object: &Object) -> Result<Progress, CommandError> {
     if let Some(Rollback { is_pending: true, message }) = rollback(&object.0) {
         return Err(CommandError::Remote(message));
     }
+
     let is_late = |c: &Value| c["type"] == "Progressing" && c["reason"] == "ProgressDeadlineExceeded";
     if object.list("/status/conditions").iter().any(is_late) {
         return Err(CommandError::Timeout("the deployment exceeded its progress deadline".into()));
     }
+
     let status = |field: &str| object.int(&format!("/status/{field}"));
     let wanted = object.int("/spec/replicas");
     let updated = status("updatedReplicas");
+
     let all = status("replicas");
     let available = status("availableReplicas");
     Ok(if updated < wanted {
@@ -76,6 +81,7 @@ fn stateful_set(object: &Object) -> Progress {
     let status = |field: &str| object.int(&format!("/status/{field}"));
     let wanted = object.int("/spec/replicas");
     let updated = status("updatedReplicas");
+
     let partition = object.int("/spec/updateStrategy/rollingUpdate/partition");
     let revision = object.text("/status/updateRevision");
     if status("readyReplicas") < wanted {
@@ -103,6 +109,7 @@ fn daemon_set(object: &Object) -> Progress {
     let status = |field: &str| object.int(&format!("/status/{field}"));
     let wanted = status("desiredNumberScheduled");
     let updated = status("updatedNumberScheduled");
+
     let name = object.name();
     let available = status("numberAvailable");
     if updated < wanted {

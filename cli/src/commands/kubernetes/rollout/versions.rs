@@ -35,6 +35,7 @@ fn version(object: &Object) -> Option<Version> {
         template.as_object_mut()?.remove("$patch");
         return Some(Version { revision: object.int("/revision"), cause, template });
     }
+
     let mut template = object.0["spec"]["template"].clone();
     template.pointer_mut("/metadata/labels").and_then(Value::as_object_mut).map(|labels| labels.remove(HASH));
     Some(Version { revision: object.annotation(REVISION)?.parse().ok()?, cause, template })
@@ -47,6 +48,7 @@ pub fn wanted(versions: &[Version], revision: i64) -> Result<&Version, CommandEr
         _ => versions.iter().find(|version| version.revision == revision),
     };
     let known: Vec<String> = versions.iter().map(|version| version.revision.to_string()).collect();
+
     found.ok_or_else(|| {
         CommandError::NotFound(match revision {
             0 => "no previous revision to roll back to".into(),
@@ -69,6 +71,7 @@ pub fn back_to(workload: &Object, version: &Version) -> Value {
         (None, Some(_)) => patch.push(json!({"op": "remove", "path": path})),
         (None, None) => {}
     }
+
     json!(patch)
 }
 
@@ -89,6 +92,7 @@ mod tests {
         let all = vec![set("1", "10", "c"), set("2", "11", "x"), set("1", "9", "b"), set("1", "2", "a")];
         let versions = of(&workload, all);
         assert_eq!(versions.iter().map(|version| version.revision).collect::<Vec<_>>(), [2, 9, 10]);
+
         let before = wanted(&versions, 0).unwrap();
         assert_eq!(before.template, json!({"metadata": {"labels": {"app": "a"}}, "spec": {"image": "b"}}));
         assert_eq!(wanted(&versions, 2).unwrap().cause.as_deref(), Some("a"));
@@ -115,8 +119,10 @@ mod tests {
             cause: cause.map(String::from),
             template: json!({}),
         };
+
         let plain = Object(json!({"metadata": {}}));
         let told = Object(json!({"metadata": {"annotations": {CAUSE: "new"}}}));
+
         let ops = |workload: &Object, cause| {
             let patch = back_to(workload, &version(cause));
             patch
@@ -126,6 +132,7 @@ mod tests {
                 .map(|op| op["op"].as_str().unwrap().to_string())
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(ops(&plain, None), ["replace"]);
         assert_eq!(ops(&plain, Some("old")), ["replace", "add", "add"]);
         assert_eq!(ops(&told, Some("old")), ["replace", "add"]);

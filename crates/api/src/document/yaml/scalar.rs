@@ -33,12 +33,14 @@ pub fn tagged(text: &str, tag: &str) -> Result<Value, String> {
         "bool" | "int" | "float" | "null" => plain(text)?,
         _ => return Ok(text.into()),
     };
+
     let fits = match tag {
         "bool" => value.is_boolean(),
         "int" => value.is_i64() || value.is_u64(),
         "float" => value.is_number(),
         _ => value.is_null(),
     };
+
     if fits { Ok(value) } else { Err(format!("\"{text}\" is not a valid !!{tag}")) }
 }
 
@@ -50,6 +52,7 @@ fn number(text: &str) -> Option<Value> {
     if !first.is_ascii_digit() && !matches!(first, '+' | '-') {
         return None;
     }
+
     let text = text.replace('_', "");
     integer(&text).or_else(|| float(&text))
 }
@@ -61,6 +64,7 @@ fn integer(text: &str) -> Option<Value> {
         ("+", rest) => (false, true, rest),
         _ => (false, false, text),
     };
+
     let prefixed = digits.split_at_checked(2).filter(|(_, rest)| !rest.is_empty());
     let (base, digits) = match prefixed {
         Some(("0b" | "0B", rest)) => (2, rest),
@@ -71,9 +75,11 @@ fn integer(text: &str) -> Option<Value> {
             _ => (10, digits),
         },
     };
+
     if !digits.starts_with(|c: char| c.is_digit(base)) {
         return None;
     }
+
     let size = u64::from_str_radix(digits, base).ok()?;
     match (minus, signed) {
         (true, _) => 0i64.checked_sub_unsigned(size).map(Value::from),
@@ -126,6 +132,7 @@ pub fn is_ambiguous(text: &str) -> bool {
         let mut parts = text.splitn(3, '-');
         parts.next().is_some_and(|year| year.len() == 4 && digits(year)) && parts.next().is_some_and(digits)
     };
+
     !plain(text).is_ok_and(|value| value.is_string())
         || matches!(text, "=" | "<<" | "...")
         || is_decimal(&signless)

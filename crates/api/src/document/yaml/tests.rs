@@ -28,16 +28,19 @@ fn unquoted_scalars_are_read_as_in_kubectl() {
         ("123456789012345678901234567890", json!(123456789012345678901234567890.0)),
         ("0_5", json!(5)),
     ];
+
     for (texts, value) in words {
         for text in texts.split(' ') {
             assert_eq!(one(&format!("a: {text}")).unwrap(), json!({"a": value}), "{text}");
         }
     }
+
     let texts = "oN nUll 0x 0b2 0o9 _1 ._5 1e400 12:30:45 2024-01-02 2001-12-14t21:59:43.10-05:00 = << 1.2.3 100m 0x1p3";
     for text in texts.split(' ').chain(["'yes'", "\"0755\"", "!!str 5", "!own 5", "! 5"]) {
         let wanted = text.rsplit(' ').next().unwrap().trim_matches(['\'', '"']);
         assert_eq!(one(&format!("a: {text}")).unwrap(), json!({"a": wanted}), "{text}");
     }
+
     assert_eq!(one("[!!binary aGk=, !!int '5', !!float 5, !!bool yes]").unwrap(), json!(["hi", 5, 5, true]));
     assert!(error("a:\n  b: !!int yes").contains("line 2: \"yes\" is not a valid !!int"));
     assert_eq!(
@@ -60,6 +63,7 @@ fn merge_keys_use_kubectls_precedence() {
         assert_eq!(one(&text).unwrap()["z"], wanted, "{text}");
         assert!(read(&text)[0].as_ref().unwrap().1.repeated.is_empty(), "{text}");
     }
+
     assert!(error("a: {<<: ~}").contains("'<<' requires a map"));
 }
 
@@ -87,6 +91,7 @@ fn alias_expansion_is_limited() {
     let line = |name: char, of: char| format!("{name}: &{name} [{}]\n", vec![format!("*{of}"); 10].join(","));
     let bomb: String = ('b'..='k').zip('a'..).map(|(name, of)| line(name, of)).collect();
     assert!(error(&format!("a: &a [x, y]\n{bomb}")).contains("excessive aliasing"));
+
     let tower: String = (1..200).map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1)).collect();
     assert!(error(&format!("a0: &a0 x\n{tower}")).contains("excessive aliasing"));
     assert!(error(&"[".repeat(1000)).starts_with("line 1: "));
@@ -110,12 +115,15 @@ fn every_string_round_trips() {
     let ambiguous = "yes no on off y n 1_000 12:30:45 = << 0755 0o17 1e3 1e400 .5 5. ~ null .inf 2024-01-02 - -- --- ... : ? a: :a: \
                      -0b1 +1 #a {a} [a] &a *a !a |a >a 'a \"a %a @a `a 0";
     let plain = "a -a --a a:b 10.42.0.2 100m 1Gi /a http://x/y?z=1#f é :80 ?a a#b a'b $x nUll v1.2 12e4567f";
+
     for text in ambiguous.split_whitespace() {
         assert_eq!(to_string(&json!({"a": text})), format!("a: '{}'\n", text.replace('\'', "''")));
     }
+
     for text in plain.split_whitespace() {
         assert_eq!(to_string(&json!({"a": text})), format!("a: {text}\n"));
     }
+
     let lines = [
         "a\nb",
         "a\nb\n",
@@ -129,6 +137,7 @@ fn every_string_round_trips() {
         "\n",
         "# a\n---\n",
     ];
+
     let others = [
         "",
         " ",
@@ -143,11 +152,13 @@ fn every_string_round_trips() {
         "😀\n😀",
         "\"\\\n\u{7f}",
     ];
+
     for text in ambiguous.split_whitespace().chain(plain.split_whitespace()).chain(lines).chain(others) {
         let value =
             json!({"k": {text: text, "l": [text, [text, [], {}], {"m": text, "n": [text]}]}, "z": null});
         assert_eq!(one(&to_string(&value)).as_ref(), Ok(&value), "{}", to_string(&value));
     }
+
     let long = json!({"a": {"k".repeat(2000): {"b": "c"}, "l".repeat(2000): 1}});
     assert_eq!(one(&to_string(&long)).as_ref(), Ok(&long));
     assert_eq!(

@@ -18,6 +18,7 @@ pub fn to_string(value: &Value) -> String {
             out.push('\n');
         }
     }
+
     out
 }
 
@@ -28,6 +29,7 @@ fn node(out: &mut String, value: &Value, indent: usize) {
             out.extend(std::iter::repeat_n(' ', indent));
         }
     };
+
     match value {
         Value::Object(map) => {
             for (index, (key, value)) in map.iter().enumerate() {
@@ -36,12 +38,15 @@ fn node(out: &mut String, value: &Value, indent: usize) {
                 if key.len() > LONGEST_KEY {
                     out.push_str("? ");
                 }
+
                 out.push_str(&key);
                 if key.len() > LONGEST_KEY {
                     out.push('\n');
                     margin(out, false);
                 }
+
                 out.push(':');
+
                 match value {
                     Value::Object(map) if !map.is_empty() => below(out, value, indent + 2),
                     Value::Array(items) if !items.is_empty() => below(out, value, indent),
@@ -57,6 +62,7 @@ fn node(out: &mut String, value: &Value, indent: usize) {
             for (index, item) in items.iter().enumerate() {
                 margin(out, index == 0);
                 out.push_str("- ");
+
                 match item {
                     Value::Object(map) if !map.is_empty() => node(out, item, indent + 2),
                     Value::Array(items) if !items.is_empty() => node(out, item, indent + 2),
@@ -102,15 +108,18 @@ fn block(text: &str, indent: usize) -> Option<String> {
     if !shown || text.starts_with(['\n', ' ', '\t']) {
         return None;
     }
+
     let (sign, body) = match text.strip_suffix('\n') {
         None => ("|-", text),
         Some(body) if body.ends_with('\n') => ("|+", body),
         Some(body) => ("|", body),
     };
+
     let margin = " ".repeat(indent);
     let lines = body
         .split('\n')
         .map(|line| if line.is_empty() { String::new() } else { format!("\n{margin}{line}") });
+
     Some(
         sign.to_string()
             + &lines.map(|line| if line.is_empty() { "\n".into() } else { line }).collect::<String>(),
@@ -122,12 +131,14 @@ fn line(text: &str) -> String {
     if !text.chars().all(is_printable) {
         return escaped(text);
     }
+
     let mut characters = text.chars();
     let begins = match characters.next() {
         None => false,
         Some('-' | '?' | ':') => characters.next().is_some_and(|c| c.is_alphanumeric() || c == '/'),
         Some(first) => !" ,[]{}#&*!|>'\"%@`".contains(first),
     };
+
     let begins = begins
         || (text.starts_with("--") && !text.starts_with("---") && text.len() > 2 && !text.starts_with("-- "));
     let ends = !text.ends_with([' ', ':']);
@@ -147,5 +158,6 @@ fn escaped(text: &str) -> String {
             c => out.push_str(&format!("\\u{:04X}", u32::from(c))),
         }
     }
+
     out + "\""
 }

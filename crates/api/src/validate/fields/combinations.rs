@@ -17,6 +17,7 @@ pub fn of_type(type_name: &str, value: &Value) -> Option<(&'static str, &'static
             .map(|item| Vec::from_iter(keys.iter().map(|key| item[key].to_string())))
             .any(|item| !seen.insert(item))
     };
+
     let repeats = |field: &str, key: &str| repeats_all(field, &[key]);
     let count = |fields: &[&str]| fields.iter().filter(|field| has(field)).count();
     let text = |field: &str| value[field].as_str().unwrap_or("");

@@ -84,6 +84,7 @@ pub(super) fn writes_node_data(objects: &impl Objects, pod: &Object) -> bool {
         if is_container && containers::anonymous_claim(volume.json()).is_some() {
             return true;
         }
+
         match BoundClaim::of(objects, pod, volume) {
             Some(claim) => holds_data(PersistentVolume::of(&claim.volume).spec().host_path()),
             None => holds_data(volume.host_path()),

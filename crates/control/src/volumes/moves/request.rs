@@ -51,6 +51,7 @@ pub(super) fn refusal(view: &View, record: &VolumeMove, pod: &Object) -> Option<
     let is_bound = policy::owner(view, pod)
         .is_some_and(|owner| !Workload::of(&owner).spec().template().spec().node_name().is_empty());
     let shown = containers::said(pod, containers::NAME).unwrap_or(name);
+
     match controller {
         _ if pod.is_deleting() => None,
         None if containers::is(pod, containers::CONTAINER) && stays => (!has_ended(pod))
@@ -90,10 +91,12 @@ fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<String>> {
     sets.extend(
         all(CronJob::KIND).map(|one| of_template(CronJob::of(&one).spec().job_template().spec().template())),
     );
+
     let claims: Vec<Object> = all(PersistentVolumeClaim::KIND).collect();
     for set in all(StatefulSet::KIND) {
         let shared = of_template(Workload::of(&set).spec().template());
         let templates = StatefulSet::of(&set).spec().volume_claim_templates();
+
         let stems: Vec<_> =
             templates.map(|one| format!("{}-{}-", one.metadata().name(), set.name())).collect();
         let ordinals =
@@ -103,6 +106,7 @@ fn mounted_together(view: &View, namespace: &str) -> Vec<BTreeSet<String>> {
         }));
         sets.push(shared);
     }
+
     sets
 }
 
@@ -116,6 +120,7 @@ fn bound(view: &View, namespace: &str, name: &str) -> Result<(Object, Object), S
     let volume = volume.filter(|volume| matching::is_bound(volume, &claim)).ok_or_else(|| {
         format!("volume {name} has no data yet: it is created on the node of the first pod that uses it")
     })?;
+
     Ok((claim.into_owned(), volume.into_owned()))
 }
 
@@ -152,9 +157,11 @@ fn group(view: &View, request: &MoveRequest, from: &str) -> BTreeSet<String> {
     };
     let mut group: BTreeSet<String> = request.claims.iter().cloned().collect();
     let mut sets = mounted_together(view, &request.namespace);
+
     while let Some(index) = sets.iter().position(|set| !set.is_disjoint(&group)) {
         group.extend(sets.swap_remove(index).into_iter().filter(is_here));
     }
+
     group
 }
 
@@ -176,9 +183,11 @@ pub fn plan(
         Some(Health::Stale) => "is unfit: repair what 'skein describe node' reports",
         _ => "is unreachable: wait until it is back",
     };
+
     if !is_up && record.origin.is_none() {
         return Err(format!("volume {first} is on node {}, which {fault}", record.from));
     }
+
     if !is_up && request.node.is_none() {
         return Err(format!(
             "volume {first} is on node {}, which {fault}, or choose another with --node",
@@ -189,20 +198,24 @@ pub fn plan(
     record.namespace = request.namespace.clone();
     record.respects_budgets = request.respects_budgets;
     record.abandons_source = !is_up;
+
     let wanted = request.node.clone().or((is_up && record.origin.is_some()).then(|| record.from.clone()));
     let stays = wanted.as_ref() == Some(&record.from);
     if stays && record.origin.is_none() {
         return Err(format!("volume {first} is on node {} already", record.from));
     }
+
     let names =
         if stays { request.claims.iter().cloned().collect() } else { group(view, request, &record.from) };
     let mut claims = Vec::new();
     for name in names {
         let (claim, volume) = bound(view, &request.namespace, &name)?;
         check_movable(&claim, &volume, &record.from)?;
+
         if record.origin.is_some() && !request.claims.contains(&name) {
             return Err(format!("a pod mounts {first} together with volume {name}: name both"));
         }
+
         let from_path = directory::provisioned_path(&volume).unwrap_or_default().into();
         record.volumes.push(MovedVolume {
             claim: name,
@@ -210,18 +223,23 @@ pub fn plan(
             from_path,
             to_path: String::new(),
         });
+
         claims.push(claim);
     }
+
     let services = keys::prefix(Service::KIND, None);
     let control = Control::load(view, 0, "", network, |entry| !entry.key().starts_with(services.as_bytes()));
     let cx = control.context(view, now);
     let users = super::users(view, &record);
     record.to = wanted.clone().unwrap_or_else(|| "NODE".into());
+
     if let Some(reason) = users.iter().find_map(|pod| refusal(view, &record, pod)) {
         return Err(reason);
     }
+
     let node = target(&cx, &record, wanted.as_deref(), &users)?;
     record.to = node.name.into();
+
     for (moved, claim) in record.volumes.iter_mut().zip(&claims) {
         let parent = Class::of(cx.cache, claim).directory(node.volumes().unwrap_or_default());
         // The name includes the move's ID, so that no earlier directory of the volume is ever reused.
@@ -232,6 +250,7 @@ pub fn plan(
         );
         moved.to_path = format!("{parent}/{name}");
     }
+
     Ok(record)
 }
 
@@ -258,6 +277,7 @@ fn target<'a>(
             scheduler::relocation_obstacle(cx, &pods, node.name)
         }
     };
+
     let is_candidate =
         |node: &NodeInfo<'_>| wanted.map_or(node.name != record.from, |name| node.name == name);
     let nodes = cx.cache.of_kind(Node::KIND).map(|(key, node)| NodeInfo::read(key, &node.object));
@@ -266,11 +286,13 @@ fn target<'a>(
         let volumes = cx.cache.of_kind(PersistentVolume::KIND);
         volumes.filter(|(_, volume)| directory::volume_node(&volume.object) == Some(node.name)).count()
     });
+
     let mut reasons = Vec::new();
     for node in nodes {
         let Some(reason) = rejection(&node) else { return Ok(node) };
         reasons.push(format!("{}: {reason}", node.name));
     }
+
     let name = record.volumes.first().map_or("", |moved| &moved.claim);
     Err(match (wanted, reasons.as_slice()) {
         (Some(node), []) => {

@@ -51,6 +51,7 @@ fn validate<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
         (base, _) => (base.unwrap_or(name), text.to_string()),
     };
     let unless = |is_valid: bool| (!is_valid).then(|| format!("must be a valid {name}"));
+
     let problem = match name {
         "dns1123Label" => names::problem(NameForm::Label, &text).map(String::from),
         "dns1123Subdomain" => names::problem(NameForm::Subdomain, &text).map(String::from),
@@ -59,6 +60,7 @@ fn validate<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
         "labelValue" => unless(names::is_label_value(&text)),
         _ => unless(Format::named(name).is_some_and(|format| format.accepts(&text))),
     };
+
     Ok(Val::optional(problem.map(|why| Val::list([Val::string(&why, meter)], meter)).transpose()?))
 }
 
@@ -70,6 +72,7 @@ fn quote(text: &str) -> String {
             None => quoted.push(character),
         }
     }
+
     quoted + "\""
 }
 
@@ -84,6 +87,7 @@ fn format<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
         let precision = precision.map_err(|_| failed("invalid precision in format"))?;
         let verb = clause.chars().next().ok_or_else(|| failed("the format ends in '%'"))?;
         rest = &clause[verb.len_utf8()..];
+
         let piece = match verb {
             '%' => "%".into(),
             _ => {
@@ -91,9 +95,11 @@ fn format<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
                 format_one(verb, precision.into(), &value, meter)?
             }
         };
+
         meter.bytes(piece.len() + 10)?;
         out.push_str(&piece);
     }
+
     Val::string(&(out + rest), meter)
 }
 
@@ -104,6 +110,7 @@ fn format_one(verb: char, precision: usize, value: &Val, meter: &Meter) -> Resul
         Val::Bool(value) if verb == 'b' => Some(i128::from(*value)),
         _ => None,
     };
+
     let hex = |bytes: &[u8]| {
         meter.charge(bytes.len() as u64).map(|()| bytes.iter().map(|byte| format!("{byte:02x}")).collect())
     };
@@ -142,5 +149,6 @@ fn display(value: &Val, is_nested: bool, meter: &Meter) -> Result<String, Error>
         }
         _ => to_text(value)?,
     };
+
     meter.bytes(shown.len() + 30).map(|()| shown)
 }

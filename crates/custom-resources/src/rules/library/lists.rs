@@ -98,6 +98,7 @@ fn flatten<'a>(list: &Val<'a>, depth: u64, flat: &mut Vec<Val<'a>>, meter: &Mete
             item => flat.push(item),
         }
     }
+
     Ok(())
 }
 
@@ -109,6 +110,7 @@ fn distinct<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
             kept.push(item);
         }
     }
+
     Val::list(kept.into_iter().map(Ok), meter)
 }
 

@@ -85,6 +85,7 @@ fn escape(path: &str) -> String {
             escaped.push_str(&format!("%{byte:02X}"))
         }
     }
+
     escaped
 }
 
@@ -97,12 +98,14 @@ fn unescape(text: &str) -> Option<String> {
         bytes.push(u8::from_str_radix(digits, 16).ok()?);
         bytes.extend(rest.bytes());
     }
+
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn query<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
     let mut values = BTreeMap::<String, Vec<Evaluated>>::new();
     meter.items(20)?;
+
     for pair in url(&args[0])?.query.split('&').filter(|pair| !pair.is_empty() && !pair.contains(';')) {
         meter.items(8)?;
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -110,10 +113,12 @@ fn query<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
             values.entry(name).or_default().push(Val::string(&value, meter));
         }
     }
+
     let entries = values.into_iter().map(|(name, values)| {
         let name = Val::string(&name, meter)?;
         Ok((name.key(meter)?, (name, Val::list(values, meter)?)))
     });
+
     Ok(Val::Map(Rc::new(entries.collect::<Result<Entries, Error>>()?)))
 }
 

@@ -100,13 +100,16 @@ fn parse_semver(text: &str, normalize: bool) -> Option<Semver> {
     let is_word =
         |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     let numbers = core.splitn(4, '.').map(|part| part.parse().ok().filter(|_| normalize || !is_padded(part)));
+
     let mut numbers = numbers.collect::<Option<Vec<u64>>>()?;
     if normalize && numbers.len() < 3 && build.or(prerelease).is_none() {
         numbers.resize(3, 0);
     }
+
     let is_valid = build.is_none_or(|build| build.split('.').all(is_word))
         && prerelease.is_none_or(|parts| parts.split('.').all(|part| is_word(part) && !is_padded(part)));
     let version =
         Semver { numbers: numbers.try_into().ok()?, prerelease: prerelease.unwrap_or_default().into() };
+
     is_valid.then_some(version)
 }

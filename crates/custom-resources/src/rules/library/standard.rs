@@ -91,6 +91,7 @@ fn bool<'a>(args: &[Val<'a>], _: &Meter) -> Evaluated<'a> {
     if let Val::Bool(value) = args[0] {
         return Ok(Val::Bool(value));
     }
+
     match args[0].text()? {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(Val::Bool(true)),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(Val::Bool(false)),

@@ -105,15 +105,18 @@ fn split<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
     let text = args[0].text()?;
     let separator = args[1].text()?;
     let limit = limit(args.get(2))?;
+
     if !separator.is_empty() {
         return Val::list(text.splitn(limit, separator).map(|part| Val::string(part, meter)), meter);
     }
+
     let characters = text.char_indices().enumerate().take(limit).map(|(index, (start, character))| {
         Val::string(
             if index + 1 == limit { &text[start..] } else { &text[start..start + character.len_utf8()] },
             meter,
         )
     });
+
     Val::list(characters, meter)
 }
 
@@ -125,6 +128,7 @@ fn join<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
         meter.bytes(item.bytes_len() + separator.len())?;
         joined.extend([if index == 0 { "" } else { separator }, item.text()?]);
     }
+
     Val::string(&joined, meter)
 }
 
@@ -137,6 +141,7 @@ fn with_matcher<'a>(
     let invalid = |why: &str| failed(format!("invalid regular expression: {why}"));
     let (text, computed);
     text = args[0].text()?;
+
     let matcher = match &args[1] {
         Val::Pattern(pattern) => pattern.matcher().map_err(invalid)?,
         source => {
@@ -146,6 +151,7 @@ fn with_matcher<'a>(
             computed.as_ref().map_err(|why| invalid(why))?
         }
     };
+
     meter.charge(matcher.steps(text) / STEPS_PER_UNIT)?;
     search(matcher, text)
 }
@@ -159,6 +165,7 @@ fn find_all<'a>(args: &[Val<'a>], meter: &Meter) -> Evaluated<'a> {
                 .charge(matcher.steps(text.get(found.end()..).unwrap_or_default()) / (10 * STEPS_PER_UNIT))?;
             Val::string(text.get(found.range()).unwrap_or_default(), meter)
         });
+
         Val::list(found, meter)
     })
 }

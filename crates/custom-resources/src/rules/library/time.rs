@@ -73,6 +73,7 @@ fn part<'a>(args: &[Val<'a>], meter: &Meter, unit_ns: i64, read: fn(DateTime) ->
         }
         _ => return Err(no_overload()),
     };
+
     Ok(Val::Int(read(zone.to_datetime(*time)).into()))
 }
 

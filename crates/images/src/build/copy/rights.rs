@@ -20,6 +20,7 @@ fn numbers(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepError>
     if let Ok(number) = if name == "root" { Ok(0) } else { name.parse() } {
         return Ok((number, number));
     }
+
     let bytes = root
         .resolve(Path::new(file))?
         .1
@@ -29,6 +30,7 @@ fn numbers(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepError>
             line.strip_prefix(name)?.strip_prefix(':')?.split(':').skip(1).map(|field| field.parse().ok());
         Some((fields.next()??, fields.next().flatten().unwrap_or(0)))
     });
+
     Ok(found
         .ok_or(format!("the image has no {name} in {file}: add it before this step, or use a numeric ID"))?)
 }
@@ -38,12 +40,14 @@ pub fn mode(text: &str, before: u32) -> Option<u32> {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
         return u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
     }
+
     let searched = if before & libc::S_IFMT == libc::S_IFDIR || before & 0o111 != 0 { 0o111 } else { 0 };
     let bits = |letters: &str, table: &[(char, u32)]| {
         letters
             .chars()
             .try_fold(0, |all, letter| Some(all | table.iter().find(|(known, _)| *known == letter)?.1))
     };
+
     text.split(',').try_fold(before & 0o7777, |mode, clause| {
         let (who, what) = clause.split_at(clause.find(['+', '-', '='])?);
         let who = bits(
@@ -55,6 +59,7 @@ pub fn mode(text: &str, before: u32) -> Option<u32> {
                 &what[1..],
                 &[('r', 0o444), ('w', 0o222), ('x', 0o111), ('X', searched), ('s', 0o6000), ('t', 0o1000)],
             )?;
+
         Some(match &what[..1] {
             "+" => mode | rights,
             "-" => mode & !rights,

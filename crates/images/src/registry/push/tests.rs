@@ -35,14 +35,17 @@ async fn read(stream: &mut BufReader<TcpStream>) -> Option<Asked> {
     loop {
         let mut line = String::new();
         stream.read_line(&mut line).await.ok().filter(|count| *count > 0)?;
+
         match line.trim() {
             "" => break,
             text => lines.push(text.to_string()),
         }
     }
+
     let mut words = lines[0].split(' ').map(String::from);
     let headers = lines[1..].iter().filter_map(|line| line.split_once(": "));
     let headers = headers.map(|(name, value)| (name.to_lowercase(), value.to_string())).collect();
+
     Some(Asked { method: words.next()?, path: words.next()?, headers })
 }
 
@@ -55,23 +58,27 @@ async fn respond(
     let Asked { method, path, headers } = asked;
     let header = |name: &str| headers.get(name).map(String::as_str);
     let query = path.split_once('?').map_or("", |(_, query)| query);
+
     if path.starts_with("/token") {
         assert_eq!(
             query, "scope=repository:team/app:pull,push&scope=repository:team/base:pull&service=s",
             "writing is asked for from the beginning"
         );
+
         return Some(if header("authorization") == Some("Basic dXNlcjpzZWNyZXQ=") {
             answer("200 OK", br#"{"token": "T"}"#)
         } else {
             answer("401 Unauthorized", b"")
         });
     }
+
     if header("authorization") != Some("Bearer T") {
         let asks = format!(
             "Bearer realm=\"http://127.0.0.1:{port}/token\",service=\"s\",scope=\"repository:team/app:pull\""
         );
         return Some(answer(&format!("401 Unauthorized\r\nWWW-Authenticate: {asks}"), b""));
     }
+
     shelf.lock().asked.push(format!("{method} {path}"));
     let there = |what: &str| shelf.lock().kept.contains_key(what);
     match method.as_str() {
@@ -85,6 +92,7 @@ async fn respond(
                 stream.read_exact(&mut body).await.ok()?;
                 return None;
             }
+
             stream.read_exact(&mut body).await.ok()?;
             shelf.lock().kept.insert(path.clone(), body);
             Some(answer("201 Created", b""))
@@ -126,11 +134,13 @@ fn a_registry_is_sent_what_it_lacks_again_where_the_line_broke() {
     let folder = tempfile::tempdir().unwrap();
     let bytes = Bytes::from((0..SIZE).map(|at| (at / 7) as u8).collect::<Vec<u8>>());
     std::fs::write(folder.path().join("blob"), &bytes).unwrap();
+
     let open = || File::open(folder.path().join("blob"));
     let sent = AtomicU64::new(0);
     let [new, old, other] = [&bytes[..], b"old", b"other"].map(Digest::of);
     let shelf = Mutex::new(Shelf::default());
     shelf.lock().kept.insert(format!("/v2/team/app/blobs/{old}"), Vec::new());
+
     with_registry(&shelf, async |port| {
         let registry = registry(port, &keys(port));
         let blob =
@@ -140,12 +150,15 @@ fn a_registry_is_sent_what_it_lacks_again_where_the_line_broke() {
             registry.push_blob(&blob(other, Some("team/base"))).await.unwrap(),
             Sent::Mounted("team/base".into())
         );
+
         assert_eq!(sent.load(Ordering::Relaxed), 0);
         assert_eq!(registry.push_blob(&blob(new, Some("team/none"))).await.unwrap(), Sent::Uploaded);
         assert_eq!(sent.load(Ordering::Relaxed), SIZE as u64);
+
         registry.push_manifest(b"{}", OCI_MANIFEST, None).await.unwrap();
         registry.push_manifest(b"{}", OCI_MANIFEST, Some(&new)).await.unwrap();
     });
+
     let shelf = shelf.into_inner().unwrap();
     assert_eq!(shelf.kept[&format!("/v2/up/1?_state=x%3D&digest={new}")], bytes);
     assert_eq!(shelf.kept["/v2/team/app/manifests/1"], b"{}");
@@ -162,6 +175,7 @@ fn who_may_not_push_is_told_what_to_do() {
         };
         let said = push(&[]).await;
         assert!(said.contains(&format!("'skein login 127.0.0.1:{port}' first")), "{said}");
+
         let said = push(&keys(port)[..1]).await;
         assert!(said.contains("does not allow the logged-in user"), "{said}");
     });
@@ -173,10 +187,12 @@ fn a_user_is_known_or_not() {
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let name = format!("127.0.0.1:{}", listener.local_addr().unwrap().port());
+
         let serve = async {
             loop {
                 let mut stream = BufReader::new(listener.accept().await.unwrap().0);
                 let Some(asked) = read(&mut stream).await else { continue };
+
                 assert_eq!(asked.path, "/v2/");
                 let knows =
                     asked.headers.get("authorization").is_some_and(|value| value == "Basic dXNlcjpzZWNyZXQ=");
@@ -185,16 +201,19 @@ fn a_user_is_known_or_not() {
                 let _ = stream.write_all(&answer(said, b"{}")).await;
             }
         };
+
         let check = async |password: &str| {
             let auths = json!({"auths": {&name: {"username": "user", "password": password}}}).to_string();
             let keys = Key::of_config(auths.as_bytes()).unwrap();
             Registry::check_user(&name, "/nowhere".as_ref(), &keys[0]).await
         };
+
         let checks = async {
             check("secret").await.unwrap();
             let said = check("wrong").await.unwrap_err().to_string();
             assert!(said.contains("rejected the username and password"), "{said}");
         };
+
         tokio::select! {
             () = checks => {}
             () = serve => unreachable!(),

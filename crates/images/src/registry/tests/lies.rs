@@ -30,8 +30,10 @@ async fn serve(listener: TcpListener, respond: impl Fn(&str) -> (Vec<u8>, Then))
                 Err(_) => break,
             }
         }
+
         let request = String::from_utf8(request).unwrap();
         let Some(path) = request.split(' ').nth(1) else { continue };
+
         let (bytes, then) = respond(path);
         let mut sent = stream.write_all(&bytes).await;
         while let (Then::Repeat(bytes, every), Ok(())) = (&then, &sent) {
@@ -50,6 +52,7 @@ async fn pull(registry: &Registry) -> String {
         Err(error) => return error.to_string(),
     };
     let (digest, size) = found.blobs[1];
+
     let (sender, mut pieces) = mpsc::channel(1);
     let so_far = AtomicU64::new(0);
     let came = async {
@@ -57,18 +60,22 @@ async fn pull(registry: &Registry) -> String {
         drop(sender);
         came
     };
+
     let kept = async {
         let mut ingest = store.ingest(&digest, size)?;
         while let Some(piece) = pieces.recv().await {
             ingest.write(&piece)?;
         }
+
         drop(pieces);
         ingest.finish()
     };
+
     let (came, kept): (_, Result<(), PutError>) = tokio::join!(came, kept);
     for directory in ["staging", "blobs/sha256"] {
         assert_eq!(std::fs::read_dir(place.path().join(directory)).unwrap().count(), 0);
     }
+
     came.map_or_else(|error| error.to_string(), |()| kept.unwrap_err().to_string())
 }
 
@@ -83,12 +90,14 @@ fn lie(name: &str, respond: impl Fn(&str, u16) -> Option<(Vec<u8>, Then)>) -> St
             _ if path.contains("/blobs/") => answer("200 OK", LAYER),
             _ => answer("404 Not Found", b""),
         };
+
         let registry = image(port, name, &keys(port));
         let said = tokio::select! {
             said = pull(&registry) => said,
             () = serve(listener, |path| respond(path, port).unwrap_or_else(|| (truth(path), Then::Close))) => unreachable!(),
         };
         assert!(said.contains(&format!("127.0.0.1:{port}")) || said.starts_with("blob"), "{said}");
+
         said
     })
 }
@@ -101,6 +110,7 @@ fn a_lying_registry_is_found_out_and_leaves_nothing() {
     let head = |length: &str| format!("HTTP/1.1 200 OK\r\n{length}\r\n").into_bytes();
     let close = || Then::Close;
     let other: Vec<u8> = LAYER.iter().rev().copied().collect();
+
     let endless = || Then::Repeat(&[7; 4096], Duration::ZERO);
     let trickle = || Then::Repeat(b"1\r\nx\r\n", Duration::from_millis(20));
     let long = head("Content-Length: 100000000\r\n");
@@ -115,6 +125,7 @@ fn a_lying_registry_is_found_out_and_leaves_nothing() {
     ] {
         assert!(said.contains(words), "{said}");
     }
+
     assert_eq!(LEAST, 65536);
 }
 
@@ -125,17 +136,20 @@ fn manifests_that_lie_are_refused() {
             path.contains("/manifests/").then(|| (answer("200 OK", &bytes), Then::Close))
         })
     };
+
     let itself = {
         // An index that is served for every digest, including the one that it lists.
         let platform = json!({"os": "linux", "architecture": api::ARCHITECTURE});
         let entry = json!({"mediaType": manifest::OCI_INDEX, "digest": Digest::of(b"me"), "size": 1, "platform": platform});
         json!({"schemaVersion": 2, "manifests": [entry]}).to_string().into_bytes()
     };
+
     let other = format!("a@{}", Digest::of(b"other"));
     let endless = lie("a:1", |_, _| {
         let head = b"HTTP/1.1 200 OK\r\n\r\n".to_vec();
         Some((head, Then::Repeat(&[b' '; 65536], Duration::ZERO)))
     });
+
     for (said, words) in [
         (manifest_is("a:1", itself), "does not match the digest in the index"),
         (manifest_is(&other, manifest()), "does not match the requested digest"),
@@ -157,6 +171,7 @@ fn whoever_gives_tokens_may_talk_nonsense() {
             Some((said, Then::Close))
         })
     };
+
     for bytes in [b"<html>".as_slice(), b"[]", br#"{"token": 7}"#, br#"{"token": "a\r\nHost: b"}"#] {
         let said = token_is(bytes);
         assert!(said.contains("/token returned no token"), "{said}");
@@ -169,6 +184,7 @@ fn a_tag_that_moves_in_mid_pull_gives_one_image_or_the_other() {
     let found = runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
+
         let asked = AtomicU64::new(0);
         let respond = |path: &str| {
             let of_tag = match asked.fetch_add(1, Ordering::Relaxed) {
@@ -177,11 +193,13 @@ fn a_tag_that_moves_in_mid_pull_gives_one_image_or_the_other() {
             };
             (answer("200 OK", &if path.ends_with("/1") { of_tag } else { manifest() }), Then::Close)
         };
+
         let registry = image(port, "a:1", &[]);
         tokio::select! {
             found = async { registry.find(&[api::ARCHITECTURE.into()]).await } => found.unwrap().remove(0),
             () = serve(listener, respond) => unreachable!(),
         }
     });
+
     assert_eq!((found.index, found.manifest), (Some(Digest::of(&index())), Digest::of(&manifest())));
 }

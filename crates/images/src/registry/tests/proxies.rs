@@ -71,6 +71,7 @@ fn tls_goes_through_the_proxy_to_the_registry_itself() {
     let place = tempfile::tempdir().unwrap();
     let authority = place.path().join("r.crt");
     std::fs::write(&authority, own.cert.pem()).unwrap();
+
     let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
@@ -78,6 +79,7 @@ fn tls_goes_through_the_proxy_to_the_registry_itself() {
         .with_no_client_auth()
         .with_single_cert(vec![own.cert.der().clone()], key)
         .unwrap();
+
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -86,16 +88,20 @@ fn tls_goes_through_the_proxy_to_the_registry_itself() {
             &crate::registry::places::Tls { authorities: vec![authority], ..Default::default() },
         )
         .unwrap();
+
         let registry = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             read_head(&mut stream).await;
             stream.write_all(b"HTTP/1.1 200 Connection established\r\n\r\n").await.unwrap();
+
             let mut stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await.unwrap();
             let request = read_head(&mut stream).await;
             stream.write_all(&answer("200 OK", b"yes")).await.unwrap();
             stream.shutdown().await.unwrap();
+
             request
         };
+
         let headers = vec![(AUTHORIZATION, "secret".into())];
         let asked = http.send(&Method::GET, "https://r.test/v2/a", headers, &Payload::Nothing);
         let (said, request) = tokio::join!(asked, registry);
@@ -121,6 +127,7 @@ fn what_no_proxy_names_and_this_machine_itself_are_asked_straight() {
         let found = all.to(&server.parse().unwrap()).map(|proxy| proxy.uri().to_string());
         assert_eq!(found.as_deref(), through, "{server}");
     }
+
     assert!(proxies("", "", "").unwrap().to(&"https://r.io/".parse().unwrap()).is_none());
     for wrong in ["socks5://proxy.test", "http://", "a b"] {
         let said = proxies(wrong, "", "").err().unwrap().to_string();

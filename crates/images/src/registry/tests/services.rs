@@ -18,6 +18,7 @@ async fn exchange(
         let Ok(byte) = stream.read_u8().await else { return };
         request.push(byte);
     }
+
     stream.write_all(&respond(&String::from_utf8(request).unwrap().to_lowercase())).await.unwrap();
     let _ = stream.shutdown().await;
 }
@@ -38,11 +39,13 @@ pub fn against<T>(
                     exchange(stream, &mut respond).await;
                     continue;
                 };
+
                 if let Ok(stream) = tls.accept(stream).await {
                     exchange(stream, &mut respond).await;
                 }
             }
         };
+
         tokio::select! {
             done = client(listener.local_addr().unwrap().port()) => done,
             () = server => unreachable!(),
@@ -63,6 +66,7 @@ fn an_empty_post_has_a_length() {
             answer("411 Length Required", b"")
         }
     };
+
     let status = against(None, respond, async |port| {
         let http = Http::new(&Default::default()).unwrap();
         let url = format!("http://127.0.0.1:{port}/");
@@ -99,9 +103,11 @@ fn a_403_is_reported_with_its_cause() {
             _ => answer("403 No", b"<html>blocked by policy</html>"),
         }
     };
+
     against(None, respond, async |port| {
         let error = find(image(port, "expired:1", &keys(port))).await.unwrap_err();
         assert!(error.ends_with("the registry's reason: the token has expired"), "{error}");
+
         for (name, cause) in
             [("moved:1", format!("localhost:{port} returned 403")), ("other:1", "by policy".into())]
         {
@@ -118,6 +124,7 @@ fn client_certificates_come_from_hosts_toml_or_from_bare_files() {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add(client.cert.der().clone()).unwrap();
+
     let verifier =
         WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().unwrap();
     let key = PrivateKeyDer::try_from(server.signing_key.serialize_der()).unwrap();
@@ -125,6 +132,7 @@ fn client_certificates_come_from_hosts_toml_or_from_bare_files() {
     let config =
         config.with_client_cert_verifier(verifier).with_single_cert(vec![server.cert.der().clone()], key);
     let mut headers = 0;
+
     let respond = |request: &str| {
         headers += request.matches("x-tenant: a\r\n").count();
         answer("200 OK", &manifest())
@@ -137,17 +145,21 @@ fn client_certificates_come_from_hosts_toml_or_from_bare_files() {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         };
+
         let pull =
             || find(Registry::new(&Reference::parse("r.test/a:1").unwrap(), directory.path(), &[]).unwrap());
         write("_default/hosts.toml", &server_line);
         write("r.test/ca.crt", &server.cert.pem());
         assert!(pull().await.is_err(), "the server requires a client certificate");
+
         write("r.test/node.cert", &client.cert.pem());
         write("r.test/node.key", &client.signing_key.serialize_pem());
         pull().await.unwrap();
+
         let settings = "ca = 'ca.crt'\nclient = [['node.cert', 'node.key']]\n[header]\nx-tenant = 'a'";
         write("r.test/hosts.toml", &(server_line + settings));
         pull().await.unwrap();
     });
+
     assert_eq!(headers, 1);
 }

@@ -55,6 +55,7 @@ pub(super) fn index(load: &mut Load<'_>) -> Result<Option<Index>, ArchiveError> 
     } else {
         return Ok(None);
     }
+
     Ok(Some(Index { manifests }))
 }
 
@@ -80,6 +81,7 @@ fn manifest(
         "layers": layers.collect::<Result<Vec<_>, ArchiveError>>()?,
     });
     let (digest, size) = load.add(document.to_string().as_bytes())?;
+
     let named = |tag: Option<&String>| Descriptor {
         media_type: OCI_MANIFEST.into(),
         digest,
@@ -87,6 +89,7 @@ fn manifest(
         annotations: tag.map(|tag| (FULL_NAME.to_string(), tag.clone())).into_iter().collect(),
         platform: None,
     };
+
     Ok(if tags.is_empty() { vec![named(None)] } else { tags.iter().map(|tag| named(Some(tag))).collect() })
 }
 
@@ -101,6 +104,7 @@ fn chain(load: &mut Load<'_>, top: String) -> Result<(Digest, Vec<Digest>), Arch
             let count = layers.len() + 1;
             return Err(ManifestError::TooManyLayers { digest, count }.into());
         }
+
         layers.push(find(load, &format!("{id}/layer.tar"))?);
         let document = find(load, &format!("{id}/json"))?;
         let malformed = |source| ManifestError::Malformed { digest: document, source };
@@ -108,12 +112,14 @@ fn chain(load: &mut Load<'_>, top: String) -> Result<(Digest, Vec<Digest>), Arch
         next = image["parent"].as_str().filter(|parent| !parent.is_empty()).map(String::from);
         config.get_or_insert(image);
     }
+
     layers.reverse();
     let mut config = config.unwrap_or_default();
     if let Some(fields) = config.as_object_mut() {
         fields.retain(|name, _| !OF_LAYERS.contains(&name.as_str()));
         fields.insert("rootfs".into(), json!({"type": "layers", "diff_ids": layers}));
     }
+
     let (config, _) = load.add(config.to_string().as_bytes())?;
     Ok((config, layers))
 }
@@ -132,10 +138,12 @@ impl Load<'_> {
     /// The compression suffix of a layer's media type.
     fn packing(&self, digest: &Digest) -> Result<&'static str, ArchiveError> {
         use std::io::Read;
+
         let Some((staged, _)) = self.staged.get(digest) else { return Ok("") };
         let mut start = Vec::new();
         let file = std::fs::File::open(&staged.0).map_err(ArchiveError::Store)?;
         file.take(4).read_to_end(&mut start).map_err(ArchiveError::Store)?;
+
         Ok(match start.as_slice() {
             [0x1f, 0x8b, ..] => "+gzip",
             [0x28, 0xb5, 0x2f, 0xfd] => "+zstd",

@@ -35,9 +35,11 @@ impl Tar {
             let mut header = Header::new_gnu();
             header.set_entry_type(*kind);
             header.set_mode(0o644);
+
             // Unpacking a file of another user needs root.
             header.set_uid(nix::unistd::geteuid().as_raw().into());
             header.set_gid(nix::unistd::getegid().as_raw().into());
+
             if *kind == EntryType::Symlink {
                 header.set_size(0);
                 tar.append_link(&mut header, path, std::str::from_utf8(bytes).unwrap()).unwrap();
@@ -46,6 +48,7 @@ impl Tar {
                 tar.append_data(&mut header, path, bytes.as_slice()).unwrap();
             }
         }
+
         tar.into_inner().unwrap()
     }
 }
@@ -69,6 +72,7 @@ fn docker() -> Tar {
         {"Config": "a.json", "RepoTags": ["base:1", "localhost:5000/team/base:latest"], "Layers": [format!("{long}/layer.tar")]},
         {"Config": "b.json", "RepoTags": ["app:1"], "Layers": [format!("{longer}/layer.tar"), "3/layer.tar"]},
     ]);
+
     Tar(Vec::new())
         .file(&format!("{long}/VERSION"), "1.0")
         .file(&format!("{long}/layer.tar"), &base)
@@ -98,11 +102,13 @@ fn loaded(bytes: &[u8], name: Option<&str>) -> Result<(Place, Vec<Loaded>), Arch
     let loaded = store.load_archive(bytes, name);
     let left = std::fs::read_dir(directory.path().join("staging")).unwrap().count();
     assert_eq!(left, 0, "nothing is left half done");
+
     let images = loaded?;
     for image in &images {
         let (layers, _) = store.unpacked(&image.manifest).expect("what is loaded can run");
         assert_eq!(layers.len(), image.blobs.len() - 2);
     }
+
     Ok((Place(store, directory), images))
 }
 
@@ -115,15 +121,19 @@ fn an_archive_of_old_docker_gives_all_its_images_with_all_their_names() {
     let plain = docker().bytes();
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&plain).unwrap();
+
     let packed = [gzip.finish().unwrap(), zstd::encode_all(plain.as_slice(), 1).unwrap(), plain];
     let ids = packed.map(|bytes| {
         let (store, images) = loaded(&bytes, None).unwrap();
         assert_eq!(names(&images), ["base:1", "localhost:5000/team/base:latest", "app:1"]);
         assert_eq!(images[0].manifest, images[1].manifest);
+
         let manifest = store.manifest(&images[2].manifest).unwrap();
         assert_eq!(store.config(&manifest).unwrap().command, ["/a"]);
+
         images[2].manifest
     });
+
     assert_eq!((ids[0], ids[1]), (ids[1], ids[2]), "the same image has the same id");
 }
 
@@ -145,13 +155,16 @@ fn an_archive_of_the_oldest_docker_is_read_by_its_chain_of_parents() {
         .file("t/layer.tar", &top)
         .json("t/json", &json!({"id": "t", "parent": "b", "config": {"Cmd": ["/top"]}}))
         .json("repositories", &json!({"app": {"1": "t"}, "base": {"2": "b"}}));
+
     let (store, images) = loaded(&archive.bytes(), None).unwrap();
     assert_eq!(names(&images), ["app:1", "base:2"]);
+
     let config = store.config(&store.manifest(&images[0].manifest).unwrap()).unwrap();
     assert_eq!(
         (config.command, config.diff_ids),
         (vec!["/top".into()], vec![Digest::of(&base), Digest::of(&top)])
     );
+
     let endless = archive.json("b/json", &json!({"parent": "t"}));
     let said = loaded(&endless.bytes(), None).unwrap_err().to_string();
     assert!(said.contains("at most"), "{said}");
@@ -168,10 +181,13 @@ fn a_layout_without_full_names_has_those_of_its_manifest_json() {
         "layers": [described(&layer, "application/vnd.oci.image.layer.v1.tar")],
     })
     .to_string();
+
     let mut entry = described(manifest.as_bytes(), "application/vnd.oci.image.manifest.v1+json");
     entry["annotations"] = json!({NAME: "1"});
+
     let mut again = entry.clone();
     again["annotations"] = json!({NAME: "latest"});
+
     let archive = |manifests: &[Value]| {
         Tar(Vec::new())
             .file(&blob(&layer), &layer)
@@ -179,10 +195,12 @@ fn a_layout_without_full_names_has_those_of_its_manifest_json() {
             .file(&blob(manifest.as_bytes()), &manifest)
             .json("index.json", &json!({"schemaVersion": 2, "manifests": manifests}))
     };
+
     let listed = json!([{"Config": blob(config.as_bytes()), "RepoTags": ["a:1", "a:latest"], "Layers": [blob(&layer)]}]);
     let both = archive(&[entry.clone(), again]).json("manifest.json", &listed);
     assert_eq!(names(&loaded(&both.bytes(), None).unwrap().1), ["a:1", "a:latest"]);
     assert_eq!(names(&loaded(&both.bytes(), Some("b:2")).unwrap().1), ["b:2"], "it is one image");
+
     entry["annotations"] = json!({FULL_NAME: "docker.io/library/c:1", NAME: "1"});
     assert_eq!(names(&loaded(&archive(&[entry]).bytes(), None).unwrap().1), ["docker.io/library/c:1"]);
 }
@@ -209,19 +227,23 @@ fn what_is_saved_is_loaded_again_with_its_names() {
     let directory = tempfile::tempdir().unwrap();
     let store = ImageStore::open(directory.path()).unwrap();
     let images = store.load_archive(docker().bytes().as_slice(), None).unwrap();
+
     let names = ["docker.io/library/app:1", "r.io/app:2"].map(String::from);
     let saved = [
         Saved { manifest: images[2].manifest, names: names.to_vec() },
         Saved { manifest: images[0].manifest, names: Vec::new() },
     ];
     let saving = store.save(&saved).unwrap();
+
     let mut archive = Vec::new();
     saving.write(&store, &mut archive).unwrap();
     assert_eq!(archive.len() as u64, saving.length());
+
     let (_, again) = loaded(&archive, None).unwrap();
     let all: Vec<_> = again.iter().map(|image| (image.name.clone(), image.manifest)).collect();
     let [first, second] = names.map(|name| (Some(name), images[2].manifest));
     assert_eq!(all, [first, second, (None, images[0].manifest)]);
+
     // Without `index.json`, the archive is read in Docker's older format.
     let mut read = tar::Archive::new(archive.as_slice());
     let files = read.entries().unwrap().map(|entry| {
@@ -230,9 +252,11 @@ fn what_is_saved_is_loaded_again_with_its_names() {
         entry.read_to_end(&mut bytes).unwrap();
         (entry.path().unwrap().display().to_string(), EntryType::Regular, bytes)
     });
+
     let old = Tar(files.collect()).without("index.json");
     let (_, old) = loaded(&old.bytes(), None).unwrap();
     assert_eq!(old.len(), 3);
+
     let layer = store.manifest(&images[2].manifest).unwrap().layers[0].digest;
     std::fs::write(directory.path().join("blobs/sha256").join(layer.hex()), "other").unwrap();
     assert!(saving.write(&store, io::sink()).is_err(), "a damaged blob ends the archive");

@@ -168,6 +168,7 @@ impl Job for CopyFiles {
 fn assemble(rootfs: &Path, binds: &[BindMount], read_only: bool) -> io::Result<OwnedFd> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mounts::make_private(Path::new("/"))?;
+
     let root = mounts::handle(rootfs)?;
     for bind in binds {
         let attach = || {
@@ -177,6 +178,7 @@ fn assemble(rootfs: &Path, binds: &[BindMount], read_only: bool) -> io::Result<O
         };
         attach().map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", bind.target)))?;
     }
+
     detached(rootfs, read_only)
 }
 
@@ -195,6 +197,7 @@ fn mount_point(root: &OwnedFd, target: &Path, is_directory: bool) -> io::Result<
 fn detached(path: &Path, read_only: bool) -> io::Result<OwnedFd> {
     let tree = sys::clone_mount(path, true)?;
     sys::set_mount_attributes(&tree, true, libc::MOUNT_ATTR_NODEV, MsFlags::MS_PRIVATE)?;
+
     if read_only {
         sys::set_mount_attributes(&tree, false, libc::MOUNT_ATTR_RDONLY, MsFlags::empty())?;
     }
@@ -245,6 +248,7 @@ impl Files {
         if !stat.is_symlink() {
             return Ok((stat, None));
         }
+
         let mut path = self.absolute(path);
         for _ in 0..LINKS_MAX {
             let link = open_in_root(&self.root, &path, OFlag::O_PATH | OFlag::O_NOFOLLOW);
@@ -252,6 +256,7 @@ impl Files {
             path.pop();
             path.push(target);
         }
+
         Ok((stat, Some(path)))
     }
 
@@ -271,6 +276,7 @@ impl Files {
         let root = &self.root;
         let directory = &self.absolute(directory);
         open_in_root(root, directory, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
+
         let extracted =
             images::extract(archive, &Confinement::Container { root, directory, allows_tmpfs }, owner);
         extracted.map_err(|error| match error.kind() {

@@ -87,11 +87,13 @@ fn prepare_host_path(path: &Path, kind: HostPathKind) -> Result<(), &'static str
     let Ok(metadata) = fs::metadata(path) else {
         // The agent's umask must not decide what a container may read.
         umask(Mode::S_IWGRP | Mode::S_IWOTH);
+
         let created = match kind {
             Kind::DirectoryOrCreate | Kind::Any => durable::create_directory(path, 0o755),
             Kind::FileOrCreate => File::create_new(path).and_then(|_| durable::sync_parent(path)),
             _ => return Err("it does not exist on this node"),
         };
+
         return created.map_err(|_| "it cannot be created on this node");
     };
 
@@ -241,6 +243,7 @@ pub(super) fn disk_usage(root: &Path) -> u64 {
             } else if file.nlink() > 1 && !linked.insert(file.ino()) {
                 continue;
             }
+
             bytes += file.blocks() * 512;
         }
     }

@@ -47,16 +47,19 @@ impl Endpoints {
                 _selection: None,
             });
         };
+
         let reach = async |server: &String| {
             let client = Client::remote(Ok(Context { servers: vec![server.clone()], ..context.clone() }));
             let status = tokio::time::timeout(REACH_LIMIT, client.poll(STATUS_PATH)).await.ok()?.ok()?;
             Some((text(&status, "/node").to_owned(), client))
         };
+
         // The first server may be the cluster's API address, which moves. A node's own address takes precedence.
         let mut clients: Vec<_> =
             join_all(context.servers.iter().rev().map(reach)).await.into_iter().flatten().collect();
         clients.sort_by(|a, b| a.0.cmp(&b.0));
         clients.dedup_by(|a, b| a.0 == b.0);
+
         // The first file of KUBECONFIG decides the current context.
         let mut selection = tempfile::tempfile()?;
         write!(
@@ -64,10 +67,12 @@ impl Endpoints {
             "{}",
             json!({"apiVersion": "v1", "kind": "Config", "current-context": context.name})
         )?;
+
         let first = PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), selection.as_raw_fd()));
         let paths = [&first].into_iter().chain(&context.paths).map(std::path::absolute);
         let paths = std::env::join_paths(paths.collect::<io::Result<Vec<_>>>()?).map_err(io::Error::other)?;
         let flag = format!("--context={}", context.name).into();
+
         Ok(Endpoints { clients, any, variable: ("KUBECONFIG", paths), flag, _selection: Some(selection) })
     }
 

@@ -102,6 +102,7 @@ impl Installed {
                 .filter(|node| !self.has_drill(node))
                 .find_map(|old| self.endpoints.find(|node| node == old))
         };
+
         let spared = self.endpoints.find(|node| !disturbed.iter().any(|old| old == node));
         spared.or_else(recovered).unwrap_or(&self.endpoints.any)
     }
@@ -121,22 +122,26 @@ impl Installed {
                 clock::poll(LEADER_LIMIT, PAUSE, || self.leader().filter(|node| !self.has_drill(node)));
             found.ok_or("the cluster has no leader: name a node instead")
         };
+
         let excluded = match target {
             Target::Name(name) => return Ok(name.clone()),
             Target::Leader => return Ok(leader()?),
             Target::Follower => Some(leader()?),
             Target::Random => None,
         };
+
         let alive = self.status()?.members.into_iter().filter(|member| member.state == member_state::ALIVE);
         let mut nodes: Vec<String> = alive.map(|member| member.name).collect();
         nodes.retain(|node| {
             !self.has_drill(node) && ![&excluded, &self.facts.own].contains(&&Some(node.clone()))
         });
         nodes.sort();
+
         // A follower is a voter if there is one.
         if excluded.is_some() && nodes.iter().any(|node| self.facts.voters.contains(node)) {
             nodes.retain(|node| self.facts.voters.contains(node));
         }
+
         Ok(nodes
             .choose(rng)
             .cloned()
@@ -152,20 +157,25 @@ impl Installed {
         if self.facts.own.as_ref() == Some(&node) && !planned.works_offline {
             return Err(self.facts.own_node_is_needed().into());
         }
+
         let seconds = planned.seconds;
         let force = planned.loses_quorum;
         let drill = Running { kind, end: clock::now() + Duration::from_secs(seconds), is_in_effect: false };
+
         // From here on, requests and probes avoid the node.
         lock(&self.running).insert(node.clone(), drill);
         lock(&self.disturbed).retain(|old| *old != node);
         lock(&self.disturbed).push(node.clone());
+
         let request = DrillRequest { kind, node: node.clone(), seconds, force, dry_run: false };
         let started = self.runtime.block_on(chaos::start(self.api(), &request));
+
         // After any other error, the drill may have started.
         if matches!(&started, Err(CommandError::Client(error)) if error.code().is_some_and(|code| code < 500))
         {
             lock(&self.running).remove(&node);
         }
+
         started?;
         lock(&self.running).insert(node.clone(), Running { is_in_effect: true, ..drill });
         Ok(Applied { description: format!("{kind} {node}"), nodes: vec![node] })
@@ -175,6 +185,7 @@ impl Installed {
         let Some(Running { kind, end, is_in_effect }) = lock(&self.running).get(node).copied() else {
             return Ok(());
         };
+
         // Once it is over, the node may have somebody else's drill.
         let was_running = clock::now() < end
             && !self
@@ -186,12 +197,14 @@ impl Installed {
                     )
                 })?
                 .is_empty();
+
         lock(&self.running).remove(node);
         let early = || {
             format!(
                 "the {kind} drill on {node} was already over: it was stopped, or slow steps delayed the timeline"
             )
         };
+
         if was_running || !is_in_effect { Ok(()) } else { Err(early().into()) }
     }
 
@@ -223,6 +236,7 @@ impl Installed {
         if !problems.is_empty() {
             problems.extend(items(&pods["items"]).filter_map(|pod| self.objects.pod_problem(pod)));
         }
+
         Ok(problems)
     }
 
@@ -230,6 +244,7 @@ impl Installed {
     pub fn clean_up(&self) {
         let mut away = lock(&self.disturbed).clone();
         away.retain(|node| !self.has_drill(node));
+
         clock::poll(RETURN_LIMIT, PAUSE, || {
             // A short drill may be over before the others notice it, so ask the node itself too.
             let members = self.status().map(|status| status.members).unwrap_or_default();
@@ -238,14 +253,18 @@ impl Installed {
                 !(is_alive
                     && self.endpoints.find(|other| other == node).is_none_or(|client| self.is_ready(client)))
             });
+
             away.is_empty().then_some(())
         });
+
         for node in away {
             output::warn(&format!("{node} has not returned after its drill: check 'skein node ls'"));
         }
+
         if self.creates_objects() {
             terminal::print("Deleting what the run created.");
         }
+
         self.runtime.block_on(async {
             for message in self.objects.delete(self.api()).await.iter() {
                 output::warn(message);
@@ -281,6 +300,7 @@ impl Cluster for Installed {
                 Some(DrillKind::Isolate) | None => {}
             }
         }
+
         nodes
     }
 
@@ -306,6 +326,7 @@ impl Cluster for Installed {
         *lock(&self.probers) = probers
             .map(|pod| (text(pod, "/spec/nodeName").into(), text(pod, "/metadata/name").into()))
             .collect();
+
         Ok(list)
     }
 
@@ -319,15 +340,19 @@ impl Cluster for Installed {
             .filter(|(node, drill)| ending.covers(drill.kind, Some(node)))
             .map(|(node, _)| node)
             .collect();
+
         if let (Fault::Start { target: Some(node) }, []) = (fault, &nodes[..]) {
             return Err(format!("{node} is already running").into());
         }
+
         let was_offline = !self.is_observable();
         nodes.iter().try_for_each(|node| self.stop(node))?;
+
         if was_offline && self.is_observable() {
             // The next step needs this machine's agent.
             clock::poll(RETURN_LIMIT, PAUSE, || self.is_ready(self.api()).then_some(()));
         }
+
         Ok(Applied { description: fault.to_string(), nodes })
     }
 
@@ -363,9 +388,11 @@ impl Cluster for Installed {
         let words: String = words.iter().map(|word| format!("&command={}", escape(word))).collect();
         let namespace = escape(self.namespace());
         let path = format!("/skein/v1/exec/{namespace}/{pod}?container=prober&stdin=false&tty=false{words}");
+
         // Through the node itself, the attempt does not depend on another node that a drill may hit.
         let client = self.endpoints.find(|other| other == node).unwrap_or_else(|| self.api());
         let begun = clock::now();
+
         let mut stdout = Vec::new();
         let mut stderr = Vec::new();
         let exec = async {
@@ -381,10 +408,12 @@ impl Cluster for Installed {
                 }
             }
         };
+
         let ended = self.runtime.block_on(async { tokio::time::timeout(limit, exec).await });
         let timed_out = ended.is_err();
         let end = ended.unwrap_or(Ok(End::Signal(nix::libc::SIGKILL)))?;
         let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+
         Ok(Output { command: argv.join(" "), end, stdout, stderr, took: begun.elapsed(), timed_out })
     }
 

@@ -111,17 +111,22 @@ impl Objects {
         if objects.is_empty() {
             return Err(format!("{name} contains no objects"));
         }
+
         for object in &mut objects {
             if object.name.is_empty() {
                 return Err(format!("{}: the object needs a metadata.name", object.source));
             }
+
             let mut edited = api::Object(object.value.take());
             edited.set_label(LABEL, &self.id);
+
             if is(object, StatefulSet::KIND) {
                 edited.set(&["spec", "persistentVolumeClaimRetentionPolicy", "whenDeleted"], json!("Delete"));
             }
+
             object.value = edited.0;
         }
+
         Ok(objects)
     }
 
@@ -131,17 +136,20 @@ impl Objects {
         for object in self.parse(name, manifest)? {
             let source = &object.source;
             let title = title(&object);
+
             if !object.kind.namespaced && !is(&object, Namespace::KIND) {
                 return Err(format!(
                     "{source}: {title} affects the whole cluster: apply it yourself beforehand"
                 ));
             }
+
             let is_guest = object.kind.namespaced && !self.creates_namespace(&object.namespace);
             if is_guest && !GUESTS.iter().any(|kind| is(&object, kind)) {
                 return Err(format!(
                     "{source}: {title} could affect other workloads: put it in a Namespace that the manifests create"
                 ));
             }
+
             if self.is_planned(&path(&object)) {
                 changes.push(format!("update {title}"));
             } else {
@@ -149,6 +157,7 @@ impl Objects {
                 self.planned.push((line, object));
             }
         }
+
         Ok(changes.join(", "))
     }
 
@@ -161,9 +170,11 @@ impl Objects {
             }
             _ => return Err("use 'rollout KIND/NAME' or 'rollout KIND/NAME -n NAMESPACE'".into()),
         };
+
         let (kind, name) = workload.split_once('/').unwrap_or_default();
         let wanted =
             resources::path(resources::kind(kind).map_err(|error| error.to_string())?, namespace, name);
+
         self.all().find(|object| path(object) == wanted).map(title).ok_or_else(|| {
             format!("this run has not created {workload} in namespace {namespace}, so it must not change it: add '-n NAMESPACE', or run 'skein rollout restart' while a scenario without this step probes")
         })
@@ -178,25 +189,31 @@ impl Objects {
                 if let Some(live) = get(client, object).await? {
                     return Ok(Some(exists(object, &live)));
                 }
+
                 applier.apply(client, object).await?;
                 if !object.kind.namespaced || self.creates_namespace(&object.namespace) {
                     return Ok(None);
                 }
+
                 let list = async |kind: &Kind| client.get(&kind.path(Some(&object.namespace))).await;
                 let pods = list(Pod::KIND).await?;
                 let services = list(Service::KIND).await?;
                 let has_claims = is(object, StatefulSet::KIND);
                 let claims = if has_claims { list(PersistentVolumeClaim::KIND).await? } else { Value::Null };
+
                 Ok::<_, ClientError>(overlap(object, &pods, &services, &claims))
             };
+
             let why = match checked.await {
                 Err(error) if error.is_unreachable() => return Err(error.into()),
                 Err(error) => Some(format!("is rejected: {error}")),
                 Ok(why) => why,
             };
+
             let message = why.map(|why| format!("{}: {} {why}", object.source, title(object)));
             refusals.extend(message.map(|message| Refusal { line: *line, message }));
         }
+
         Ok(refusals)
     }
 
@@ -204,6 +221,7 @@ impl Objects {
     pub async fn add_prober(&mut self, client: &Client, image: &str) -> Result<String, CommandError> {
         // With the run's label as its selector, it would adopt the manifests' pods.
         let labels = json!({"skein.dev/chaos-prober": self.id});
+
         let container = json!({
             "name": "prober", "image": image,
             "command": ["sh", "-c", "trap exit TERM; while :; do sleep 3600 & wait; done"],
@@ -212,6 +230,7 @@ impl Objects {
                 "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
             },
         });
+
         let manifest = json!({
             "apiVersion": "apps/v1", "kind": "DaemonSet",
             "metadata": {"name": format!("chaos-prober-{}", self.id), "labels": {LABEL: self.id}},
@@ -220,8 +239,10 @@ impl Objects {
                 "tolerations": [{"operator": "Exists"}], "containers": [container],
             }}},
         });
+
         let prober = files::only(&manifest.to_string(), &self.scope, None)?;
         Applier::dry().apply(client, &prober).await?;
+
         let text = format!("Those pods run {image}, as {}", title(&prober));
         self.prober = Some(prober);
         Ok(text)
@@ -262,6 +283,7 @@ impl Objects {
         let name = text(pod, "/metadata/name");
         self.all()
             .find(|object| object.namespace == namespace && name.starts_with(&format!("{}-", object.name)))?;
+
         let mut pod = pod.clone();
         pod["kind"] = json!(Pod::KIND.kind);
         unready(&pod)
@@ -280,11 +302,14 @@ impl Objects {
                     Err(error) => left.push((object, error.to_string())),
                 }
             }
+
             if left.is_empty() || agent::clock::monotonic() >= deadline {
                 break;
             }
+
             tokio::time::sleep(PAUSE).await;
         }
+
         left.iter()
             .map(|(object, why)| format!("{} is left ({why}): {}", title(object), remedy(object)))
             .collect()
@@ -300,6 +325,7 @@ impl Objects {
                 json!({"propagationPolicy": policy, "preconditions": {"uid": live["metadata"]["uid"]}});
             client.ask(Method::DELETE, &path(object), "application/json", options.to_string().into()).await?;
         }
+
         Ok(false)
     }
 }
@@ -308,14 +334,17 @@ async fn create(client: &Client, object: &Object) -> Result<(), ClientError> {
     let mut new = api::Object(object.value.clone());
     // A later 'apply' step removes the fields that it omits.
     new.set_annotation(LAST_APPLIED, &object.value.to_string());
+
     let path = format!(
         "{}?fieldManager=skein-apply&fieldValidation=Strict",
         object.kind.path(Some(&object.namespace))
     );
     let response = client.ask(Method::POST, &path, "application/json", new.to_vec()).await?;
+
     for warning in response.warnings.iter() {
         output::warn(warning);
     }
+
     Ok(())
 }
 
@@ -335,11 +364,13 @@ fn exists(object: &Object, live: &Value) -> String {
 fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> Option<String> {
     let spec = &object.value["spec"];
     let name = |other: &Value| text(other, "/metadata/name").to_owned();
+
     // A Service without pods of its own is a way to probe those that already run.
     let selector = spec.get("selector").filter(|_| !is(object, Service::KIND));
     let selector = selector.and_then(|selector| LabelSelector::from_object(selector).ok());
     let selected =
         |pod: &&Value| selector.as_ref().is_some_and(|s| s.matches(pod["metadata"]["labels"].as_object()));
+
     let template = if is(object, Pod::KIND) {
         &object.value
     } else if is(object, CronJob::KIND) {
@@ -347,11 +378,13 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
     } else {
         &spec["template"]
     };
+
     let selects = |service: &&Value| {
         let selector = service["spec"]["selector"].as_object().filter(|labels| !labels.is_empty());
         selector
             .is_some_and(|s| LabelSelector::from_map(s).matches(template["metadata"]["labels"].as_object()))
     };
+
     let is_claimed = |claim: &&Value| {
         let prefix = |template| format!("{}-{}-", name(template), object.name);
         items(&spec["volumeClaimTemplates"]).any(|template| name(claim).starts_with(&prefix(template)))
@@ -362,6 +395,7 @@ fn overlap(object: &Object, pods: &Value, services: &Value, claims: &Value) -> O
         .map(|s| format!("get the traffic of the Service {}", name(s)));
     let claim =
         items(&claims["items"]).find(is_claimed).map(|claim| format!("take over the claim {}", name(claim)));
+
     pod.or(service)
         .or(claim)
         .map(|what| format!("would {what}: put it in a Namespace that the manifests create"))
@@ -389,6 +423,7 @@ mod tests {
         );
         assert!(add("v1", "Node", "host9").unwrap_err().contains("whole cluster"));
         assert!(add("v1", "Pod", "").unwrap_err().contains("metadata.name"));
+
         assert_eq!(add("v1", "Namespace", "shop").unwrap(), "create namespace/shop");
         assert!(add("networking.k8s.io/v1", "NetworkPolicy", "deny").is_ok());
     }
@@ -399,6 +434,7 @@ mod tests {
         let set = objects.parse("a.yaml", &format!("---\n{SET}")).unwrap().remove(0);
         assert!(objects.is_own(&set.value) && !Objects::new("default").is_own(&set.value));
         assert_eq!(set.value["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"], "Delete");
+
         let found = |app: &str, tier: &str, claim: &str| {
             let pods = json!({"items": [{"metadata": {"name": "p", "labels": {"app": app}}}]});
             let services = json!({"items": [{"spec": {}}, {"spec": {"selector": {"tier": tier}}}]});

@@ -110,6 +110,7 @@ impl Facts {
         } else {
             "run it as root without a kubeconfig"
         };
+
         format!(
             "the target can be this machine, {}, which would lose its access to the API: run the scenario on another machine, or {remedy}",
             self.own.as_deref().unwrap_or_default()
@@ -137,11 +138,13 @@ fn name(target: &Target) -> Option<&str> {
 /// `nodes` is the size of the cluster.
 pub fn change(fault: &Fault, nodes: usize) -> Result<Change, String> {
     use DrillKind::{Isolate, Kill, StopAgent};
+
     let end = |kinds: &'static [DrillKind], node: Option<&str>| {
         Ok(Change::End(Ending { kinds, node: node.map(String::from) }))
     };
     let refuse =
         |why: &str| Err(format!("'{fault}' is not possible on an installed cluster: {why}, {TESTBED}"));
+
     match fault {
         Fault::Kill { target } => Ok(Change::Start(Kill, target.clone())),
         Fault::StopAgent { target } => Ok(Change::Start(StopAgent, target.clone())),
@@ -191,18 +194,21 @@ impl Plan {
         let longest = scenario.duration + budgets.max().unwrap_or_default();
         let plan = Plan { drills: Vec::new(), longest, steps: Vec::new(), hits_own: false };
         let probes_inside = scenario.probes.iter().any(|(probe, _)| probe.from == Origin::Cluster);
+
         let mut planner = Planner { facts, objects, force, probes_inside, running: Vec::new(), plan };
         let mut refusals: Vec<Refusal> = scenario.images.iter().map(refuse_image).collect();
         let setup = scenario.setup.iter().map(|step| (step, "First".to_owned(), &[][..]));
         let timeline = scenario.timeline.iter().enumerate().map(|(index, step)| {
             (step, format!("At {}", timestamp(step.at.as_millis() as u64)), &scenario.timeline[index + 1..])
         });
+
         for (step, when, later) in setup.chain(timeline) {
             match planner.step(step, later) {
                 Ok(what) => planner.plan.steps.push(format!("{when}: {what}")),
                 Err(message) => refusals.push(Refusal { line: step.line, message }),
             }
         }
+
         if refusals.is_empty() { Ok(planner.plan) } else { Err(refusals) }
     }
 
@@ -213,6 +219,7 @@ impl Plan {
             let spared = reachable.iter().filter(|node| !targets().any(|target| target == Some(node)));
             spared.count() <= targets().filter(Option::is_none).count()
         };
+
         self.drills.iter().find(cuts_off).map_or(Ok(()), |drill| {
             let message = format!(
                 "this step could affect every node whose API this machine reaches ({}): spare one of them, or run the scenario where more nodes are reachable",
@@ -227,6 +234,7 @@ impl Plan {
         let mut lines = self.steps.clone();
         let end = timestamp(scenario.duration.as_millis() as u64);
         lines.push(format!("At {end}: end the remaining drills, and delete what the run created"));
+
         for (probe, _) in &scenario.probes {
             let what = match &probe.request {
                 Request::Http { host, port, path, .. } => format!("GET http://{host}:{port}{path}"),
@@ -234,17 +242,20 @@ impl Plan {
                 Request::Dns { name } => format!("look up {name}"),
                 Request::Command { line, .. } => format!("run `{line}`"),
             };
+
             let from = match probe.from {
                 Origin::Outside => "this machine",
                 Origin::Cluster => "pods on the nodes without a drill",
             };
             lines.push(format!("Probe {}: {what} every {:?}, from {from}", probe.name, probe.every));
         }
+
         if let Some(own) = facts.own.as_ref().filter(|_| self.hits_own) {
             lines.push(format!(
                 "This machine is {own}, which may be a target. During its drill, probes of other nodes' addresses still measure what clients see. Probes of {own}, of LoadBalancer addresses and of the API do not, and the report lacks leader changes and pod moves. Run the scenario on another machine to measure those"
             ));
         }
+
         lines
     }
 }
@@ -257,6 +268,7 @@ fn refuse_image((line, image): &(usize, Image)) -> Refusal {
     let message = format!(
         "a scenario must not replace the cluster's images: run '{command}' yourself, and remove 'images'"
     );
+
     Refusal { line: *line, message }
 }
 
@@ -291,6 +303,7 @@ impl Planner<'_> {
     ) -> Result<String, String> {
         let overlaps: Vec<Target> = self.running.iter().map(|(_, target)| target.clone()).collect();
         self.running.push((kind, target.clone()));
+
         match name(&target) {
             Some(node) if !self.facts.is_up(node) => {
                 return Err(format!("{node} is not alive: choose another node"));
@@ -300,6 +313,7 @@ impl Planner<'_> {
             }
             _ => {}
         }
+
         let ending = |step: &Step| match &step.action {
             Action::Fault(fault) => match change(fault, self.facts.nodes.len()) {
                 Ok(Change::End(ending)) => Some(ending),
@@ -307,6 +321,7 @@ impl Planner<'_> {
             },
             _ => None,
         };
+
         let end = later.iter().position(|step| ending(step).is_some_and(|e| e.covers(kind, name(&target))));
         let end_at = end.map_or(self.plan.longest, |index| later[index].at);
         let seconds = (end_at - step.at + SLACK).as_secs_f64().ceil() as u64;
@@ -315,18 +330,22 @@ impl Planner<'_> {
                 "this drill could last {seconds}s, but the limit is {MAX_DRILL_SECONDS}s: end it earlier with 'start' or 'heal'"
             ));
         }
+
         let loses_quorum = self.check_quorum()?;
         let is_alone = overlaps.is_empty()
             && later[..end.unwrap_or(later.len())].iter().all(|step| ending(step).is_some());
         let works_offline = is_alone && self.facts.has_socket && !self.probes_inside;
         self.check_own_node(&target, works_offline)?;
+
         let effect = match kind {
             DrillKind::Kill => "isolate it, and kill all its pods and its agent",
             DrillKind::Isolate => "drop skein's traffic to and from it",
             DrillKind::StopAgent => "its pods keep running",
         };
+
         let warning = if loses_quorum { ". THE CLUSTER CAN LOSE ITS QUORUM" } else { "" };
         let text = format!("{kind} {target} ({effect}); ends by itself after at most {seconds}s{warning}");
+
         let line = step.line;
         self.plan.drills.push(PlannedDrill {
             line,
@@ -337,6 +356,7 @@ impl Planner<'_> {
             loses_quorum,
             works_offline,
         });
+
         Ok(text)
     }
 
@@ -347,6 +367,7 @@ impl Planner<'_> {
             |target: &Target| name(target).is_none_or(|node| voters.iter().any(|voter| voter == node));
         let lost = self.running.iter().filter(|(_, target)| is_voter(target)).count();
         let left = voters.iter().filter(|voter| self.facts.is_up(voter)).count().saturating_sub(lost);
+
         match left <= voters.len() / 2 {
             true if !self.force => Err(format!(
                 "this step can leave {left} of {} voters, which is no quorum: let fewer faults overlap, or add --force",
@@ -365,6 +386,7 @@ impl Planner<'_> {
             Target::Leader => self.facts.leader.as_ref() == Some(own),
             Target::Follower | Target::Random => false,
         };
+
         self.plan.hits_own |= is_hit;
         if is_hit && !works_offline { Err(self.facts.own_node_is_needed()) } else { Ok(()) }
     }
@@ -378,6 +400,7 @@ impl Planner<'_> {
                 "no earlier step stops {node}: remove this step, or use 'heal' after 'isolate'"
             ));
         }
+
         self.running.retain(|(kind, target)| !ending.covers(*kind, name(target)));
         Ok(())
     }
@@ -392,10 +415,12 @@ fn check_command(words: &[String]) -> Result<(), String> {
             COMMANDS.join(", ")
         ));
     }
+
     let mut flags = words.iter().take_while(|word| *word != "--").filter_map(|word| word.split('=').next());
     if let Some(flag) = flags.find(|flag| ["--socket", "--kubeconfig", "--context"].contains(flag)) {
         return Err(format!("steps run on the scenario's cluster: remove {flag}"));
     }
+
     parser::parse(arguments()).map(drop).map_err(|error| match error {
         ParseError::Hint(hint) => hint,
         ParseError::Clap(error) => {

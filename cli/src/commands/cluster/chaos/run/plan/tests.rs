@@ -19,6 +19,7 @@ fn facts() -> Facts {
         address: [192, 0, 2, 1].into(),
         state: if name == "off" { NodeState::Down } else { NodeState::Running },
     };
+
     let voters = NODES[..3].iter().map(ToString::to_string).collect();
     Facts {
         nodes: NODES.map(node).into(),
@@ -95,6 +96,7 @@ fn other_steps_are_refused_with_their_line_and_a_remedy() {
         let error = plan_of(&timeline(steps), true).unwrap_err();
         assert!(error.contains(expected), "{steps}: {error}");
     }
+
     for (text, expected) in [
         ("nodes: 3", "2: this cluster has 5 nodes"),
         (
@@ -128,6 +130,7 @@ fn overlapping_faults_of_voters_need_force() {
         let drills = plan_of(&timeline(steps), true).unwrap().drills;
         assert_eq!((drills[0].loses_quorum, drills[1].loses_quorum), (false, true));
     }
+
     let scenario = read(&format!("probes: [dns: web]\n{}", timeline("kill alpha"))).unwrap();
     let mut degraded = facts();
     degraded.nodes[1].state = NodeState::Down;
@@ -151,9 +154,11 @@ fn probes_use_the_clusters_own_names_and_ranges() {
     for probe in ["tcp: 'beta:80'", "tcp: '10.42.0.1:80'", "{tcp: 'shop.example.com:80', from: outside}"] {
         assert_eq!(origin(probe), Ok(Origin::Outside), "{probe}");
     }
+
     for probe in ["tcp: 'host1:80'", "tcp: '172.20.0.1:80'", "tcp: 'web.shop:80'"] {
         assert_eq!(origin(probe), Ok(Origin::Cluster), "{probe}");
     }
+
     assert!(origin("{tcp: 'web.shop.svc:80', from: outside}").is_err());
 }
 
@@ -165,8 +170,10 @@ fn this_machine_is_a_target_only_if_the_run_can_do_without_the_api_meanwhile() {
         let plan = Plan::new(&scenario, &facts, &mut Objects::new("default"), true).ok()?;
         Some(plan.describe(&scenario, &facts).last().unwrap().starts_with("This machine is"))
     };
+
     let outside = "tcp: 'any-node:80'";
     let warned = Some(true);
+
     let spared = Some(false);
     assert_eq!(plan("alpha", true, outside, "kill leader; start; skein get pods"), warned);
     assert_eq!(plan("alpha", true, outside, "kill leader; skein get pods; start"), None);

@@ -15,7 +15,6 @@ use ingress::{Dialer, Proxy};
 use nix::sys::resource::{Resource, getrlimit};
 use raft_store::View;
 use tokio::runtime::Runtime;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::acme;

@@ -196,7 +196,7 @@ pub(super) async fn start(
     spawn(address::run(cluster.clone(), credential.clone()));
     spawn(members::removal::run(cluster.clone(), host.lifecycle.clone()));
 
-    spawn(node::moves::run(server.mover.clone()));
+    spawn(crate::volume_moves::run(server.mover.clone()));
     spawn(drills::target::run(server.drills.clone()));
     spawn(server.events.clone().record(store.clone()));
 
@@ -222,16 +222,16 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
         lifecycle: lifecycle.clone(),
     };
 
-    spawn(node::run(status, node::disks::watch(images.clone(), runtime.clone())));
-    spawn(node::deleted_logs::run(cluster.clone(), runtime.clone()));
-    spawn(node::fencing::run(cluster.clone(), runtime.clone(), fencing.clone()));
+    spawn(node::run(status, crate::disks::watch(images.clone(), runtime.clone())));
+    spawn(crate::disks::deleted_logs::run(cluster.clone(), runtime.clone()));
+    spawn(crate::pods::fencing::run(cluster.clone(), runtime.clone(), fencing.clone()));
     spawn(pods::run(host.clone(), events));
     spawn(volumes::run(cluster.clone(), objects.clone()));
 
     spawn(network::substitute::run(cluster.clone(), ingress.clone()));
     spawn(dns::run(cluster.clone(), fabric.clone()));
-    spawn(node::ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone()));
-    spawn(node::ingress::acme::run(cluster.clone(), objects.clone()));
+    spawn(crate::ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone()));
+    spawn(crate::ingress::acme::run(cluster.clone(), objects.clone()));
     spawn(shutdown::run(host));
 }
 
@@ -260,7 +260,7 @@ fn api_server(
         recovery: Arc::new(Recovery::load(cluster.clone())),
         images: images.clone(),
         access: Arc::new(access),
-        mover: Arc::new(node::moves::Mover::new(images.clone(), runtime.clone())),
+        mover: Arc::new(crate::volume_moves::Mover::new(images.clone(), runtime.clone())),
         events: Default::default(),
         builder: Arc::new(builder),
         monitor: monitor.clone(),

@@ -363,7 +363,7 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, twice: u64, threads: usize) {
     #[expect(clippy::disallowed_methods, reason = "each runs worlds of its own; nothing crosses")]
     std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
 
-    let report = report.into_inner().unwrap();
+    let report = report.into_inner();
     report.print(began.elapsed().as_secs_f64());
     let runs = report.runs as usize;
     assert!(report.writes > 10 * runs && report.reads as usize > 5 * runs, "the runs do too little");

@@ -81,7 +81,7 @@ fn a_new_version_is_not_proposed_by_a_leader_whose_own_binary_is_older() {
 #[test]
 fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
     let old = version::OLDEST;
-    let newer = version::KERNEL_PROBES;
+    let newer = raft_store::Version(4);
     let mut world = three_of(old);
     world.piloted = false;
 

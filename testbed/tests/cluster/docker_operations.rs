@@ -61,7 +61,7 @@ impl Held<'_> {
         server.forget();
 
         std::thread::scope(|scope| {
-            let gate = server.gate.lock().unwrap();
+            let gate = server.gate.lock();
             let held = scope.spawn(|| sh(world, 0, &format!("{} 2>&1 || true", self.line)));
             world.until("the request has passed its checks", || !server.reviews("/gate").is_empty());
 

@@ -346,7 +346,7 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
         over.store(true, Ordering::Relaxed);
     });
 
-    let lost = lost.into_inner().unwrap();
+    let lost = lost.into_inner();
     assert!(lost.is_empty(), "of {} requests, these failed: {lost:#?}", asked.into_inner());
 }
 

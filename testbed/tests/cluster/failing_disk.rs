@@ -117,7 +117,7 @@ fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Ve
         seen.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
 
-    acknowledged.into_inner().unwrap()
+    acknowledged.into_inner()
 }
 
 fn until_all_have(world: &World, written: &[String]) {

@@ -163,6 +163,6 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         }
     });
 
-    let failed = failed.into_inner().unwrap();
+    let failed = failed.into_inner();
     assert!(failed.is_empty(), "failed, each with its message above:\n{}", failed.join("\n"));
 }

@@ -203,7 +203,7 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
         drop(end);
     });
 
-    let written = load.written.into_inner().unwrap();
+    let written = load.written.into_inner();
     assert_eq!(left.len(), 2);
 
     let text = world.run(left[0], &["skein", "cluster", "status"]);

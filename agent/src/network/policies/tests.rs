@@ -183,7 +183,7 @@ fn incremental_filters_equal_a_full_rebuild_and_follow_the_policies() {
 fn check_meaning(view: &View, local: &[LocalPod], filters: &[Filter]) {
     let address = |pod: &Object| Pod::of(pod).status().pod_ip().parse::<Ipv4Addr>().unwrap();
     let mut pods = all(view, Pod::KIND, None);
-    pods.retain(|pod| !has_ended(Pod::of(pod)));
+    pods.retain(|pod| !Pod::of(pod).has_ended());
 
     for pod in pods.iter().filter(|pod| local.iter().any(|one| one.uid.0 == pod.uid())) {
         for direction in [Direction::Ingress, Direction::Egress] {

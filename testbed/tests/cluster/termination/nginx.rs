@@ -142,7 +142,7 @@ fn under_load(world: &World, what: &str, change: impl FnOnce(&[Client]) + Send) 
 
     let mut total = 0;
     for Client { address, responses } in load {
-        let responses = responses.into_inner().unwrap();
+        let responses = responses.into_inner();
         let failures: Vec<_> = responses.iter().filter_map(|response| response.as_ref().err()).collect();
 
         assert!(!responses.is_empty(), "{what}: no request to {address}");

@@ -12,7 +12,6 @@ use runtime::state::{ContainerStatus, PodState};
 use serde_json::{Value, json};
 
 use crate::clock;
-use crate::network;
 use crate::network::fixed;
 use crate::network::networks;
 use crate::network::networks::Networks;
@@ -118,7 +117,7 @@ impl PodTask {
             let attached = self
                 .host
                 .fabric
-                .attach_all(pod.uid(), network::local_pods(&state.spec, &leases, &netns))
+                .attach_all(pod.uid(), crate::network::local_pods(&state.spec, &leases, &netns))
                 .await;
             report.failure = report.failure.or(attached.err().map(|error| error.to_string()));
         }

@@ -159,7 +159,7 @@ fn a_registry_is_sent_what_it_lacks_again_where_the_line_broke() {
         registry.push_manifest(b"{}", OCI_MANIFEST, Some(&new)).await.unwrap();
     });
 
-    let shelf = shelf.into_inner().unwrap();
+    let shelf = shelf.into_inner();
     assert_eq!(shelf.kept[&format!("/v2/up/1?_state=x%3D&digest={new}")], bytes);
     assert_eq!(shelf.kept["/v2/team/app/manifests/1"], b"{}");
     assert!(shelf.kept.contains_key(&format!("/v2/team/app/manifests/{new}")));

@@ -1,5 +1,6 @@
 //! The list of all commands, and the dispatch to the module that implements each.
 
+mod agent;
 mod cluster;
 pub mod completion;
 mod console;
@@ -50,7 +51,7 @@ pub struct Scope {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run the node agent in the foreground.
-    Agent(cluster::agent::Agent),
+    Agent(agent::Agent),
     /// Create a cluster with this machine as its first node.
     Init(cluster::Init),
     /// Join this machine to a cluster.

@@ -31,7 +31,6 @@ use crate::members::probe::Pings;
 use crate::members::{address, duplicate_members, feed_candidates, gossip};
 use crate::mesh::Mesh;
 use crate::monitor::Monitor;
-use crate::network;
 use crate::network::Sources;
 use crate::network::dns;
 use crate::network::ingress_state::IngressState;
@@ -48,8 +47,7 @@ use crate::server::pod_streams::PodAccess;
 use crate::server::registry::Registry;
 use crate::server::{ApiServer, peer_requests};
 use crate::store::{self, OpenMode, Store};
-use crate::{controllers, node, server};
-use crate::{pods, volumes};
+use crate::{controllers, disks, ingress, network, node, pods, server, volume_moves, volumes};
 
 use super::store_tasks::{
     follow_members, greet, keep_connections, keep_session, raft_sender, release_memory,
@@ -196,7 +194,7 @@ pub(super) async fn start(
     spawn(address::run(cluster.clone(), credential.clone()));
     spawn(members::removal::run(cluster.clone(), host.lifecycle.clone()));
 
-    spawn(crate::volume_moves::run(server.mover.clone()));
+    spawn(volume_moves::run(server.mover.clone()));
     spawn(drills::target::run(server.drills.clone()));
     spawn(server.events.clone().record(store.clone()));
 
@@ -222,16 +220,16 @@ fn start_node(host: Arc<PodHost>, paths: Paths, events: runtime::Events) {
         lifecycle: lifecycle.clone(),
     };
 
-    spawn(node::run(status, crate::disks::watch(images.clone(), runtime.clone())));
-    spawn(crate::disks::deleted_logs::run(cluster.clone(), runtime.clone()));
-    spawn(crate::pods::fencing::run(cluster.clone(), runtime.clone(), fencing.clone()));
+    spawn(node::run(status, disks::watch(images.clone(), runtime.clone())));
+    spawn(disks::deleted_logs::run(cluster.clone(), runtime.clone()));
+    spawn(pods::fencing::run(cluster.clone(), runtime.clone(), fencing.clone()));
     spawn(pods::run(host.clone(), events));
     spawn(volumes::run(cluster.clone(), objects.clone()));
 
     spawn(network::substitute::run(cluster.clone(), ingress.clone()));
     spawn(dns::run(cluster.clone(), fabric.clone()));
-    spawn(crate::ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone()));
-    spawn(crate::ingress::acme::run(cluster.clone(), objects.clone()));
+    spawn(ingress::run(cluster.clone(), objects.clone(), paths, ingress, lifecycle.clone()));
+    spawn(ingress::acme::run(cluster.clone(), objects.clone()));
     spawn(shutdown::run(host));
 }
 
@@ -260,7 +258,7 @@ fn api_server(
         recovery: Arc::new(Recovery::load(cluster.clone())),
         images: images.clone(),
         access: Arc::new(access),
-        mover: Arc::new(crate::volume_moves::Mover::new(images.clone(), runtime.clone())),
+        mover: Arc::new(volume_moves::Mover::new(images.clone(), runtime.clone())),
         events: Default::default(),
         builder: Arc::new(builder),
         monitor: monitor.clone(),

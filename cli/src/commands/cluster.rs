@@ -1,7 +1,6 @@
 //! `skein init`, `join`, `token` and `cluster`. The submodules hold the other commands that operate the cluster and its nodes.
 
 pub(crate) mod address_pool;
-pub(crate) mod agent;
 mod api_address;
 pub(crate) mod backup;
 pub(crate) mod chaos;
@@ -31,7 +30,6 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::CommandError;
-use super::cluster::{recovery, snapshot};
 use crate::client::{Client, decode};
 use crate::output;
 pub use drain::{Drain, NodeNames};

@@ -25,31 +25,33 @@ use raft_store::{
 const EACH: u64 = 500;
 
 fn main() {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let directory = words.first().map_or_else(|| std::env::temp_dir().join("skein-million"), PathBuf::from);
-    let objects: u64 = words.get(1).and_then(|text| text.parse().ok()).unwrap_or(1_000_000);
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let directory =
+        arguments.first().map_or_else(|| std::env::temp_dir().join("skein-million"), PathBuf::from);
+    let objects: u64 = arguments.get(1).and_then(|text| text.parse().ok()).unwrap_or(1_000_000);
 
-    let only = words.get(2).map(String::as_str);
-    if only == Some("again") {
+    let mode = arguments.get(2).map(String::as_str);
+    if mode == Some("again") {
         return reopen(&directory, objects);
     }
 
     let _ = std::fs::remove_dir_all(&directory);
     let replica = fill(&directory, objects);
 
-    if only == Some("killed") {
+    if mode == Some("killed") {
         return;
     }
 
     settle(&directory, objects, replica);
-    if only == Some("fill") {
+    if mode == Some("fill") {
         return;
     }
 
     // Reopen in separate processes, as a starting agent would.
     for _ in 0..3 {
-        let own = std::env::current_exe().unwrap();
-        let again = process::Command::new(own).arg(&directory).args([&objects.to_string(), "again"]).status();
+        let executable = std::env::current_exe().unwrap();
+        let again =
+            process::Command::new(executable).arg(&directory).args([&objects.to_string(), "again"]).status();
         assert!(again.unwrap().success());
     }
 
@@ -99,9 +101,9 @@ fn fill(directory: &Path, objects: u64) -> (Replica<FileDisk>, Clock) {
 /// Runs idle rounds until the background work has finished.
 fn settle(directory: &Path, objects: u64, (mut replica, mut clock): (Replica<FileDisk>, Clock)) {
     let files = || std::fs::read_dir(directory).unwrap().flatten().map(|entry| entry.file_name());
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut rounds = 0;
-    while begun.elapsed().as_secs() < 60 && rounds < 100 {
+    while started.elapsed().as_secs() < 60 && rounds < 100 {
         replica.handle(clock.now(), Input::Tick);
         clock.advance(&mut replica);
         // After the snapshot is written, the segments that it covers are deleted, one per round.
@@ -109,16 +111,16 @@ fn settle(directory: &Path, objects: u64, (mut replica, mut clock): (Replica<Fil
     }
 
     println!("the longest advance took {} ms", clock.longest_ms);
-    let (now, most) = memory();
-    println!("resident memory afterwards {now} MB, peak {most} MB");
-    bound(objects, most);
+    let (now, peak) = memory();
+    println!("resident memory afterwards {now} MB, peak {peak} MB");
+    bound(objects, peak);
 }
 
 /// Checks that memory use is at most twice the objects' size, plus an allowance for the log and the history,
 /// which have their own limits.
-fn bound(objects: u64, most_mb: u64) {
+fn bound(objects: u64, peak_mb: u64) {
     let allowed = 2 * objects / 1_000 + 50;
-    assert!(most_mb <= allowed, "{most_mb} MB for {objects} objects of 1 KB; the limit is {allowed} MB");
+    assert!(peak_mb <= allowed, "{peak_mb} MB for {objects} objects of 1 KB; the limit is {allowed} MB");
 }
 
 fn put(number: u64) -> Op {
@@ -138,10 +140,10 @@ fn propose(replica: &mut Replica<FileDisk>, clock: &mut Clock, id: u64, command:
 }
 
 fn reopen(directory: &Path, objects: u64) {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut replica = Replica::open(FileDisk::open(directory).unwrap(), config()).unwrap();
-    let opened = begun.elapsed().as_millis();
-    let mut clock = Clock { began: begun, longest_ms: 0 };
+    let opened = started.elapsed().as_millis();
+    let mut clock = Clock { began: started, longest_ms: 0 };
 
     // As in an agent, the store is opened on the main thread, and the replica then runs on its own thread and heap.
     let apply = std::thread::Builder::new().name("replica".into());
@@ -152,10 +154,10 @@ fn reopen(directory: &Path, objects: u64) {
     let replica = apply.unwrap().join().unwrap();
     assert_eq!(replica.view().len() as u64, objects);
 
-    println!("opened after {opened} ms, serving all objects after {} ms", begun.elapsed().as_millis());
-    let (now, most) = memory();
-    println!("resident memory after startup {now} MB, peak {most} MB; {} ms of CPU time", processor_ms());
-    bound(objects, most);
+    println!("opened after {opened} ms, serving all objects after {} ms", started.elapsed().as_millis());
+    let (now, peak) = memory();
+    println!("resident memory after startup {now} MB, peak {peak} MB; {} ms of CPU time", processor_ms());
+    bound(objects, peak);
 }
 
 /// This process's user and system CPU time in milliseconds, from clock ticks of 10 ms.
@@ -168,11 +170,11 @@ fn processor_ms() -> u64 {
 /// The current and peak resident memory, in MB.
 fn memory() -> (u64, u64) {
     let text = std::fs::read_to_string("/proc/self/status").unwrap();
-    let of = |name: &str| {
+    let field_mb = |name: &str| {
         let line = text.lines().find(|line| line.starts_with(name)).unwrap();
         line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() / 1024
     };
-    (of("VmRSS:"), of("VmHWM:"))
+    (field_mb("VmRSS:"), field_mb("VmHWM:"))
 }
 
 #[cfg(test)]

@@ -49,6 +49,7 @@ pub fn wanted_voters(members: usize, pinned: Option<usize>) -> usize {
         3 | 4 => 3,
         _ => 5,
     };
+
     pinned.map_or(by_rule, |pinned| pinned.min(members.max(1)))
 }
 
@@ -102,21 +103,23 @@ impl Autopilot {
         }
 
         self.time_out_learners(now, status);
-        let long_dead = |id: &NodeId| {
+        let is_lost = |id: &NodeId| {
             self.dead_since.get(id).is_some_and(|since| now.since(*since) >= timing::REPLACE_VOTER_MS)
                 || self.heard.get(id).is_some_and(|at| now.since(*at) >= timing::MUTE_VOTER_MS)
         };
-        let look = Inputs {
+        let inputs = Inputs {
             status,
             listed: members.iter().map(|member| (member.id, member)).collect(),
-            lost: members.iter().map(|member| member.id).filter(long_dead).collect(),
+            lost: members.iter().map(|member| member.id).filter(is_lost).collect(),
             backing_off: &self.backoff_until,
             held: self.held.map(|(_, index)| index),
         };
 
-        let wanted = look.choose(pinned);
-        let step =
-            look.voters(&wanted).or_else(|| look.learners(&wanted)).or_else(|| look.relieve_avoided_leader());
+        let wanted = inputs.choose(pinned);
+        let step = inputs
+            .voters(&wanted)
+            .or_else(|| inputs.learners(&wanted))
+            .or_else(|| inputs.relieve_avoided_leader());
 
         step.unwrap_or(Next::Nothing)
     }
@@ -138,17 +141,17 @@ impl Autopilot {
                 Some(peer) if peer.in_snapshot => timing::PROMOTION_BY_SNAPSHOT_MS,
                 _ => timing::PROMOTION_MS,
             };
-            let holds = peer.is_some_and(|peer| holds(peer, self.held.map(|(_, index)| index)));
+            let is_caught_up = peer.is_some_and(|peer| holds(peer, self.held.map(|(_, index)| index)));
 
-            if holds {
+            if is_caught_up {
                 // On slow disks it falls behind with every write, while its promotion may wait for one.
                 self.learns_since.insert(*id, now);
             } else if now.since(since) >= limit_ms && !self.backoff_until.contains_key(id) {
                 // An unresponsive node may only be starting, or joining this cluster epoch, so it gets a
                 // second chance soon.
                 let is_late = peer.is_none_or(|peer| !peer.recent_active) && self.late.insert(*id);
-                let rest_ms = if is_late { timing::PROMOTION_MS } else { timing::PROMOTION_REST_MS };
-                self.backoff_until.insert(*id, Millis(now.0 + rest_ms));
+                let backoff_ms = if is_late { timing::PROMOTION_MS } else { timing::PROMOTION_REST_MS };
+                self.backoff_until.insert(*id, Millis(now.0 + backoff_ms));
             }
         }
     }
@@ -170,64 +173,64 @@ impl Autopilot {
 
         self.heard.retain(|id, _| status.voters.contains(id));
         for peer in status.peers.iter().filter(|peer| status.voters.contains(&peer.id)) {
-            let heard = self.heard.entry(peer.id).or_insert(now);
+            let last_contact = self.heard.entry(peer.id).or_insert(now);
             if peer.recent_active {
-                *heard = now;
+                *last_contact = now;
             }
         }
 
-        let look = (now, status.commit);
-        let due =
+        let sample = (now, status.commit);
+        let is_due =
             |at: &Option<(Millis, u64)>| at.is_some_and(|(at, _)| now.since(at) >= timing::CAUGHT_UP_MS);
-        if due(&self.next_held) {
-            self.held = self.next_held.replace(look);
+        if is_due(&self.next_held) {
+            self.held = self.next_held.replace(sample);
         }
 
-        self.next_held.get_or_insert(look);
+        self.next_held.get_or_insert(sample);
     }
 }
 
 impl Inputs<'_> {
     /// The step towards the wanted voters, if they differ from the current ones.
     fn voters(&self, wanted: &BTreeSet<NodeId>) -> Option<Next> {
-        let now: BTreeSet<NodeId> = self.status.voters.iter().copied().collect();
-        if *wanted == now || wanted.is_empty() {
+        let current: BTreeSet<NodeId> = self.status.voters.iter().copied().collect();
+        if *wanted == current || wanted.is_empty() {
             return None;
         }
         if wanted.contains(&self.status.id) {
-            return self.change(&now, wanted);
+            return self.change(&current, wanted);
         }
 
         // A leader that is losing its vote transfers leadership to a wanted voter. If none is a voter yet,
         // they are promoted first.
         let successors =
-            wanted.intersection(&now).filter(|id| self.acknowledges(**id) && !self.lost.contains(id));
+            wanted.intersection(&current).filter(|id| self.acknowledges(**id) && !self.lost.contains(id));
         match successors.max_by_key(|id| self.rank_as_heir(**id)) {
-            Some(heir) => Some(Next::HandOver(*heir)),
-            None => self.change(&now, &now.union(wanted).copied().collect()),
+            Some(successor) => Some(Next::HandOver(*successor)),
+            None => self.change(&current, &current.union(wanted).copied().collect()),
         }
     }
 
     /// Moves from one set of voters to another, if a majority of both is responding. New voters first become
     /// learners, one at a time. Removed voters become observers.
-    fn change(&self, now: &BTreeSet<NodeId>, wanted: &BTreeSet<NodeId>) -> Option<Next> {
-        let answers =
+    fn change(&self, current: &BTreeSet<NodeId>, wanted: &BTreeSet<NodeId>) -> Option<Next> {
+        let has_quorum =
             |set: &BTreeSet<NodeId>| set.iter().filter(|id| self.acknowledges(**id)).count() * 2 > set.len();
-        if !answers(now) {
+        if !has_quorum(current) {
             return None;
         }
 
-        let coming: Vec<NodeId> = wanted.difference(now).copied().collect();
-        if let Some(first) = coming.iter().find(|id| !self.status.learners.contains(id)) {
+        let new_voters: Vec<NodeId> = wanted.difference(current).copied().collect();
+        if let Some(first) = new_voters.iter().find(|id| !self.status.learners.contains(id)) {
             return Some(Next::Change(vec![MemberChange::AddLearner(*first)]));
         }
-        if coming.iter().any(|id| !self.could_vote(*id)) || !answers(wanted) {
+        if new_voters.iter().any(|id| !self.could_vote(*id)) || !has_quorum(wanted) {
             return None;
         }
 
-        let leave = now.difference(wanted).map(|id| MemberChange::Remove(*id));
-        let join = coming.into_iter().map(MemberChange::AddVoter);
-        let changes: Vec<MemberChange> = leave.chain(join).collect();
+        let removals = current.difference(wanted).map(|id| MemberChange::Remove(*id));
+        let additions = new_voters.into_iter().map(MemberChange::AddVoter);
+        let changes: Vec<MemberChange> = removals.chain(additions).collect();
 
         (!changes.is_empty()).then_some(Next::Change(changes))
     }
@@ -241,32 +244,34 @@ impl Inputs<'_> {
     /// Chooses the wanted voters. A live voter keeps its vote unless that would worsen the spread across
     /// zones.
     fn choose(&self, pinned: Option<usize>) -> BTreeSet<NodeId> {
-        let may = |id: &NodeId| self.listed.get(id).is_some_and(|candidate| candidate.may_vote);
+        let may_vote = |id: &NodeId| self.listed.get(id).is_some_and(|candidate| candidate.may_vote);
         let avoid_as_voter = |id: &NodeId| self.is_avoided(*id);
-        let eligible = self.listed.keys().filter(|id| may(id)).count();
+        let eligible = self.listed.keys().filter(|id| may_vote(id)).count();
 
-        let votes = |id: &NodeId| self.status.voters.contains(id);
+        let is_voter = |id: &NodeId| self.status.voters.contains(id);
         let usable: Vec<NodeId> = self
             .listed
             .keys()
             .copied()
-            .filter(|id| may(id) && !avoid_as_voter(id))
-            .filter(|id| if votes(id) { !self.lost.contains(id) } else { self.is_promotable(*id) })
+            .filter(|id| may_vote(id) && !avoid_as_voter(id))
+            .filter(|id| if is_voter(id) { !self.lost.contains(id) } else { self.is_promotable(*id) })
             .collect();
 
         let size = self.size(wanted_voters(eligible, pinned), usable.len());
-        let lost = |id: &NodeId| self.lost.contains(id);
-        let voters = || self.status.voters.iter().copied().filter(may);
-        let kept = voters().filter(|id| avoid_as_voter(id) && !lost(id)).chain(voters().filter(lost));
+        let is_lost = |id: &NodeId| self.lost.contains(id);
+        let voters = || self.status.voters.iter().copied().filter(may_vote);
+        let unfit_voters =
+            voters().filter(|id| avoid_as_voter(id) && !is_lost(id)).chain(voters().filter(is_lost));
 
         // Removed or re-identified nodes do not shrink the set either: they stay until a replacement is
         // available.
-        let gone = self.status.voters.iter().copied().filter(|id| !self.listed.contains_key(id) && size >= 3);
+        let removed_voters =
+            self.status.voters.iter().copied().filter(|id| !self.listed.contains_key(id) && size >= 3);
         let mut chosen = self.spread(usable, size);
 
         // Failures and drains never shrink three voters to fewer: these keep their votes until they can be
         // replaced.
-        for voter in kept.chain(gone) {
+        for voter in unfit_voters.chain(removed_voters) {
             if chosen.len() < size {
                 chosen.insert(voter);
             }
@@ -282,11 +287,14 @@ impl Inputs<'_> {
     /// Transfers leadership away from an `avoid_as_voter` node that keeps its vote only because it has no
     /// replacement.
     fn relieve_avoided_leader(&self) -> Option<Next> {
+        if !self.is_avoided(self.status.id) {
+            return None;
+        }
+
         let others = self.status.voters.iter().copied().filter(|id| *id != self.status.id);
-        let fit =
+        let eligible =
             others.filter(|id| !self.is_avoided(*id) && self.acknowledges(*id) && !self.lost.contains(id));
-        let heir = fit.max_by_key(|id| self.rank_as_heir(*id)).filter(|_| self.is_avoided(self.status.id));
-        heir.map(Next::HandOver)
+        eligible.max_by_key(|id| self.rank_as_heir(*id)).map(Next::HandOver)
     }
 
     /// A voter that only keeps its vote for lack of a replacement ranks last. Among equals, the longest log wins.
@@ -306,17 +314,24 @@ impl Inputs<'_> {
     /// Picks `size` of these nodes: the leader first, then always one from the zone with the fewest voters.
     fn spread(&self, mut usable: Vec<NodeId>, size: usize) -> BTreeSet<NodeId> {
         let mut chosen = BTreeSet::new();
-        let mut carried: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut voters_per_zone: BTreeMap<&str, usize> = BTreeMap::new();
         while chosen.len() < size {
             let rank = |id: &NodeId| {
-                let carries = carried.get(self.zone(*id)).copied().unwrap_or(0);
-                let votes = self.status.voters.contains(id);
-                (*id != self.status.id, carries, !votes, !self.could_vote(*id), !self.is_learner(*id), *id)
+                let zone_voters = voters_per_zone.get(self.zone(*id)).copied().unwrap_or(0);
+                let is_voter = self.status.voters.contains(id);
+                (
+                    *id != self.status.id,
+                    zone_voters,
+                    !is_voter,
+                    !self.could_vote(*id),
+                    !self.is_learner(*id),
+                    *id,
+                )
             };
 
             let Some(at) = (0..usable.len()).min_by_key(|at| rank(&usable[*at])) else { break };
             let id = usable.swap_remove(at);
-            *carried.entry(self.zone(id)).or_default() += 1;
+            *voters_per_zone.entry(self.zone(id)).or_default() += 1;
             chosen.insert(id);
         }
 
@@ -354,6 +369,8 @@ impl Inputs<'_> {
     }
 }
 
-fn holds(peer: &crate::effect::PeerStatus, held: Option<u64>) -> bool {
-    peer.matched > 0 && held.is_some_and(|held| peer.matched >= held) && !peer.in_snapshot
+fn holds(peer: &crate::effect::PeerStatus, catch_up_index: Option<u64>) -> bool {
+    peer.matched > 0
+        && catch_up_index.is_some_and(|catch_up_index| peer.matched >= catch_up_index)
+        && !peer.in_snapshot
 }

@@ -297,35 +297,35 @@ impl Command {
         }
     }
 
-    /// Whether the command fits within the limit of `most` bytes for all objects. A command that does not
+    /// Whether the command fits within the limit of `limit` bytes for all objects. A command that does not
     /// increase their size always fits. At the limit no key can be added, but existing keys may grow by
     /// another twelfth of it, because deleting an object takes a few updates. A leader's decisions get a
     /// further twelfth, so that it can mark a node dead and replace its pods.
-    pub(crate) fn has_room(&self, objects: &Objects, most: u64) -> bool {
+    pub(crate) fn has_room(&self, objects: &Objects, limit: u64) -> bool {
         let Command::Transact { epoch, transaction, .. } = self else { return true };
         let used = objects.bytes();
 
         let weigh = |key: &Key| objects.get(&key.0).map_or(0, |entry| weight(entry.key(), entry.value()));
-        let mut comes = 0;
-        let mut goes = 0;
-        let mut adds = false;
+        let mut added_bytes = 0;
+        let mut removed_bytes = 0;
+        let mut adds_key = false;
         for op in &transaction.ops {
             let before = weigh(op.key());
-            goes += before;
+            removed_bytes += before;
 
             if let Op::Put { key, value } | Op::PutFor { key, value, .. } = op {
-                comes += weight(&key.0, &value.0);
-                adds |= before == 0;
+                added_bytes += weight(&key.0, &value.0);
+                adds_key |= before == 0;
             }
         }
 
-        let reserve = match (epoch, adds) {
-            (Some(_), _) => most / 6,
-            (None, false) => most / 12,
+        let reserve = match (epoch, adds_key) {
+            (Some(_), _) => limit / 6,
+            (None, false) => limit / 12,
             (None, true) => 0,
         };
 
-        used < most + reserve || comes <= goes
+        used < limit + reserve || added_bytes <= removed_bytes
     }
 
     /// Whether keys, values and counts are within the limits. The encoded length is checked separately.

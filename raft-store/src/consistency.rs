@@ -53,23 +53,23 @@ impl Marks {
 /// Finds diverged replicas. At each index that several replicas recorded, those outside the largest group of
 /// equal hashes are reported. In a tie, all are reported.
 pub fn compare(replicas: &BTreeMap<NodeId, Marks>) -> Vec<Difference> {
-    let mut places: BTreeMap<u64, BTreeMap<[u8; 32], BTreeSet<NodeId>>> = BTreeMap::new();
+    let mut by_index: BTreeMap<u64, BTreeMap<[u8; 32], BTreeSet<NodeId>>> = BTreeMap::new();
     for (node, marks) in replicas {
         for (index, hash) in marks.all().filter(|(index, _)| *index > 0) {
-            places.entry(index).or_default().entry(hash).or_default().insert(*node);
+            by_index.entry(index).or_default().entry(hash).or_default().insert(*node);
         }
     }
 
-    let mut found: BTreeMap<NodeId, u64> = BTreeMap::new();
-    for (index, hashes) in places.into_iter().filter(|(_, hashes)| hashes.len() > 1) {
-        let most = hashes.values().map(BTreeSet::len).max().unwrap_or(0);
-        let is_tie = hashes.values().filter(|nodes| nodes.len() == most).count() > 1;
-        for node in hashes.into_values().filter(|nodes| is_tie || nodes.len() < most).flatten() {
-            found.entry(node).or_insert(index);
+    let mut diverged: BTreeMap<NodeId, u64> = BTreeMap::new();
+    for (index, hashes) in by_index.into_iter().filter(|(_, hashes)| hashes.len() > 1) {
+        let largest_group = hashes.values().map(BTreeSet::len).max().unwrap_or(0);
+        let is_tie = hashes.values().filter(|nodes| nodes.len() == largest_group).count() > 1;
+        for node in hashes.into_values().filter(|nodes| is_tie || nodes.len() < largest_group).flatten() {
+            diverged.entry(node).or_insert(index);
         }
     }
 
-    found.into_iter().map(|(node, index)| Difference { node, index }).collect()
+    diverged.into_iter().map(|(node, index)| Difference { node, index }).collect()
 }
 
 #[cfg(test)]

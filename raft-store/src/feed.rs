@@ -153,9 +153,9 @@ pub(crate) enum Feed {
 }
 
 /// Encodes a feed message.
-pub(crate) fn encode(feed: &Feed) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(feed.room());
-    codec::encode_into(feed, &mut bytes);
+pub(crate) fn encode(message: &Feed) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(message.room());
+    codec::encode_into(message, &mut bytes);
     bytes
 }
 
@@ -173,7 +173,7 @@ impl Feed {
         let entry = |entry: &FedEntry| 24 + entry.data.len() + entry.context.len();
         let data = match self {
             Feed::Batch(batch) => batch.entries.iter().map(entry).sum(),
-            Feed::Piece(piece) => piece.data.len(),
+            Feed::Piece(chunk) => chunk.data.len(),
             _ => 0,
         };
 
@@ -209,9 +209,9 @@ impl Piece {
     /// Whether the fields are consistent and the checksum matches.
     pub(crate) fn is_sound(&self) -> bool {
         let (index, term) = self.place;
-        let placed = index > 0 && index <= self.news.commit && term > 0 && term <= self.news.term;
+        let is_in_range = index > 0 && index <= self.news.commit && term > 0 && term <= self.news.term;
         self.news.is_sane()
-            && placed
+            && is_in_range
             && self.number < TERM_INDEX_LIMIT
             && crc32c::crc32c(&self.data) == self.checksum
     }
@@ -236,12 +236,12 @@ impl Batch {
 
         let (index, term) = self.after;
         let anchored = index > 0 && index < TERM_INDEX_LIMIT && term > 0;
-        let mut before = term;
+        let mut previous_term = term;
         let in_order = self.entries.iter().all(|entry| {
-            let after = std::mem::replace(&mut before, entry.term) <= entry.term;
-            after && EntryType::from_i32(i32::from(entry.kind)).is_some()
+            let is_ascending = std::mem::replace(&mut previous_term, entry.term) <= entry.term;
+            is_ascending && EntryType::from_i32(i32::from(entry.kind)).is_some()
         });
 
-        anchored && in_order && before <= self.news.term && self.end() <= self.news.commit
+        anchored && in_order && previous_term <= self.news.term && self.end() <= self.news.commit
     }
 }

@@ -100,13 +100,13 @@ fn options() -> OpenOptions {
     options
 }
 
-fn write_zeros(file: &File, mut left: u64) -> io::Result<()> {
+fn write_zeros(file: &File, mut remaining: u64) -> io::Result<()> {
     let mut offset = 0;
-    while left > 0 {
-        let step = left.min(ZEROS.len() as u64);
+    while remaining > 0 {
+        let step = remaining.min(ZEROS.len() as u64);
         file.write_all_at(&ZEROS[..step as usize], offset)?;
         offset += step;
-        left -= step;
+        remaining -= step;
     }
 
     Ok(())
@@ -158,7 +158,9 @@ impl Disk for FileDisk {
     }
 
     fn length(&self, name: &str) -> Result<u64, DiskError> {
-        fs::metadata(self.path(name)).map(|found| found.len()).map_err(|e| DiskError::new("reading", name, e))
+        fs::metadata(self.path(name))
+            .map(|metadata| metadata.len())
+            .map_err(|e| DiskError::new("reading", name, e))
     }
 
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
@@ -172,17 +174,17 @@ impl Disk for FileDisk {
             }
         };
 
-        let mut got = 0;
-        while got < into.len() {
-            match file.read_at(&mut into[got..], offset + got as u64) {
+        let mut filled = 0;
+        while filled < into.len() {
+            match file.read_at(&mut into[filled..], offset + filled as u64) {
                 Ok(0) => break,
-                Ok(count) => got += count,
+                Ok(count) => filled += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(failed(error)),
             }
         }
 
-        Ok(got)
+        Ok(filled)
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -218,11 +220,11 @@ impl Disk for FileDisk {
     }
 
     fn room(&self) -> Result<u64, DiskError> {
-        let found = rustix::fs::fstatvfs(&self.lock).map_err(|errno| {
+        let stats = rustix::fs::fstatvfs(&self.lock).map_err(|errno| {
             DiskError::new("free space check", &self.directory.display().to_string(), errno.into())
         })?;
         // Agents run as root, so they can use the blocks reserved for root: 5% of the disk by default on ext4.
-        Ok(found.f_bfree.saturating_mul(found.f_frsize))
+        Ok(stats.f_bfree.saturating_mul(stats.f_frsize))
     }
 
     fn sync_dir(&mut self) -> Result<(), DiskError> {

@@ -89,8 +89,8 @@ fn check_context(bytes: &[u8]) -> Result<bool, String> {
     same(context.encode() == bytes, "a read's context")
 }
 
-fn same(is: bool, what: &str) -> Result<bool, String> {
-    if is { Ok(true) } else { Err(format!("{what} changed in an encode/decode round trip")) }
+fn same(is_equal: bool, what: &str) -> Result<bool, String> {
+    if is_equal { Ok(true) } else { Err(format!("{what} changed in an encode/decode round trip")) }
 }
 
 fn log_entries() -> Vec<LogEntry> {
@@ -184,9 +184,9 @@ fn check_segment(bytes: &[u8]) -> Result<bool, String> {
         sealed[at..at + span].copy_from_slice(&batch[..span]);
 
         let Some((_, after)) = batch::decode(&header, &sealed[at..], salt) else { break };
-        at = at + span;
+        at += span;
         chain = after;
-        sequence = sequence + 1;
+        sequence += 1;
     }
 
     Ok(check_log(bytes)? | check_log(&sealed)?)
@@ -208,9 +208,9 @@ fn check_log(bytes: &[u8]) -> Result<bool, String> {
     let Ok(first) = recover::recover(&mut disk, &OWNER) else { return Ok(false) };
     let second =
         recover::recover(&mut disk, &OWNER).map_err(|error| format!("cannot be reopened: {error}"))?;
-    let what = |found: &recover::Found| (found.last, found.base, found.next_sequence, found.chain);
+    let summary = |log: &recover::Found| (log.last, log.base, log.next_sequence, log.chain);
 
-    same(what(&first) == what(&second) && first.entries == second.entries, "a log")
+    same(summary(&first) == summary(&second) && first.entries == second.entries, "a log")
 }
 
 fn states() -> Vec<State> {
@@ -233,8 +233,8 @@ fn with_checksum(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn check_snapshot(bytes: &[u8]) -> Result<bool, String> {
-    let taken = snapshot::decode(bytes).is_ok();
-    let Ok(state) = snapshot::decode(&with_checksum(bytes)) else { return Ok(taken) };
+    let accepted = snapshot::decode(bytes).is_ok();
+    let Ok(state) = snapshot::decode(&with_checksum(bytes)) else { return Ok(accepted) };
     let again = snapshot::encode(&state);
     let read = snapshot::decode(&again).map_err(|error| error.to_string())?;
     same(snapshot::encode(&read) == again, "a snapshot")
@@ -248,15 +248,15 @@ fn check_backup(bytes: &[u8]) -> Result<bool, String> {
     let mut sealed = bytes.to_vec();
     rescue::seal(&mut sealed);
 
-    let mut taken = false;
+    let mut accepted = false;
     for bytes in [bytes, &sealed] {
         let Ok((rescued, cluster)) = Rescued::from_backup(bytes) else { continue };
         let again = rescue::backup(&rescued.view(), cluster);
         let (read, owner) = Rescued::from_backup(&again).map_err(|error| error.to_string())?;
-        taken = same(owner == cluster && rescue::backup(&read.view(), owner) == again, "a backup")?;
+        accepted = same(owner == cluster && rescue::backup(&read.view(), owner) == again, "a backup")?;
     }
 
-    Ok(taken)
+    Ok(accepted)
 }
 
 fn messages() -> Vec<Vec<u8>> {
@@ -295,24 +295,24 @@ fn check_message(bytes: &[u8]) -> Result<bool, String> {
 }
 
 fn feeds() -> Vec<Vec<u8>> {
-    let news = News { term: 9, leader: 3, commit: 900, hops: 1 };
-    let place = Place { index: 7, term: 2, hash: [5; 32] };
+    let status = News { term: 9, leader: 3, commit: 900, hops: 1 };
+    let position = Place { index: 7, term: 2, hash: [5; 32] };
     let entries: Vec<FedEntry> = log_entries().into_iter().map(FedEntry::of).collect();
 
     let state = snapshot::encode(&State::first(NodeId(3)));
     let checksum = crc32c::crc32c(&state);
     let all = [
-        Feed::Subscribe { scope: Scope::Full, from: place },
+        Feed::Subscribe { scope: Scope::Full, from: position },
         Feed::Subscribe { scope: Scope::Node, from: Place::default() },
-        Feed::Batch(FedBatch { news, after: (1, 1), entries, hash: Some([9; 32]) }),
-        Feed::Batch(FedBatch { news, after: (0, 0), entries: vec![], hash: None }),
-        Feed::Snapshot(WholeSnapshot { news, data: state.clone() }),
+        Feed::Batch(FedBatch { news: status, after: (1, 1), entries, hash: Some([9; 32]) }),
+        Feed::Batch(FedBatch { news: status, after: (0, 0), entries: vec![], hash: None }),
+        Feed::Snapshot(WholeSnapshot { news: status, data: state.clone() }),
         Feed::Ack { index: 300, fits: true },
         Feed::Refused { reason: Reason::Full, others: vec![NodeId(4), NodeId(u64::MAX / 3)] },
         Feed::Leave,
         Feed::AskIndex { boot: 2, counter: 70_000 },
         Feed::Index { boot: 2, counter: 70_000, index: 12 },
-        Feed::Piece(Piece { news, place: (1, 1), number: 0, last: true, checksum, data: state }),
+        Feed::Piece(Piece { news: status, place: (1, 1), number: 0, last: true, checksum, data: state }),
         Feed::Took { index: 1, pieces: 1, want: Want::More },
         Feed::Took { index: 70_000, pieces: 300, want: Want::Missing },
         Feed::Took { index: 1, pieces: 0, want: Want::Room },
@@ -335,8 +335,8 @@ fn check_feed(bytes: &[u8]) -> Result<bool, String> {
         }
     }
 
-    if let Feed::Piece(piece) = &feed {
-        check_piece(piece)?;
+    if let Feed::Piece(chunk) = &feed {
+        check_piece(chunk)?;
     }
 
     let again = wire::feed_envelope(&OWNER.cluster, stream, &feed::encode(&feed));
@@ -345,20 +345,20 @@ fn check_feed(bytes: &[u8]) -> Result<bool, String> {
 }
 
 /// Checks a single chunk. It must yield a state if it is both the first and the last chunk, and is a valid snapshot.
-fn check_piece(piece: &Piece) -> Result<(), String> {
-    let mut growing = Growing::new(OWNER.node, 1, piece.place, Default::default());
-    if !piece.is_sound() || growing.offer(piece.clone()).is_some() {
-        return same(piece.number > 0 || !piece.is_sound(), "a piece").map(drop);
+fn check_piece(chunk: &Piece) -> Result<(), String> {
+    let mut partial = Growing::new(OWNER.node, 1, chunk.place, Default::default());
+    if !chunk.is_sound() || partial.offer(chunk.clone()).is_some() {
+        return same(chunk.number > 0 || !chunk.is_sound(), "a chunk").map(drop);
     }
 
-    let data = growing.next().unwrap_or_default();
-    growing.take(&data);
+    let data = partial.next().unwrap_or_default();
+    partial.take(&data);
 
-    let whole = growing.is_whole();
+    let is_complete = partial.is_whole();
     let decoded = snapshot::decode(&data).map(|state| snapshot::encode(&state));
-    let grown = growing.finish().map(|state| snapshot::encode(&state));
+    let reassembled = partial.finish().map(|state| snapshot::encode(&state));
 
-    same(whole == piece.last && decoded == grown, "a state of one piece").map(drop)
+    same(is_complete == chunk.last && decoded == reassembled, "a single-chunk snapshot").map(drop)
 }
 
 #[cfg(test)]
@@ -376,8 +376,11 @@ mod tests {
         for (name, seeds, check) in TARGETS {
             for (n, seed) in seeds().iter().enumerate() {
                 let is_default_state = n == 0 && matches!(*name, "snapshot" | "backup");
-                let taken = check(seed);
-                assert!(taken == Ok(true) || is_default_state && taken.is_ok(), "{name} {n}: {taken:?}");
+                let accepted = check(seed);
+                assert!(
+                    accepted == Ok(true) || is_default_state && accepted.is_ok(),
+                    "{name} {n}: {accepted:?}"
+                );
             }
         }
     }

@@ -35,9 +35,10 @@ pub(crate) enum Verdict {
 /// Validates a message from the authenticated peer `from`.
 pub(crate) fn validate(node: &RawNode<Memory>, from: NodeId, message: &Message) -> Verdict {
     let gate = Gate { node, message, last: node.raft.raft_log.last_index() };
-    match gate.addressed(from).and_then(|()| gate.numbers()) {
-        Some(()) => gate.by_kind(),
-        None => Verdict::Refuse("wrong sender or recipient, or invalid numeric fields"),
+    if gate.addressed(from) && gate.numbers() {
+        gate.by_kind()
+    } else {
+        Verdict::Refuse("wrong sender or recipient, or invalid numeric fields")
     }
 }
 
@@ -48,27 +49,35 @@ struct Gate<'a> {
 }
 
 impl Gate<'_> {
-    fn addressed(&self, from: NodeId) -> Option<()> {
-        let m = self.message;
-        let own = self.node.raft.id;
-        (m.from == from.0 && m.to == own && m.from != own && m.from != INVALID_ID).then_some(())
+    fn addressed(&self, from: NodeId) -> bool {
+        let message = self.message;
+        let own_id = self.node.raft.id;
+        message.from == from.0 && message.to == own_id && message.from != own_id && message.from != INVALID_ID
     }
 
-    fn numbers(&self) -> Option<()> {
-        let m = self.message;
-        let numbers = [m.term, m.log_term, m.index, m.commit, m.commit_term, m.reject_hint];
-        let sane = numbers.iter().all(|number| *number < TERM_INDEX_LIMIT);
-        let plain = m.priority == 0 && m.deprecated_priority == 0 && m.request_snapshot == 0;
-        (sane && plain).then_some(())
+    fn numbers(&self) -> bool {
+        let message = self.message;
+        let numbers = [
+            message.term,
+            message.log_term,
+            message.index,
+            message.commit,
+            message.commit_term,
+            message.reject_hint,
+        ];
+        let are_in_range = numbers.iter().all(|number| *number < TERM_INDEX_LIMIT);
+        let are_unused_fields_zero =
+            message.priority == 0 && message.deprecated_priority == 0 && message.request_snapshot == 0;
+        are_in_range && are_unused_fields_zero
     }
 
     fn by_kind(&self) -> Verdict {
-        let m = self.message;
-        let Some(kind) = MessageType::from_i32(m.msg_type) else {
+        let message = self.message;
+        let Some(kind) = MessageType::from_i32(message.msg_type) else {
             return Verdict::Refuse("unknown message type");
         };
 
-        let has_term = m.term > 0;
+        let has_term = message.term > 0;
         match kind {
             MessageType::MsgPropose if planted!(ForeignProposals) => Verdict::Step,
             MessageType::MsgReadIndex => allow(self.read_index(), "read index request not allowed"),
@@ -83,7 +92,7 @@ impl Gate<'_> {
             MessageType::MsgHeartbeatResponse
             | MessageType::MsgRequestVoteResponse
             | MessageType::MsgRequestPreVoteResponse => {
-                allow(self.is_member() && m.entries.is_empty(), "response from a non-member")
+                allow(self.is_member() && message.entries.is_empty(), "response from a non-member")
             }
             MessageType::MsgTimeoutNow => {
                 allow(self.is_from_leader(), "leadership transfer not sent by the leader")
@@ -113,15 +122,15 @@ impl Gate<'_> {
     /// raft-rs would panic on one. If it comes from a voter, or no voters are known yet, it proves that the
     /// local disk was rolled back or replaced.
     fn heartbeat(&self) -> Verdict {
-        let m = self.message;
-        if m.commit <= self.last || m.term < self.node.raft.term {
+        let message = self.message;
+        if message.commit <= self.last || message.term < self.node.raft.term {
             return Verdict::Step;
         }
 
         let voters = self.node.raft.prs().conf().voters();
-        match voters.contains(m.from) || voters.ids().is_empty() {
+        match voters.contains(message.from) || voters.ids().is_empty() {
             true if planted!(RollbackUnnoticed) => Verdict::Refuse("commit index beyond the local log"),
-            true => Verdict::RolledBack { promised: m.commit },
+            true => Verdict::RolledBack { promised: message.commit },
             false => Verdict::Refuse("heartbeat from a non-voter with a commit index beyond the local log"),
         }
     }
@@ -129,59 +138,61 @@ impl Gate<'_> {
     /// raft-rs treats log term 0 at an index beyond its log as a match, and does not check the entries'
     /// indexes and terms.
     fn append(&self) -> bool {
-        let m = self.message;
-        let anchored = (m.index == 0) == (m.log_term == 0) && m.log_term <= m.term;
-        let mut before = (m.index, m.log_term);
+        let message = self.message;
+        let anchored = (message.index == 0) == (message.log_term == 0) && message.log_term <= message.term;
+        let mut before = (message.index, message.log_term);
         let follows = |entry: &Entry| {
-            let next = entry.index == before.0 + 1 && entry.term >= before.1.max(1) && entry.term <= m.term;
+            let next =
+                entry.index == before.0 + 1 && entry.term >= before.1.max(1) && entry.term <= message.term;
             before = (entry.index, entry.term);
             next && EntryType::from_i32(entry.entry_type).is_some()
         };
 
-        anchored && m.entries.iter().all(follows)
+        anchored && message.entries.iter().all(follows)
     }
 
     fn append_response(&self) -> bool {
-        let m = self.message;
-        let within = m.index <= self.last && m.reject_hint <= self.last && m.commit <= self.last;
+        let message = self.message;
+        let within =
+            message.index <= self.last && message.reject_hint <= self.last && message.commit <= self.last;
         // A message from an older leader gets an empty response with the newer term.
-        self.is_member() && (within || m.term != self.node.raft.term)
+        self.is_member() && (within || message.term != self.node.raft.term)
     }
 
     /// Any node may campaign, because the local membership may be outdated. But a non-member may not
     /// challenge a leader, or use the transfer context, which overrides the leader's lease.
     fn vote(&self) -> bool {
-        let m = self.message;
-        let intrudes = self.node.raft.state == StateRole::Leader || m.context == TRANSFER;
-        m.entries.is_empty() && (self.is_member() || !intrudes)
+        let message = self.message;
+        let is_disruptive = self.node.raft.state == StateRole::Leader || message.context == TRANSFER;
+        message.entries.is_empty() && (self.is_member() || !is_disruptive)
     }
 
     fn read_index(&self) -> bool {
-        let m = self.message;
-        let room = self.node.raft.pending_read_count() < crate::limits::PENDING_READS;
+        let message = self.message;
+        let has_capacity = self.node.raft.pending_read_count() < crate::limits::PENDING_READS;
 
-        let asks = match m.entries.as_slice() {
+        let is_from_requester = match message.entries.as_slice() {
             [entry] => {
-                ReadContext::decode(&entry.data).is_some_and(|context| context.asker == NodeId(m.from))
+                ReadContext::decode(&entry.data).is_some_and(|context| context.asker == NodeId(message.from))
             }
             _ => false,
         };
 
-        m.term == 0 && self.is_member() && room && asks
+        message.term == 0 && self.is_member() && has_capacity && is_from_requester
     }
 
     fn read_index_response(&self) -> bool {
-        let own = NodeId(self.node.raft.id);
+        let own_id = NodeId(self.node.raft.id);
         let ours = match self.message.entries.as_slice() {
-            [entry] => ReadContext::decode(&entry.data).is_some_and(|context| context.asker == own),
+            [entry] => ReadContext::decode(&entry.data).is_some_and(|context| context.asker == own_id),
             _ => false,
         };
         ours && self.is_from_leader()
     }
 
     fn snapshot(&self) -> Verdict {
-        let m = self.message;
-        let Some((metadata, data)) = m
+        let message = self.message;
+        let Some((metadata, data)) = message
             .snapshot
             .as_ref()
             .and_then(|snapshot| snapshot.metadata.as_ref().map(|md| (md, &snapshot.data)))
@@ -189,17 +200,17 @@ impl Gate<'_> {
             return Verdict::Refuse("snapshot without metadata");
         };
 
-        let numbers = metadata.index > 0
+        let is_in_range = metadata.index > 0
             && metadata.index < TERM_INDEX_LIMIT
             && metadata.term > 0
-            && metadata.term <= m.term;
-        if !numbers || !m.entries.is_empty() {
+            && metadata.term <= message.term;
+        if !is_in_range || !message.entries.is_empty() {
             return Verdict::Refuse("invalid snapshot metadata");
         }
 
         let log = &self.node.raft.raft_log;
         let known = metadata.index == log.committed && log.match_term(metadata.index, metadata.term);
-        let stale = m.term < self.node.raft.term || metadata.index < log.committed || known;
+        let stale = message.term < self.node.raft.term || metadata.index < log.committed || known;
         if stale {
             // Raft responds by itself, with its current index.
             return if self.conf_is_valid() {

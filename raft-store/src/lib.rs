@@ -22,10 +22,10 @@
 macro_rules! planted {
     ($bug:ident) => {{
         #[cfg(feature = "planted-bugs")]
-        let is_in = crate::planted::is(crate::planted::Bug::$bug);
+        let is_enabled = crate::planted::is_enabled(crate::planted::Bug::$bug);
         #[cfg(not(feature = "planted-bugs"))]
-        let is_in = false;
-        is_in
+        let is_enabled = false;
+        is_enabled
     }};
 }
 

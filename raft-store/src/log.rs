@@ -121,21 +121,22 @@ impl<D: Disk> Log<D> {
 
     /// Recreates the reserve file if it is missing and there is enough space.
     pub(crate) fn restore_reserve(&mut self) -> Result<(), LogError> {
-        let is_there = self.disk.list()?.iter().any(|name| name == RESERVE);
-        if is_there && self.disk.length(RESERVE)? < self.segment_bytes {
+        let exists = self.disk.list()?.iter().any(|name| name == RESERVE);
+        if exists && self.disk.length(RESERVE)? < self.segment_bytes {
             // A power loss or a kill truncated the file, so it reserves nothing.
             self.disk.remove(RESERVE)?;
-        } else if is_there {
+        } else if exists {
             self.disk_full = false;
             return Ok(());
         }
 
         // Check first, because a failed attempt would briefly take the remaining space from other programs.
-        self.disk_full = self.disk.room().is_ok_and(|room| room < self.segment_bytes);
+        self.disk_full = self.disk.room().is_ok_and(|free_bytes| free_bytes < self.segment_bytes);
 
         if !self.disk_full {
-            let made = self.disk.create(RESERVE, self.segment_bytes).and_then(|()| self.disk.sync(RESERVE));
-            match made.and_then(|()| self.disk.sync_dir()) {
+            let created =
+                self.disk.create(RESERVE, self.segment_bytes).and_then(|()| self.disk.sync(RESERVE));
+            match created.and_then(|()| self.disk.sync_dir()) {
                 Err(error) if error.is_full() => {
                     self.disk_full = true;
                     // Some filesystems report a full disk only on write, and the file then reserves nothing.
@@ -143,7 +144,7 @@ impl<D: Disk> Log<D> {
                         self.disk.remove(RESERVE)?;
                     }
                 }
-                made => made?,
+                created => created?,
             }
         }
 
@@ -151,16 +152,16 @@ impl<D: Disk> Log<D> {
     }
 
     /// Runs an operation that needs disk space. If the disk is full, it releases the reserve and retries.
-    fn with_reserve(&mut self, act: impl Fn(&mut D) -> Result<(), DiskError>) -> Result<(), LogError> {
-        match act(&mut self.disk) {
+    fn with_reserve(&mut self, operation: impl Fn(&mut D) -> Result<(), DiskError>) -> Result<(), LogError> {
+        match operation(&mut self.disk) {
             Err(error) if error.is_full() && self.disk.list()?.iter().any(|name| name == RESERVE) => {
                 tracing::error!("the disk is full: the store rejects writes until space is freed");
                 self.disk_full = true;
                 self.disk.remove(RESERVE)?;
                 self.disk.sync_dir()?;
-                Ok(act(&mut self.disk)?)
+                Ok(operation(&mut self.disk)?)
             }
-            done => Ok(done?),
+            result => Ok(result?),
         }
     }
 
@@ -168,9 +169,9 @@ impl<D: Disk> Log<D> {
     ///
     /// Data read at startup may never have reached the disk. A process killed between write and sync leaves
     /// its last batch in the page cache, and after a failed sync it stays there as if it were durable
-    /// (docs/decisions/0122). Only the last segment can contain such data. `read` holds the bytes that
+    /// (docs/decisions/0122). Only the last segment can contain such data. `contents` holds the bytes that
     /// recovery validated; reading again might return the disk's version instead of the cache's.
-    fn rewrite_last_segment(&mut self, read: &[u8]) -> Result<(), LogError> {
+    fn rewrite_last_segment(&mut self, contents: &[u8]) -> Result<(), LogError> {
         let Some(last) = self.segments.last() else { return Ok(()) };
         let name = last.name();
 
@@ -180,13 +181,13 @@ impl<D: Disk> Log<D> {
             return Ok(self.disk.sync(&name)?);
         }
 
-        match self.write_temporary(read) {
+        match self.write_temporary(contents) {
             Err(LogError::Disk(error)) if error.is_full() => {
                 self.disk_full = true;
                 if self.disk.list()?.iter().any(|file| file == segment::TEMPORARY) {
                     self.disk.remove(segment::TEMPORARY)?;
                 }
-                return self.rewrite_in_place(&name, read);
+                return self.rewrite_in_place(&name, contents);
             }
             written => written?,
         }
@@ -198,20 +199,22 @@ impl<D: Disk> Log<D> {
     /// The fallback for a full disk: rewriting in place needs no space, and truncating the tail frees some.
     /// Only sectors that differ on disk are written. A power loss could damage them, but a batch that is
     /// missing from the disk was never acknowledged.
-    fn rewrite_in_place(&mut self, name: &str, read: &[u8]) -> Result<(), LogError> {
-        self.disk.truncate(name, read.len() as u64)?;
+    fn rewrite_in_place(&mut self, name: &str, contents: &[u8]) -> Result<(), LogError> {
+        self.disk.truncate(name, contents.len() as u64)?;
         self.disk.sync(name)?;
 
         match self.disk.read_back(name) {
-            Ok(there) => {
-                let sectors = read.chunks(SECTOR).zip(there.chunks(SECTOR));
-                for (at, (sector, _)) in sectors.enumerate().filter(|(_, (sector, there))| sector != there) {
+            Ok(on_disk) => {
+                let sectors = contents.chunks(SECTOR).zip(on_disk.chunks(SECTOR));
+                for (at, (sector, _)) in
+                    sectors.enumerate().filter(|(_, (sector, on_disk))| sector != on_disk)
+                {
                     self.disk.write_at(name, (at * SECTOR) as u64, sector)?;
                 }
             }
             // The disk cannot read what the cache had. Bypass the cache, which would first try to read the
             // rest of the last block.
-            Err(_) => self.disk.write_through(name, 0, read)?,
+            Err(_) => self.disk.write_through(name, 0, contents)?,
         }
 
         Ok(self.disk.sync(name)?)
@@ -232,14 +235,14 @@ impl<D: Disk> Log<D> {
         seed: u64,
         first: Option<&State>,
     ) -> Result<Log<D>, LogError> {
-        let mut found = recover::Found::nothing();
+        let mut recovered = recover::Found::nothing();
         if let Some(state) = first {
             write_whole(&mut disk, &identity, state, 0)?;
-            found.begin_at(state);
+            recovered.begin_at(state);
         }
 
-        let hard_state = found.hard_state.clone();
-        let mut log = Log::start(disk, identity, segment_bytes, seed, found)?;
+        let hard_state = recovered.hard_state.clone();
+        let mut log = Log::start(disk, identity, segment_bytes, seed, recovered)?;
         log.append(Batch { hard_state, entries: Vec::new() })?;
 
         Ok(log)
@@ -316,8 +319,8 @@ impl<D: Disk> Log<D> {
         let sequence = self.next_sequence - 1;
         let log_bytes = self.bytes_since_snapshot;
         match snapfile::Writing::begin(&mut self.disk, &self.identity, state, sequence, log_bytes) {
-            Ok(writing) => {
-                self.writing = Some(writing);
+            Ok(writer) => {
+                self.writing = Some(writer);
                 Ok(())
             }
             Err(error) => self.abandon_snapshot(error.into()),
@@ -331,22 +334,22 @@ impl<D: Disk> Log<D> {
             return Ok(());
         }
 
-        let Some(mut writing) = self.writing.take() else {
+        let Some(mut writer) = self.writing.take() else {
             // One per call, because each costs a sync.
             self.drop_oldest_covered()?;
             return Ok(());
         };
 
-        let paced = writing.pace(bytes, self.bytes_since_snapshot);
+        let paced = writer.pace(bytes, self.bytes_since_snapshot);
         let bytes = if long_steps { paced } else { bytes };
-        match writing.step(&mut self.disk, bytes) {
+        match writer.step(&mut self.disk, bytes) {
             Ok(None) => {
-                self.writing = Some(writing);
+                self.writing = Some(writer);
                 Ok(())
             }
             Ok(Some(length)) => {
-                self.replace_snapshot(writing.index, length);
-                self.bytes_since_snapshot -= writing.log_bytes.min(self.bytes_since_snapshot);
+                self.replace_snapshot(writer.index, length);
+                self.bytes_since_snapshot -= writer.log_bytes.min(self.bytes_since_snapshot);
                 self.snapshot_after = 0;
                 Ok(())
             }
@@ -358,7 +361,7 @@ impl<D: Disk> Log<D> {
     /// snapshot, which cannot be undone.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         // If the query fails, the disk error surfaces in a later operation that reports it.
-        self.disk.room().is_ok_and(|room| room >= bytes + segment::HEADER_BYTES as u64)
+        self.disk.room().is_ok_and(|free_bytes| free_bytes >= bytes + segment::HEADER_BYTES as u64)
     }
 
     /// Abandons the snapshot in progress. It was a temporary file, so nothing is lost. Without space for a
@@ -411,10 +414,11 @@ impl<D: Disk> Log<D> {
         entries: Vec<Entry>,
     ) -> Result<(), LogError> {
         self.writing = None;
-        let length = match self.fed.take_if(|fed| fed.is_whole(state.applied_index)) {
-            Some(fed) => fed.put(&mut self.disk)?,
+        let length = match self.fed.take_if(|file| file.is_whole(state.applied_index)) {
+            Some(file) => file.put(&mut self.disk)?,
             None => write_whole(&mut self.disk, &self.identity, state, self.next_sequence - 1)?,
         };
+
         self.replace_snapshot(state.applied_index, length);
         self.last = (state.applied_index, state.applied_term);
         self.new_segment(0)?;
@@ -497,7 +501,7 @@ impl<D: Disk> Log<D> {
             self.disk.sync(&self.current_name)?;
         }
 
-        let least =
+        let min_length =
             segment::HEADER_BYTES as u64 + at_least.max(MIN_SEGMENT_BYTES.min(self.segment_bytes / 16));
 
         let mut segment = Segment {
@@ -514,11 +518,11 @@ impl<D: Disk> Log<D> {
         loop {
             match self.with_reserve(|disk| disk.create(&name, segment.length)) {
                 // The term and vote must still be stored, even though client writes are rejected.
-                Err(LogError::Disk(error)) if error.is_full() && segment.length > least => {
+                Err(LogError::Disk(error)) if error.is_full() && segment.length > min_length => {
                     self.disk_full = true;
                     // Leave some of the remaining space to other programs.
-                    let most = self.disk.room().unwrap_or(0).min(self.segment_bytes / 4);
-                    segment.length = most.min(segment.length - segment.length / 8).max(least);
+                    let max_length = self.disk.room().unwrap_or(0).min(self.segment_bytes / 4);
+                    segment.length = max_length.min(segment.length - segment.length / 8).max(min_length);
                 }
                 created => break created?,
             }
@@ -546,9 +550,9 @@ fn write_whole<D: Disk>(
     state: &State,
     sequence: u64,
 ) -> Result<u64, LogError> {
-    let mut writing = snapfile::Writing::begin(disk, identity, state, sequence, 0)?;
+    let mut writer = snapfile::Writing::begin(disk, identity, state, sequence, 0)?;
     loop {
-        if let Some(length) = writing.step(disk, 4 << 20)? {
+        if let Some(length) = writer.step(disk, 4 << 20)? {
             return Ok(length);
         }
     }

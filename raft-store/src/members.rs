@@ -54,14 +54,14 @@ impl Members {
         let distinct = lists.iter().all(|list| list.windows(2).all(|pair| pair[0] < pair[1]));
         let no_zero = lists.iter().all(|list| list.first() != Some(&NodeId(0)));
 
-        let learners_apart = self.learners.iter().all(|id| !self.is_voter(*id));
+        let learners_disjoint = self.learners.iter().all(|id| !self.is_voter(*id));
         let next_outgoing = self
             .learners_next
             .iter()
             .all(|id| self.voters_outgoing.contains(id) && !self.voters.contains(id));
         let joint_only = self.is_joint() || !self.auto_leave;
 
-        !self.voters.is_empty() && distinct && no_zero && learners_apart && next_outgoing && joint_only
+        !self.voters.is_empty() && distinct && no_zero && learners_disjoint && next_outgoing && joint_only
     }
 
     /// Converts from Raft's `ConfState`. Duplicates are kept, so that `is_sound` detects them.

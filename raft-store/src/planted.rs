@@ -164,14 +164,14 @@ impl Bug {
 }
 
 thread_local! {
-    static IN: Cell<Option<Bug>> = const { Cell::new(None) };
+    static ENABLED: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
 /// Enables a bug for every replica on this thread. `None` disables it.
 pub fn plant(bug: Option<Bug>) {
-    IN.set(bug);
+    ENABLED.set(bug);
 }
 
-pub(crate) fn is(bug: Bug) -> bool {
-    IN.get() == Some(bug)
+pub(crate) fn is_enabled(bug: Bug) -> bool {
+    ENABLED.get() == Some(bug)
 }

@@ -138,12 +138,12 @@ impl<D: Disk> Replica<D> {
     /// effects.
     pub fn poll(&mut self, now: Millis) -> Result<Vec<Effect>, Fatal> {
         self.now = self.now.max(now);
-        let done = self.begin_round().and_then(|()| {
+        let result = self.begin_round().and_then(|()| {
             self.compare_disk_with_quorum();
             self.end_round()
         });
 
-        self.take_effects(done)
+        self.take_effects(result)
     }
 
     /// For a driver that calls `advance`: syncs what `outbox` has queued, and returns the effects that need
@@ -157,19 +157,19 @@ impl<D: Disk> Replica<D> {
             return Ok(Vec::new());
         }
 
-        let done = self.persist_queued();
-        self.take_effects(done)
+        let result = self.persist_queued();
+        self.take_effects(result)
     }
 
     /// Like `poll`, but runs the disk jobs on this thread, so that the results of all inputs are durable
     /// when it returns.
     pub fn advance(&mut self, now: Millis) -> Result<Vec<Effect>, Fatal> {
         self.now = self.now.max(now);
-        let done = self.blocking_round();
+        let result = self.blocking_round();
 
         let batches = self.log.idle().map_or(self.batches, Log::batches);
         self.wrote = std::mem::replace(&mut self.batches, batches) != batches;
-        self.take_effects(done)
+        self.take_effects(result)
     }
 
     /// Multiplies the timeouts of elections, reads and silent feeders, from the next tick on. Heartbeats keep
@@ -184,9 +184,9 @@ impl<D: Disk> Replica<D> {
         !self.stopped && self.rolled_back.is_none() && self.node.snap().is_none()
     }
 
-    fn take_effects(&mut self, done: Result<(), Fatal>) -> Result<Vec<Effect>, Fatal> {
-        self.stopped |= done.is_err();
-        done.map(|()| std::mem::take(&mut self.effects))
+    fn take_effects(&mut self, result: Result<(), Fatal>) -> Result<Vec<Effect>, Fatal> {
+        self.stopped |= result.is_err();
+        result.map(|()| std::mem::take(&mut self.effects))
     }
 
     /// The latest view. After `persist` or an error, it may be newer than the last `Effect::Applied`.
@@ -215,7 +215,7 @@ impl<D: Disk> Replica<D> {
             Input::Unreachable { peer } => self.node.report_unreachable(peer.0),
             Input::SnapshotSent { peer, ok } => self.report_snapshot(peer, ok),
             Input::TransferLeadership { to } => self.transfer_leadership(to),
-            Input::Peers { answering, suspected } => self.follower.peers(&answering, &suspected),
+            Input::Peers { answering, suspected } => self.follower.set_peers(&answering, &suspected),
             Input::Synced { took_ms } if self.wrote => self.slow_disk.synced(took_ms),
             Input::Synced { .. } => {}
         }
@@ -236,7 +236,7 @@ impl<D: Disk> Replica<D> {
             self.node.report_snapshot(peer.0, SnapshotStatus::Failure);
         }
 
-        self.housekeeping.ticked();
+        self.housekeeping.record_tick();
         if planted!(HistoryByLocalClock) && self.now.0 % 1_000 < timing::TICK_MS {
             self.state.history.compact(Revision(self.state.revision.0.saturating_sub(20)));
         }
@@ -255,8 +255,8 @@ impl<D: Disk> Replica<D> {
     fn step(&mut self, from: NodeId, mut message: Message) {
         // Messages that a full disk cannot store are dropped. The leader treats them as lost and resends
         // them.
-        let kind = MessageType::from_i32(message.msg_type);
 
+        let kind = MessageType::from_i32(message.msg_type);
         if self.log.is_disk_full() {
             let fits_on_disk = match kind {
                 Some(MessageType::MsgAppend) => self.bears(&mut message.entries),
@@ -309,9 +309,9 @@ impl<D: Disk> Replica<D> {
     }
 
     fn transfer_leadership(&mut self, to: NodeId) {
-        let elsewhere = to != self.config.id && self.state.members.voters.contains(&to);
+        let is_other_voter = to != self.config.id && self.state.members.voters.contains(&to);
         // The epoch must be applied first, because Raft accepts no entries during a leadership transfer.
-        if self.is_established() && elsewhere {
+        if self.is_established() && is_other_voter {
             self.node.transfer_leader(to.0);
         }
     }
@@ -414,8 +414,8 @@ impl<D: Disk> Replica<D> {
         self.flush_proposals();
         self.leave_joint_state();
 
-        let by_raft = self.leads() || self.is_member();
-        if let Some(context) = self.reads.begin_rounds(&mut self.node, self.now, by_raft) {
+        let through_raft = self.leads() || self.is_member();
+        if let Some(context) = self.reads.begin_rounds(&mut self.node, self.now, through_raft) {
             self.ask_for_index(context);
         }
 

@@ -79,9 +79,9 @@ impl Rescued {
     /// entries. The only change to the disk is that leftovers of interrupted operations are removed.
     pub fn read<D: Disk>(disk: &mut D, config: &Config) -> Result<Rescued, RescueError> {
         let identity = Identity { cluster: config.cluster, node: config.id };
-        let mut found = recover::recover(disk, &identity)?;
-        let mut state = found.state.take().ok_or(RescueError::Nothing)?;
-        for entry in found.entries.from(0) {
+        let mut recovered = recover::recover(disk, &identity)?;
+        let mut state = recovered.state.take().ok_or(RescueError::Nothing)?;
+        for entry in recovered.entries.from(0) {
             let is_command = entry.entry_type == EntryType::EntryNormal as i32 && !entry.data.is_empty();
             if is_command {
                 let command = codec::decode_command(&entry.data)
@@ -92,7 +92,7 @@ impl Rescued {
             }
         }
 
-        Ok(Rescued { state, confirmed: found.hard_state.commit })
+        Ok(Rescued { state, confirmed: recovered.hard_state.commit })
     }
 
     /// Decodes a backup, and returns it with its cluster's ID.
@@ -113,12 +113,12 @@ impl Rescued {
         }
 
         from.read_exact(rest).map_err(|_| damaged("no header"))?;
-        let inner = u64::from_le_bytes(array(&header[24..]));
-        if inner.checked_add((HEADER_BYTES + CHECKSUM_BYTES) as u64) != Some(length) {
+        let snapshot_bytes = u64::from_le_bytes(array(&header[24..]));
+        if snapshot_bytes.checked_add((HEADER_BYTES + CHECKSUM_BYTES) as u64) != Some(length) {
             return Err(damaged("wrong length"));
         }
 
-        let state = snapshot::read(&mut from, inner).map_err(|error| damaged(&error.to_string()))?;
+        let state = snapshot::read(&mut from, snapshot_bytes).map_err(|error| damaged(&error.to_string()))?;
         let sum = from.checksum;
         let mut checksum = [0; CHECKSUM_BYTES];
         from.read_exact(&mut checksum).map_err(|error| damaged(&error.to_string()))?;
@@ -127,8 +127,8 @@ impl Rescued {
             return Err(damaged("checksum mismatch"));
         }
 
-        let confirmed = state.applied_index;
-        Ok((Rescued { state, confirmed }, ClusterId(array(&header[8..24]))))
+        let committed = state.applied_index;
+        Ok((Rescued { state, confirmed: committed }, ClusterId(array(&header[8..24]))))
     }
 
     /// A view of the state.
@@ -205,11 +205,11 @@ impl Backup {
         state.history.forget(state.revision);
 
         let mut counted = Encoder::new(state.clone());
-        let pieces =
+        let chunk_lengths =
             std::iter::from_fn(|| Some(counted.next(PIECE).len() as u64).filter(|length| *length > 0));
-        let inner: u64 = pieces.sum();
-        let header = [&MAGIC[..], &cluster.0, &inner.to_le_bytes()].concat();
-        let length = inner + (HEADER_BYTES + CHECKSUM_BYTES) as u64;
+        let snapshot_bytes: u64 = chunk_lengths.sum();
+        let header = [&MAGIC[..], &cluster.0, &snapshot_bytes.to_le_bytes()].concat();
+        let length = snapshot_bytes + (HEADER_BYTES + CHECKSUM_BYTES) as u64;
 
         Backup { encoder: Encoder::new(state), header, length, checksum: 0, next: Part::Header }
     }
@@ -224,18 +224,18 @@ impl Iterator for Backup {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
-        let piece = match self.next {
+        let chunk = match self.next {
             Part::Header => {
                 self.next = Part::State;
                 std::mem::take(&mut self.header)
             }
             Part::State => {
-                let piece = self.encoder.next(PIECE);
-                if piece.is_empty() {
+                let chunk = self.encoder.next(PIECE);
+                if chunk.is_empty() {
                     self.next = Part::Checksum;
                     return self.next();
                 }
-                piece
+                chunk
             }
             Part::Checksum => {
                 self.next = Part::Nothing;
@@ -244,8 +244,8 @@ impl Iterator for Backup {
             Part::Nothing => return None,
         };
 
-        self.checksum = crc32c::crc32c_append(self.checksum, &piece);
-        Some(piece)
+        self.checksum = crc32c::crc32c_append(self.checksum, &chunk);
+        Some(chunk)
     }
 }
 
@@ -273,8 +273,8 @@ pub(crate) fn seal(bytes: &mut [u8]) {
     let Some(length) = bytes.len().checked_sub(HEADER_BYTES + CHECKSUM_BYTES) else { return };
     bytes[24..HEADER_BYTES].copy_from_slice(&(length as u64).to_le_bytes());
 
-    if let Some(inner) = length.checked_sub(CHECKSUM_BYTES) {
-        let end = HEADER_BYTES + inner;
+    if let Some(snapshot_bytes) = length.checked_sub(CHECKSUM_BYTES) {
+        let end = HEADER_BYTES + snapshot_bytes;
         let checksum = crc32c::crc32c(&bytes[HEADER_BYTES..end]);
         bytes[end..end + CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
     }

@@ -64,11 +64,13 @@ impl MemDisk {
 
     /// Simulates the worst power loss: nothing unsynced survives.
     pub fn lose_unsynced(&self) {
-        let mut platter = self.platter();
-        platter.names = platter.durable_names.clone();
-        platter.name_changes.clear();
-        platter.forget_unnamed();
-        platter.files.values_mut().for_each(Inode::lose);
+        let mut state = self.platter();
+        state.names = state.durable_names.clone();
+        state.name_changes.clear();
+        state.forget_unnamed();
+        for inode in state.files.values_mut() {
+            inode.lose();
+        }
     }
 
     /// Fails all syncs after the next `after`. `None` clears the fault.
@@ -79,16 +81,16 @@ impl MemDisk {
     /// Fails all modifications (writes, syncs and name changes) after the next `after`. `None` clears the
     /// fault. Followed by `crash`, this simulates a crash just before that step.
     pub fn fail_step(&self, after: Option<u64>) {
-        let mut platter = self.platter();
-        platter.steps_until_failure = after;
-        platter.failed_at = None;
+        let mut state = self.platter();
+        state.steps_until_failure = after;
+        state.failed_at = None;
     }
 
     /// Fails all reads after the next `after`. `None` clears the fault.
     pub fn fail_read(&self, after: Option<u64>) {
-        let mut platter = self.platter();
-        platter.reads_until_failure = after;
-        platter.failed_at = None;
+        let mut state = self.platter();
+        state.reads_until_failure = after;
+        state.failed_at = None;
     }
 
     /// The operation and file type at which `fail_step` or `fail_read` first took effect.
@@ -128,8 +130,8 @@ impl MemDisk {
 
     /// Modifies stored bytes, and returns whether any of them changed.
     fn change(&self, name: &str, offset: usize, count: usize, to: impl Fn(usize, u8) -> u8) -> bool {
-        let mut platter = self.platter();
-        let Ok(inode) = platter.inode("changing", name) else { return false };
+        let mut state = self.platter();
+        let Ok(inode) = state.inode("changing", name) else { return false };
 
         let mut changed = false;
         for (at, byte) in inode.current.iter_mut().skip(offset).take(count).enumerate() {
@@ -153,13 +155,13 @@ impl MemDisk {
 
     /// An independent copy: another machine with the same disk, or an old image to roll back to.
     pub fn image(&self) -> MemDisk {
-        let platter = self.platter();
+        let state = self.platter();
         let image = Platter {
-            files: platter.files.clone(),
-            names: platter.names.clone(),
-            durable_names: platter.durable_names.clone(),
-            name_changes: platter.name_changes.clone(),
-            next_file: platter.next_file,
+            files: state.files.clone(),
+            names: state.names.clone(),
+            durable_names: state.durable_names.clone(),
+            name_changes: state.name_changes.clone(),
+            next_file: state.next_file,
             ..Platter::default()
         };
 
@@ -215,7 +217,7 @@ impl Platter {
     fn step(&mut self, operation: &'static str, name: &str) -> Result<(), DiskError> {
         match &mut self.steps_until_failure {
             Some(0) => return Err(self.fails(operation, name)),
-            Some(left) => *left -= 1,
+            Some(remaining) => *remaining -= 1,
             None => {}
         }
         Ok(())
@@ -231,7 +233,7 @@ impl Platter {
     fn readable(&mut self, name: &str) -> Result<&[u8], DiskError> {
         match &mut self.reads_until_failure {
             Some(0) => return Err(self.fails("reading", name)),
-            Some(left) => *left -= 1,
+            Some(remaining) => *remaining -= 1,
             None => {}
         }
         self.inode("reading", name).map(|inode| inode.current.as_slice())
@@ -240,7 +242,7 @@ impl Platter {
     fn count_sync(&mut self, name: &str) -> Result<(), DiskError> {
         match &mut self.syncs_until_failure {
             Some(0) => return Err(DiskError::new("sync", name, io::Error::other("input/output error"))),
-            Some(left) => *left -= 1,
+            Some(remaining) => *remaining -= 1,
             None => {}
         }
 
@@ -330,18 +332,18 @@ impl Disk for MemDisk {
     }
 
     fn create(&mut self, name: &str, zeros: u64) -> Result<(), DiskError> {
-        let mut platter = self.platter();
-        platter.step("creation", name)?;
+        let mut state = self.platter();
+        state.step("creation", name)?;
 
-        if platter.names.contains_key(name) {
+        if state.names.contains_key(name) {
             return Err(DiskError::new("creation", name, io::ErrorKind::AlreadyExists.into()));
         }
-        if !platter.room_for(zeros) {
+        if !state.room_for(zeros) {
             return Err(DiskError::new("creation", name, io::ErrorKind::StorageFull.into()));
         }
 
-        let id = platter.next_file;
-        platter.next_file += 1;
+        let id = state.next_file;
+        state.next_file += 1;
 
         let inode = Inode {
             durable: Vec::new(),
@@ -349,11 +351,11 @@ impl Disk for MemDisk {
             pending: vec![Pending::Length(zeros as usize)],
         };
 
-        platter.files.insert(id, inode);
-        platter.names.insert(name.to_owned(), id);
+        state.files.insert(id, inode);
+        state.names.insert(name.to_owned(), id);
 
-        let names = platter.names.clone();
-        platter.name_changes.push(names);
+        let names = state.names.clone();
+        state.name_changes.push(names);
         Ok(())
     }
 
@@ -362,9 +364,9 @@ impl Disk for MemDisk {
     }
 
     fn read_back(&self, name: &str) -> Result<Vec<u8>, DiskError> {
-        let mut platter = self.platter();
-        platter.readable(name)?;
-        platter.inode("reading back", name).map(|inode| inode.durable.clone())
+        let mut state = self.platter();
+        state.readable(name)?;
+        state.inode("reading back", name).map(|inode| inode.durable.clone())
     }
 
     fn length(&self, name: &str) -> Result<u64, DiskError> {
@@ -372,8 +374,8 @@ impl Disk for MemDisk {
     }
 
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
-        let mut platter = self.platter();
-        let bytes = platter.readable(name)?;
+        let mut state = self.platter();
+        let bytes = state.readable(name)?;
         let from = usize::try_from(offset).map_or(bytes.len(), |offset| offset.min(bytes.len()));
         let count = into.len().min(bytes.len() - from);
         into[..count].copy_from_slice(&bytes[from..from + count]);
@@ -381,17 +383,17 @@ impl Disk for MemDisk {
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let mut platter = self.platter();
-        platter.step("writing", name)?;
+        let mut state = self.platter();
+        state.step("writing", name)?;
 
-        if platter.capacity.is_some() {
-            let length = platter.inode("writing", name)?.current.len() as u64;
-            if !platter.room_for((offset + bytes.len() as u64).saturating_sub(length)) {
+        if state.capacity.is_some() {
+            let length = state.inode("writing", name)?.current.len() as u64;
+            if !state.room_for((offset + bytes.len() as u64).saturating_sub(length)) {
                 return Err(DiskError::new("writing", name, io::ErrorKind::StorageFull.into()));
             }
         }
 
-        let inode = platter.inode("writing", name)?;
+        let inode = state.inode("writing", name)?;
         put(&mut inode.current, offset as usize, bytes);
         inode.pending.push(Pending::Write { offset: offset as usize, bytes: bytes.to_vec() });
 
@@ -399,10 +401,10 @@ impl Disk for MemDisk {
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        let mut platter = self.platter();
-        let synced = platter.step("sync", name).and_then(|()| platter.count_sync(name));
+        let mut state = self.platter();
+        let synced = state.step("sync", name).and_then(|()| state.count_sync(name));
 
-        let inode = platter.inode("sync", name)?;
+        let inode = state.inode("sync", name)?;
         match &synced {
             Ok(()) => inode.settle(),
             Err(_) => inode.forget_pending(),
@@ -412,49 +414,49 @@ impl Disk for MemDisk {
     }
 
     fn truncate(&mut self, name: &str, length: u64) -> Result<(), DiskError> {
-        let mut platter = self.platter();
-        platter.step("truncation", name)?;
-        let inode = platter.inode("truncation", name)?;
+        let mut state = self.platter();
+        state.step("truncation", name)?;
+        let inode = state.inode("truncation", name)?;
         inode.current.resize(length as usize, 0);
         inode.pending.push(Pending::Length(length as usize));
         Ok(())
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut platter = self.platter();
-        platter.step("renaming", from)?;
+        let mut state = self.platter();
+        state.step("renaming", from)?;
 
         let missing = || DiskError::new("renaming", from, io::ErrorKind::NotFound.into());
-        let id = platter.names.remove(from).ok_or_else(missing)?;
-        platter.names.insert(to.to_owned(), id);
+        let id = state.names.remove(from).ok_or_else(missing)?;
+        state.names.insert(to.to_owned(), id);
 
-        let names = platter.names.clone();
-        platter.name_changes.push(names);
+        let names = state.names.clone();
+        state.name_changes.push(names);
         Ok(())
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        let mut platter = self.platter();
-        platter.step("removal", name)?;
+        let mut state = self.platter();
+        state.step("removal", name)?;
 
         let missing = || DiskError::new("removal", name, io::ErrorKind::NotFound.into());
-        platter.names.remove(name).ok_or_else(missing)?;
+        state.names.remove(name).ok_or_else(missing)?;
 
-        let names = platter.names.clone();
-        platter.name_changes.push(names);
+        let names = state.names.clone();
+        state.name_changes.push(names);
         Ok(())
     }
 
     fn room(&self) -> Result<u64, DiskError> {
-        let platter = self.platter();
-        Ok(platter.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(platter.used())))
+        let state = self.platter();
+        Ok(state.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(state.used())))
     }
 
     fn sync_dir(&mut self) -> Result<(), DiskError> {
-        let mut platter = self.platter();
-        platter.step("sync", "directory")?;
-        platter.count_sync("the directory")?;
-        platter.settle_names();
+        let mut state = self.platter();
+        state.step("sync", "directory")?;
+        state.count_sync("the directory")?;
+        state.settle_names();
         Ok(())
     }
 }

@@ -88,16 +88,16 @@ impl Encoder {
         Encoder { state, place: Place::Head, ended: false, checksum: 0 }
     }
 
-    /// The next chunk, of roughly `about` bytes. An empty chunk marks the end.
-    pub(crate) fn next(&mut self, about: usize) -> Vec<u8> {
+    /// The next chunk, of roughly `target_bytes` bytes. An empty chunk marks the end.
+    pub(crate) fn next(&mut self, target_bytes: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
-        while bytes.len() < about {
+        while bytes.len() < target_bytes {
             self.place = match std::mem::replace(&mut self.place, Place::Over) {
                 Place::Head => self.head(&mut bytes),
-                Place::Objects(after) => self.objects(after, about, &mut bytes),
-                Place::History(after) => self.history(after, about, &mut bytes),
-                Place::Sessions(after) => self.sessions(after, about, &mut bytes),
-                Place::Ttls(after) => self.ttls(after, about, &mut bytes),
+                Place::Objects(after) => self.objects(after, target_bytes, &mut bytes),
+                Place::History(after) => self.history(after, target_bytes, &mut bytes),
+                Place::Sessions(after) => self.sessions(after, target_bytes, &mut bytes),
+                Place::Ttls(after) => self.ttls(after, target_bytes, &mut bytes),
                 Place::Over if self.ended => return bytes,
                 Place::Over => {
                     self.ended = true;
@@ -132,12 +132,12 @@ impl Encoder {
         Place::Objects(None)
     }
 
-    fn objects(&self, after: Option<Entry>, about: usize, bytes: &mut Vec<u8>) -> Place {
+    fn objects(&self, after: Option<Entry>, target_bytes: usize, bytes: &mut Vec<u8>) -> Place {
         let objects = &self.state.objects;
-        let left = after.as_ref().map_or(objects.iter(), |entry| objects.after(entry.key()));
-        for entry in left {
+        let remaining = after.as_ref().map_or(objects.iter(), |entry| objects.after(entry.key()));
+        for entry in remaining {
             codec::encode_into(entry, bytes);
-            if bytes.len() >= about {
+            if bytes.len() >= target_bytes {
                 return Place::Objects(Some(entry.clone()));
             }
         }
@@ -150,11 +150,11 @@ impl Encoder {
         if planted!(SnapshotWithoutHistory) { 0 } else { self.state.history.len() }
     }
 
-    fn history(&self, after: usize, about: usize, bytes: &mut Vec<u8>) -> Place {
-        let left = self.state.history.all_from(after).take(self.changes() - after);
-        for (at, change) in (after + 1..).zip(left) {
+    fn history(&self, after: usize, target_bytes: usize, bytes: &mut Vec<u8>) -> Place {
+        let remaining = self.state.history.all_from(after).take(self.changes() - after);
+        for (at, change) in (after + 1..).zip(remaining) {
             codec::encode_into(change, bytes);
-            if bytes.len() >= about {
+            if bytes.len() >= target_bytes {
                 return Place::History(at);
             }
         }
@@ -167,13 +167,13 @@ impl Encoder {
         if planted!(SnapshotWithoutSessions) { 0 } else { self.state.sessions.len() }
     }
 
-    fn sessions(&self, after: Option<SessionId>, about: usize, bytes: &mut Vec<u8>) -> Place {
+    fn sessions(&self, after: Option<SessionId>, target_bytes: usize, bytes: &mut Vec<u8>) -> Place {
         let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let left = self.state.sessions.range::<_, SessionId>((start, Bound::Unbounded));
-        for (id, session) in left.take(self.open_sessions()) {
+        let remaining = self.state.sessions.range::<_, SessionId>((start, Bound::Unbounded));
+        for (id, session) in remaining.take(self.open_sessions()) {
             let record: (SessionId, SessionRecord) = (*id, session.to_record());
             codec::encode_into(&record, bytes);
-            if bytes.len() >= about {
+            if bytes.len() >= target_bytes {
                 return Place::Sessions(Some(*id));
             }
         }
@@ -186,13 +186,13 @@ impl Encoder {
         if planted!(SnapshotWithoutTimes) { 0 } else { self.state.ttls.len() }
     }
 
-    fn ttls(&self, after: Option<Key>, about: usize, bytes: &mut Vec<u8>) -> Place {
+    fn ttls(&self, after: Option<Key>, target_bytes: usize, bytes: &mut Vec<u8>) -> Place {
         let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let left = self.state.ttls.range::<_, Key>((start, Bound::Unbounded));
-        for (key, seconds) in left.take(self.times()) {
+        let remaining = self.state.ttls.range::<_, Key>((start, Bound::Unbounded));
+        for (key, seconds) in remaining.take(self.times()) {
             codec::encode_into(key, bytes);
             codec::encode_into(seconds, bytes);
-            if bytes.len() >= about {
+            if bytes.len() >= target_bytes {
                 return Place::Ttls(Some(key.clone()));
             }
         }
@@ -206,11 +206,11 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     let mut encoder = Encoder::new(state.clone());
     let mut bytes = Vec::new();
     loop {
-        let piece = encoder.next(4 << 20);
-        if piece.is_empty() {
+        let chunk = encoder.next(4 << 20);
+        if chunk.is_empty() {
             return bytes;
         }
-        bytes.extend_from_slice(&piece);
+        bytes.extend_from_slice(&chunk);
     }
 }
 
@@ -226,31 +226,31 @@ pub(crate) fn read(from: impl Read + Send, length: u64) -> Result<State, Snapsho
     }
 
     let mut decoder = Decoder::new();
-    let mut pieces = Pieces { from, left: length };
-    let mut piece = Vec::new();
-    while pieces.read(&mut piece)? {
-        decoder.take(&piece);
+    let mut chunks = Pieces { from, left: length };
+    let mut chunk = Vec::new();
+    while chunks.read(&mut chunk)? {
+        decoder.take(&chunk);
     }
 
     decoder.finish()
 }
 
 /// Like `read`, with the same result, but on three threads.
-fn read_apart(mut pieces: Pieces<impl Read + Send>) -> Result<State, SnapshotError> {
+fn read_apart(mut chunks: Pieces<impl Read + Send>) -> Result<State, SnapshotError> {
     let (full, to_decode) = sync_channel(WAITING);
     let (empty, to_fill) = sync_channel(WAITING);
     let (decoded, to_order) = sync_channel::<Vec<Entry>>(WAITING);
     #[expect(clippy::disallowed_methods, reason = "runs only at startup; the thread is joined here")]
     thread::scope(|scope| {
         let reading = thread::Builder::new().name("read".into()).spawn_scoped(scope, move || {
-            let mut seal = Seal::default();
+            let mut checksum = Seal::default();
             loop {
-                let mut piece = to_fill.try_recv().unwrap_or_default();
-                let is_last = !pieces.read(&mut piece)?;
-                seal.add(&piece);
+                let mut chunk = to_fill.try_recv().unwrap_or_default();
+                let is_last = !chunks.read(&mut chunk)?;
+                checksum.add(&chunk);
 
-                if is_last || full.send(piece).is_err() {
-                    return Ok::<Seal, SnapshotError>(seal);
+                if is_last || full.send(chunk).is_err() {
+                    return Ok::<Seal, SnapshotError>(checksum);
                 }
             }
         });
@@ -269,17 +269,17 @@ fn read_apart(mut pieces: Pieces<impl Read + Send>) -> Result<State, SnapshotErr
         let ordering = ordering.map_err(failed)?;
 
         let mut decoder = Decoder::new();
-        for piece in to_decode {
+        for chunk in to_decode {
             // If the thread has exited, joining it reports why.
-            let _ = decoded.send(decoder.take_apart(&piece));
-            let _ = empty.try_send(piece);
+            let _ = decoded.send(decoder.take_apart(&chunk));
+            let _ = empty.try_send(chunk);
         }
 
         drop(decoded);
         let objects = ordering.join().unwrap_or_else(|panic| resume_unwind(panic));
-        let seal = reading.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+        let checksum = reading.join().unwrap_or_else(|panic| resume_unwind(panic))?;
 
-        decoder.finish_with(objects, seal)
+        decoder.finish_with(objects, checksum)
     })
 }
 
@@ -291,10 +291,10 @@ struct Pieces<R> {
 
 impl<R: Read> Pieces<R> {
     /// Reads the next chunk. Returns false at the end.
-    fn read(&mut self, piece: &mut Vec<u8>) -> Result<bool, SnapshotError> {
-        let count = usize::try_from(self.left).map_or(READ, |left| left.min(READ));
-        piece.resize(count, 0);
-        self.from.read_exact(piece).map_err(|error| SnapshotError::Read(error.to_string()))?;
+    fn read(&mut self, chunk: &mut Vec<u8>) -> Result<bool, SnapshotError> {
+        let count = usize::try_from(self.left).map_or(READ, |remaining| remaining.min(READ));
+        chunk.resize(count, 0);
+        self.from.read_exact(chunk).map_err(|error| SnapshotError::Read(error.to_string()))?;
         self.left -= count as u64;
         Ok(count > 0)
     }
@@ -336,10 +336,11 @@ mod tests {
         let state = state();
         let whole = encode(&state);
 
-        for about in [1, 7, 100, 1 << 20] {
+        for target_bytes in [1, 7, 100, 1 << 20] {
             let mut encoder = Encoder::new(state.clone());
-            let pieces = std::iter::from_fn(|| Some(encoder.next(about)).filter(|piece| !piece.is_empty()));
-            assert_eq!(pieces.collect::<Vec<_>>().concat(), whole, "pieces of {about}");
+            let chunks =
+                std::iter::from_fn(|| Some(encoder.next(target_bytes)).filter(|chunk| !chunk.is_empty()));
+            assert_eq!(chunks.collect::<Vec<_>>().concat(), whole, "chunks of {target_bytes}");
         }
 
         let again = decode(&whole).unwrap();
@@ -355,8 +356,8 @@ mod tests {
         other.insert(changed);
 
         let mut decoder = Decoder::beside(other);
-        for piece in bytes.chunks(50) {
-            decoder.take(piece);
+        for chunk in bytes.chunks(50) {
+            decoder.take(chunk);
         }
 
         let again = decoder.finish().unwrap();
@@ -383,10 +384,10 @@ mod tests {
         });
 
         let object = [1, b'a', 2, b'b', b'c', 3, 3];
-        let made = [1, 1, b'k', 0, 1, 1, b'v', 1, 1];
-        let gone = [2, 1, b'k', 1, 1, b'v', 1, 1, 0];
+        let created = [1, 1, b'k', 0, 1, 1, b'v', 1, 1];
+        let deleted = [2, 1, b'k', 1, 1, b'v', 1, 1, 0];
         let second = [3, 1, b'a', 0, 1, 2, b'b', b'c', 3, 3];
-        let lists = [&[1], &object[..], &[3], &made, &gone, &second, &[0, 0]].concat();
+        let lists = [&[1], &object[..], &[3], &created, &deleted, &second, &[0, 0]].concat();
 
         let bytes = encode(&state);
         let before_checksum = &bytes[..bytes.len() - CHECKSUM_BYTES];
@@ -423,16 +424,16 @@ mod tests {
         let length = bytes.len() as u64;
         assert!(length > APART);
 
-        let apart = decode(&bytes).unwrap();
+        let parallel = decode(&bytes).unwrap();
         let mut decoder = Decoder::new();
-        for piece in bytes.chunks(100_000) {
-            decoder.take(piece);
+        for chunk in bytes.chunks(100_000) {
+            decoder.take(chunk);
         }
 
-        let at_once = decoder.finish().unwrap();
-        assert_eq!(apart.objects.len(), 20_007);
-        assert_eq!(apart.content, at_once.content);
-        assert_eq!(encode(&apart), bytes);
+        let sequential = decoder.finish().unwrap();
+        assert_eq!(parallel.objects.len(), 20_007);
+        assert_eq!(parallel.content, sequential.content);
+        assert_eq!(encode(&parallel), bytes);
 
         let short = read(&bytes[..bytes.len() - 9], length);
         assert!(matches!(short, Err(SnapshotError::Read(_))), "the file ends early");

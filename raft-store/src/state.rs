@@ -90,16 +90,16 @@ impl State {
         ];
 
         let members = self.members.voters.iter().chain(&self.members.learners).map(|id| id.0);
-        let mut marks = Vec::with_capacity(256);
-        marks.extend_from_slice(&self.hash);
+        let mut fields = Vec::with_capacity(256);
+        fields.extend_from_slice(&self.hash);
 
         for number in numbers.into_iter().chain(members) {
-            marks.extend_from_slice(&number.to_le_bytes());
+            fields.extend_from_slice(&number.to_le_bytes());
         }
 
-        marks.extend_from_slice(&self.version.0.to_le_bytes());
-        marks.extend_from_slice(&self.content.to_bytes());
-        self.hash = sum::over(marks, data);
+        fields.extend_from_slice(&self.version.0.to_le_bytes());
+        fields.extend_from_slice(&self.content.to_bytes());
+        self.hash = sum::over(fields, data);
     }
 }
 

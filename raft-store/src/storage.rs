@@ -36,14 +36,20 @@ pub(crate) struct Memory {
 
 impl Memory {
     pub(crate) fn new(base: (u64, u64), entries: Tail, hard_state: HardState, state: State) -> Memory {
-        let (encoded, lacking) = Default::default();
-        let view = state.into();
-        Memory { base, entries, hard_state, view, encoded, message_bytes: u64::MAX, lacking }
+        Memory {
+            base,
+            entries,
+            hard_state,
+            view: state.into(),
+            encoded: RefCell::default(),
+            message_bytes: u64::MAX,
+            lacking: RefCell::default(),
+        }
     }
 
     /// Sets the largest state that is sent in a single snapshot message.
-    pub(crate) fn in_messages_of(self, message_bytes: u64) -> Memory {
-        Memory { message_bytes, ..self }
+    pub(crate) fn in_messages_of(self, max_snapshot_bytes: u64) -> Memory {
+        Memory { message_bytes: max_snapshot_bytes, ..self }
     }
 
     /// Returns the peers for which Raft has requested an oversized snapshot since the last call.
@@ -56,10 +62,10 @@ impl Memory {
         let Some(first) = entries.first() else { return };
         // Entries are stored by position, so there must be no gap. Compacted entries were applied and cannot
         // be replaced.
-        let places = self.base.0 + 1..=self.last() + 1;
+        let allowed = self.base.0 + 1..=self.last() + 1;
         assert!(
-            places.contains(&first.index),
-            "entry {} is outside the allowed range {places:?}",
+            allowed.contains(&first.index),
+            "entry {} is outside the allowed range {allowed:?}",
             first.index
         );
 
@@ -67,7 +73,7 @@ impl Memory {
             self.entries.truncate(first.index.saturating_sub(self.base.0 + 1) as usize);
         }
 
-        for entry in entries.iter() {
+        for entry in entries {
             self.entries.push(entry);
         }
     }
@@ -103,9 +109,9 @@ impl Memory {
             && let Some(change) = state.history.all_from(last).next().cloned()
         {
             match change.before.clone() {
-                Some(before) => drop(state.objects.insert(before)),
-                None => drop(state.objects.remove(change.key())),
-            }
+                Some(before) => state.objects.insert(before),
+                None => state.objects.remove(change.key()),
+            };
         }
 
         state
@@ -113,8 +119,8 @@ impl Memory {
 
     /// Whether the entries up to `index` exceed `trailing` bytes by enough to be worth compacting.
     pub(crate) fn is_over(&self, index: u64, trailing: u64) -> bool {
-        let most = trailing + trailing / 4;
-        self.entries.bytes() > most && self.entries.bytes() - self.after(index) > most
+        let threshold = trailing + trailing / 4;
+        self.entries.bytes() > threshold && self.entries.bytes() - self.after(index) > threshold
     }
 
     /// Drops the entries at and below the applied `index`, except for the last `trailing` bytes of them. Entries from
@@ -148,8 +154,8 @@ impl Memory {
 
     fn forget(&mut self, index: u64, trailing: u64) {
         while self.entries.bytes() > trailing && self.base.0 < index {
-            let Some(place) = self.entries.pop_front() else { return };
-            self.base = place;
+            let Some(base) = self.entries.pop_front() else { return };
+            self.base = base;
         }
     }
 
@@ -297,11 +303,12 @@ mod tests {
     #[test]
     fn a_snapshot_is_for_members_only() {
         let memory = memory(3, 9);
-        let for_whom = |to| memory.snapshot(0, to).map(|snapshot| snapshot.metadata.map(|about| about.index));
-        assert_eq!(for_whom(1), Ok(Some(1)));
+        let snapshot_index_for =
+            |to| memory.snapshot(0, to).map(|snapshot| snapshot.metadata.map(|metadata| metadata.index));
+        assert_eq!(snapshot_index_for(1), Ok(Some(1)));
 
         let withheld = Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
-        assert_eq!(for_whom(2), withheld, "raft would ignore it, and be sent it again and again");
+        assert_eq!(snapshot_index_for(2), withheld, "raft would ignore it, and be sent it again and again");
         assert_eq!(memory.snapshot(2, 1).map(drop), withheld.map(drop), "it is asked for a later state");
     }
 

@@ -6,11 +6,11 @@ use twox_hash::XxHash3_128;
 /// A checksum. The last 16 bytes are zero.
 pub(crate) type Bytes = [u8; 32];
 
-/// The XXH3-128 of `marks`, a few fixed fields, followed by the XXH3-128 of `body`. `marks` is reused as the buffer.
-pub(crate) fn over(mut marks: Vec<u8>, body: &[u8]) -> Bytes {
-    marks.extend_from_slice(&XxHash3_128::oneshot(body).to_le_bytes());
+/// The XXH3-128 of a few fixed `fields`, followed by the XXH3-128 of `body`. `fields` is reused as the buffer.
+pub(crate) fn over(mut fields: Vec<u8>, body: &[u8]) -> Bytes {
+    fields.extend_from_slice(&XxHash3_128::oneshot(body).to_le_bytes());
     let mut bytes = [0; 32];
-    bytes[..16].copy_from_slice(&XxHash3_128::oneshot(&marks).to_le_bytes());
+    bytes[..16].copy_from_slice(&XxHash3_128::oneshot(&fields).to_le_bytes());
     bytes
 }
 
@@ -25,7 +25,7 @@ mod tests {
 
     #[test]
     fn a_sum_knows_what_is_mark_and_what_is_body() {
-        let sum = |marks: &str, body: &str| over(marks.into(), body.as_bytes());
+        let sum = |fields: &str, body: &str| over(fields.into(), body.as_bytes());
         assert_ne!(sum("ab", "c"), sum("a", "bc"));
         assert_ne!(sum("a", "b"), sum("a", "c"));
         assert_ne!(sum("a", "c"), sum("b", "c"));

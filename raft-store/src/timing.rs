@@ -105,6 +105,7 @@ pub const FEED_INSTALL_MS: u64 = 5_000;
 pub const FEED_STUCK_MS: u64 = 15_000;
 /// The delay before retrying a snapshot that did not fit on the subscriber's disk.
 pub const FEED_ROOM_MS: u64 = 5_000;
+
 /// How long a learner has to catch up before its promotion is abandoned.
 pub const PROMOTION_MS: u64 = 5_000;
 /// Replaces `PROMOTION_MS` for a learner that is receiving a snapshot.

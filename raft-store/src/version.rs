@@ -21,6 +21,7 @@ pub struct Version(pub u32);
 pub const OLDEST: Version = Version(3);
 /// The newest version that this binary supports. Every format introduced by skein 0.3.0 is gated on it.
 pub const NEWEST: Version = Version(6);
+
 /// The cluster versions that a binary supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Supported {
@@ -73,7 +74,7 @@ mod tests {
         assert_eq!(raise(Version(1), [up_to(3), up_to(2), up_to(3)]), Some(Version(2)));
         assert_eq!(raise(Version(2), [up_to(3), up_to(2)]), None);
         assert_eq!(raise(Version(3), [up_to(1)]), None);
-        assert_eq!(raise(Version(1), []), None, "of nobody nothing is known");
+        assert_eq!(raise(Version(1), []), None, "there are no nodes");
         assert_eq!(raise(OLDEST, [Supported::UNDECLARED, Supported::OURS]), None);
     }
 

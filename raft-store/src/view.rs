@@ -79,21 +79,21 @@ impl View {
         revision: Revision,
     ) -> Result<impl Iterator<Item = &'a Entry> + 'a, Compacted> {
         let start = from.map_or(prefix, |from| from.max(prefix));
-        let ours = |key: &[u8]| key.starts_with(prefix) && key >= start;
-        let mut then: BTreeMap<&[u8], Option<&Entry>> = BTreeMap::new();
-        for change in self.changes(revision)?.filter(|change| ours(change.key())) {
-            then.entry(change.key()).or_insert(change.before.as_ref());
+        let is_in_range = |key: &[u8]| key.starts_with(prefix) && key >= start;
+        let mut old_entries: BTreeMap<&[u8], Option<&Entry>> = BTreeMap::new();
+        for change in self.changes(revision)?.filter(|change| is_in_range(change.key())) {
+            old_entries.entry(change.key()).or_insert(change.before.as_ref());
         }
 
-        let changed: BTreeSet<&[u8]> = then.keys().copied().collect();
-        let mut same =
+        let changed: BTreeSet<&[u8]> = old_entries.keys().copied().collect();
+        let mut unchanged =
             self.prefix(prefix, from).filter(move |entry| !changed.contains(entry.key())).peekable();
-        let mut before = then.into_values().flatten().peekable();
+        let mut before = old_entries.into_values().flatten().peekable();
 
-        Ok(std::iter::from_fn(move || match (same.peek(), before.peek()) {
-            (Some(now), Some(then)) if now.key() < then.key() => same.next(),
+        Ok(std::iter::from_fn(move || match (unchanged.peek(), before.peek()) {
+            (Some(now), Some(old_entries)) if now.key() < old_entries.key() => unchanged.next(),
             (_, Some(_)) => before.next(),
-            _ => same.next(),
+            _ => unchanged.next(),
         }))
     }
 
@@ -159,9 +159,9 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Whatever was written since, the past looks as it did then, from any place on.
+        /// Later writes do not affect a read at an earlier revision, from any start key.
         #[test]
-        fn the_past_is_what_it_was(ops in proptest::collection::vec((0..6u8, 0..2u8, any::<u8>()), 1..60), from in 0..6u8) {
+        fn prefix_at_matches_earlier_views(ops in proptest::collection::vec((0..6u8, 0..2u8, any::<u8>()), 1..60), from in 0..6u8) {
             let mut state = State::first(NodeId(1));
             let mut views = vec![View::new(&state)];
             for (key, kind, value) in ops {
@@ -177,8 +177,8 @@ mod tests {
             let start = [b'k', from];
             for then in &views {
                 let was = then.prefix(b"k", Some(&start)).cloned().collect::<Vec<_>>();
-                let looks = now.prefix_at(b"k", Some(&start), then.revision()).unwrap().cloned().collect::<Vec<_>>();
-                prop_assert_eq!(was, looks);
+                let reconstructed = now.prefix_at(b"k", Some(&start), then.revision()).unwrap().cloned().collect::<Vec<_>>();
+                prop_assert_eq!(was, reconstructed);
             }
         }
     }

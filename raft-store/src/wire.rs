@@ -93,9 +93,9 @@ pub(crate) fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Said, WireErro
         return Err(WireError::Malformed);
     }
 
-    let (header, body) = bytes.split_at(HEADER_BYTES);
-    let sender = ClusterId(array(&header[1..]));
-    match header[0] {
+    let (prefix, body) = bytes.split_at(HEADER_BYTES);
+    let sender = ClusterId(array(&prefix[1..]));
+    match prefix[0] {
         RAFT | FEED if sender != *cluster => Err(WireError::OtherCluster(sender)),
         RAFT => Message::decode(body).map(Said::Raft).map_err(|_| WireError::Malformed),
         FEED if body.len() < STREAM_BYTES => Err(WireError::Malformed),

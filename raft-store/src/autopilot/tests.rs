@@ -15,7 +15,7 @@ struct Bed {
 }
 
 impl Bed {
-    fn of(machines: u64, voters: u64) -> Bed {
+    fn of(nodes: u64, voters: u64) -> Bed {
         let candidate = |n: u64| Candidate {
             id: NodeId(n),
             zone: String::new(),
@@ -50,7 +50,7 @@ impl Bed {
             diverged: None,
         };
 
-        let members = (1..=machines).map(candidate).collect();
+        let members = (1..=nodes).map(candidate).collect();
         Bed { slow: Vec::new(), members, status, autopilot: Autopilot::new(), now: 1_000, pinned: None }
     }
 
@@ -158,223 +158,223 @@ fn remove(id: u64) -> MemberChange {
 
 #[test]
 fn one_three_or_five_vote_by_how_many_may() {
-    for (machines, voters) in [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)] {
-        assert_eq!(Bed::of(machines, 1).settle().len(), voters, "of {machines}");
+    for (nodes, voters) in [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)] {
+        assert_eq!(Bed::of(nodes, 1).settle().len(), voters, "of {nodes}");
     }
 }
 
 #[test]
 fn newcomers_learn_first_and_become_voters_together() {
-    let mut bed = Bed::of(3, 1);
-    assert_eq!(bed.look(), Next::Change(vec![learn(2)]));
+    let mut fixture = Bed::of(3, 1);
+    assert_eq!(fixture.look(), Next::Change(vec![learn(2)]));
 
-    let mut bed = Bed::of(3, 1).learn(&[2, 3]);
-    bed.peer(3).matched = 0;
+    let mut fixture = Bed::of(3, 1).learn(&[2, 3]);
+    fixture.peer(3).matched = 0;
     assert_eq!(
-        bed.within(2_000),
+        fixture.within(2_000),
         Next::Nothing,
-        "one that holds nothing is not ready, and two voters are no gain"
+        "an empty learner is not ready, and two voters are no gain"
     );
 
-    bed.peer(3).matched = 100;
-    assert_eq!(bed.within(2_000), Next::Change(vec![add(2), add(3)]));
+    fixture.peer(3).matched = 100;
+    assert_eq!(fixture.within(2_000), Next::Change(vec![add(2), add(3)]));
 }
 
 #[test]
 fn who_lags_does_not_vote_however_fast_the_log_grows() {
-    let mut bed = Bed::of(3, 1).learn(&[2, 3]);
-    bed.status.commit = 100_000;
+    let mut fixture = Bed::of(3, 1).learn(&[2, 3]);
+    fixture.status.commit = 100_000;
 
     for _ in 0..20 {
-        bed.status.commit += 5_000;
-        bed.peer(2).matched = bed.status.commit - 100;
-        bed.peer(3).matched = bed.status.commit - 20_000;
-        assert_eq!(bed.look(), Next::Nothing);
-        bed.now += 250;
+        fixture.status.commit += 5_000;
+        fixture.peer(2).matched = fixture.status.commit - 100;
+        fixture.peer(3).matched = fixture.status.commit - 20_000;
+        assert_eq!(fixture.look(), Next::Nothing);
+        fixture.now += 250;
     }
 
-    bed.peer(3).matched = bed.status.commit - 100;
-    bed.status.commit += 5_000;
-    bed.peer(2).matched += 5_000;
-    bed.peer(3).matched += 5_000;
-    assert_eq!(bed.within(250), Next::Change(vec![add(2), add(3)]), "behind by a moment is caught up");
+    fixture.peer(3).matched = fixture.status.commit - 100;
+    fixture.status.commit += 5_000;
+    fixture.peer(2).matched += 5_000;
+    fixture.peer(3).matched += 5_000;
+    assert_eq!(fixture.within(250), Next::Change(vec![add(2), add(3)]), "behind by a moment is caught up");
 }
 
 #[test]
 fn a_dead_voter_is_replaced_in_one_change_after_three_seconds() {
-    let mut bed = Bed::of(4, 3);
-    bed.dies(2);
-    assert_eq!(bed.within(2_900), Next::Nothing);
-    assert_eq!(bed.within(500), Next::Change(vec![learn(4)]));
+    let mut fixture = Bed::of(4, 3);
+    fixture.dies(2);
+    assert_eq!(fixture.within(2_900), Next::Nothing);
+    assert_eq!(fixture.within(500), Next::Change(vec![learn(4)]));
 
-    bed.take(&[learn(4)]);
-    assert_eq!(bed.within(500), Next::Change(vec![remove(2), add(4)]));
+    fixture.take(&[learn(4)]);
+    assert_eq!(fixture.within(500), Next::Change(vec![remove(2), add(4)]));
 }
 
 #[test]
 fn who_does_not_catch_up_in_five_seconds_observes_again_and_another_is_taken() {
-    let mut bed = Bed::of(5, 3);
-    bed.pinned = Some(3);
-    bed.slow.push(4);
-    bed.dies(2);
-    assert_eq!(bed.within(4_000), Next::Change(vec![learn(4)]));
+    let mut fixture = Bed::of(5, 3);
+    fixture.pinned = Some(3);
+    fixture.slow.push(4);
+    fixture.dies(2);
+    assert_eq!(fixture.within(4_000), Next::Change(vec![learn(4)]));
 
-    bed.take(&[learn(4)]);
-    assert_eq!(bed.within(4_500), Next::Nothing, "it has its time");
-    assert_eq!(bed.within(1_000), Next::Change(vec![learn(5)]));
+    fixture.take(&[learn(4)]);
+    assert_eq!(fixture.within(4_500), Next::Nothing, "the timeout has not passed");
+    assert_eq!(fixture.within(1_000), Next::Change(vec![learn(5)]));
 
-    bed.take(&[learn(5)]);
-    assert_eq!(bed.settle(), [1, 3, 5]);
-    assert_eq!(bed.status.learners, []);
-    assert_eq!(bed.within(30_000), Next::Nothing, "nobody learns for nothing");
+    fixture.take(&[learn(5)]);
+    assert_eq!(fixture.settle(), [1, 3, 5]);
+    assert_eq!(fixture.status.learners, []);
+    assert_eq!(fixture.within(30_000), Next::Nothing, "no needless learner is added");
 }
 
 #[test]
 fn a_learner_that_is_sent_a_state_has_more_time() {
-    let mut bed = Bed::of(4, 3);
-    bed.slow.push(4);
-    bed.dies(2);
-    assert_eq!(bed.within(4_000), Next::Change(vec![learn(4)]));
+    let mut fixture = Bed::of(4, 3);
+    fixture.slow.push(4);
+    fixture.dies(2);
+    assert_eq!(fixture.within(4_000), Next::Change(vec![learn(4)]));
 
-    bed.take(&[learn(4)]);
-    bed.peer(4).in_snapshot = true;
-    assert_eq!(bed.within(25_000), Next::Nothing);
+    fixture.take(&[learn(4)]);
+    fixture.peer(4).in_snapshot = true;
+    assert_eq!(fixture.within(25_000), Next::Nothing);
 
-    bed.peer(4).in_snapshot = false;
-    bed.peer(4).matched = 100;
-    assert_eq!(bed.within(500), Next::Change(vec![remove(2), add(4)]));
+    fixture.peer(4).in_snapshot = false;
+    fixture.peer(4).matched = 100;
+    assert_eq!(fixture.within(500), Next::Change(vec![remove(2), add(4)]));
 }
 
 #[test]
 fn learners_of_an_older_version_observe_from_now_on() {
-    let mut bed = Bed::of(7, 5).learn(&[6, 7]);
-    assert_eq!(bed.settle(), [1, 2, 3, 4, 5]);
-    assert_eq!(bed.status.learners, []);
+    let mut fixture = Bed::of(7, 5).learn(&[6, 7]);
+    assert_eq!(fixture.settle(), [1, 2, 3, 4, 5]);
+    assert_eq!(fixture.status.learners, []);
 }
 
 #[test]
 fn without_a_spare_five_shrink_to_three_and_three_stay() {
-    let mut bed = Bed::of(5, 5);
-    bed.dies(4);
-    let voters = bed.settle();
+    let mut fixture = Bed::of(5, 5);
+    fixture.dies(4);
+    let voters = fixture.settle();
     assert_eq!(voters.len(), 3);
     assert!(!voters.contains(&4));
 
-    let mut bed = Bed::of(3, 3);
-    bed.dies(3);
-    assert_eq!(bed.settle(), [1, 2, 3], "three never shrink because of deaths");
+    let mut fixture = Bed::of(3, 3);
+    fixture.dies(3);
+    assert_eq!(fixture.settle(), [1, 2, 3], "three never shrink because of deaths");
 }
 
 #[test]
 fn one_after_another_dies_from_seven_down_to_two_and_a_majority_lives_at_each_step() {
-    let mut bed = Bed::of(7, 1);
-    assert_eq!(bed.settle().len(), 5);
+    let mut fixture = Bed::of(7, 1);
+    assert_eq!(fixture.settle().len(), 5);
 
     for victim in (3..=7).rev() {
-        bed.dies(victim);
-        let voters = bed.settle();
+        fixture.dies(victim);
+        let voters = fixture.settle();
         let living = voters.iter().filter(|id| **id < victim).count();
         assert!(living * 2 > voters.len(), "after {victim}: {voters:?}");
     }
 
-    assert_eq!(bed.status.voters.len(), 3);
+    assert_eq!(fixture.status.voters.len(), 3);
 }
 
 #[test]
 fn a_reboot_of_one_of_three_changes_nothing() {
-    let mut bed = Bed::of(3, 3);
-    bed.dies(2);
-    assert_eq!(bed.within(20_000), Next::Nothing);
+    let mut fixture = Bed::of(3, 3);
+    fixture.dies(2);
+    assert_eq!(fixture.within(20_000), Next::Nothing);
 
-    bed.member(2).dead = false;
-    bed.peer(2).recent_active = true;
-    assert_eq!(bed.within(20_000), Next::Nothing);
+    fixture.member(2).dead = false;
+    fixture.peer(2).recent_active = true;
+    assert_eq!(fixture.within(20_000), Next::Nothing);
 }
 
 #[test]
 fn nothing_is_asked_for_without_a_majority_that_answers() {
-    let mut bed = Bed::of(4, 3);
-    bed.dies(2);
-    bed.peer(3).recent_active = false;
-    assert_eq!(bed.within(10_000), Next::Nothing, "only the leader of three answers");
+    let mut fixture = Bed::of(4, 3);
+    fixture.dies(2);
+    fixture.peer(3).recent_active = false;
+    assert_eq!(fixture.within(10_000), Next::Nothing, "only the leader of three answers");
 
-    bed.status.joint = true;
-    bed.peer(3).recent_active = true;
-    assert_eq!(bed.within(10_000), Next::Nothing, "one change at a time");
+    fixture.status.joint = true;
+    fixture.peer(3).recent_active = true;
+    assert_eq!(fixture.within(10_000), Next::Nothing, "one change at a time");
 }
 
 #[test]
 fn voters_spread_over_zones() {
-    let mut bed = Bed::of(6, 1);
+    let mut fixture = Bed::of(6, 1);
     for (id, zone) in [(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "b"), (6, "c")] {
-        bed.member(id).zone = zone.into();
+        fixture.member(id).zone = zone.into();
     }
 
-    bed.pinned = Some(3);
-    assert_eq!(bed.settle(), [1, 4, 6]);
+    fixture.pinned = Some(3);
+    assert_eq!(fixture.settle(), [1, 4, 6]);
 
-    bed.dies(4);
-    assert_eq!(bed.settle(), [1, 5, 6], "the dead one's zone first");
+    fixture.dies(4);
+    assert_eq!(fixture.settle(), [1, 5, 6], "the dead one's zone first");
 
-    bed.dies(5);
-    assert_eq!(bed.settle().len(), 3, "two in one zone rather than too few");
+    fixture.dies(5);
+    assert_eq!(fixture.settle().len(), 3, "two in one zone rather than too few");
 }
 
 #[test]
 fn a_pinned_count_is_kept_as_far_as_there_are_machines() {
-    let mut bed = Bed::of(9, 1);
-    bed.pinned = Some(7);
-    assert_eq!(bed.settle().len(), 7);
+    let mut fixture = Bed::of(9, 1);
+    fixture.pinned = Some(7);
+    assert_eq!(fixture.settle().len(), 7);
 
-    bed.pinned = Some(1);
-    assert_eq!(bed.settle(), [1]);
+    fixture.pinned = Some(1);
+    assert_eq!(fixture.settle(), [1]);
 
-    let mut bed = Bed::of(4, 1);
-    bed.pinned = Some(7);
-    assert_eq!(bed.settle().len(), 3, "odd, and no more than there are");
+    let mut fixture = Bed::of(4, 1);
+    fixture.pinned = Some(7);
+    assert_eq!(fixture.settle().len(), 3, "odd, and no more than there are");
 }
 
 #[test]
 fn who_may_not_vote_does_not_and_a_leader_hands_over_first() {
-    let mut bed = Bed::of(4, 3);
-    bed.member(1).may_vote = false;
-    assert_eq!(bed.within(1_000), Next::HandOver(NodeId(3)));
-    assert_eq!(bed.settle(), [2, 3, 4]);
+    let mut fixture = Bed::of(4, 3);
+    fixture.member(1).may_vote = false;
+    assert_eq!(fixture.within(1_000), Next::HandOver(NodeId(3)));
+    assert_eq!(fixture.settle(), [2, 3, 4]);
 
-    let mut bed = Bed::of(2, 1).learn(&[2]);
-    bed.member(1).may_vote = false;
-    assert_eq!(bed.within(1_000), Next::Change(vec![add(2)]), "the heir becomes a voter first");
-    assert_eq!(bed.settle(), [2]);
+    let mut fixture = Bed::of(2, 1).learn(&[2]);
+    fixture.member(1).may_vote = false;
+    assert_eq!(fixture.within(1_000), Next::Change(vec![add(2)]), "the successor becomes a voter first");
+    assert_eq!(fixture.settle(), [2]);
 }
 
 #[test]
 fn who_is_drained_gives_its_vote_to_a_spare_and_keeps_it_where_there_is_none() {
-    let mut bed = Bed::of(4, 3);
-    bed.member(2).avoid_as_voter = true;
-    assert_eq!(bed.settle(), [1, 3, 4]);
+    let mut fixture = Bed::of(4, 3);
+    fixture.member(2).avoid_as_voter = true;
+    assert_eq!(fixture.settle(), [1, 3, 4]);
 
-    let mut bed = Bed::of(3, 3);
-    bed.member(2).avoid_as_voter = true;
-    assert_eq!(bed.settle(), [1, 2, 3], "three machines are three, whoever is being worked on");
+    let mut fixture = Bed::of(3, 3);
+    fixture.member(2).avoid_as_voter = true;
+    assert_eq!(fixture.settle(), [1, 2, 3], "a drain does not shrink three voters");
 
-    bed.member(1).avoid_as_voter = true;
-    assert_eq!(bed.within(1_000), Next::HandOver(NodeId(3)), "but it need not lead");
+    fixture.member(1).avoid_as_voter = true;
+    assert_eq!(fixture.within(1_000), Next::HandOver(NodeId(3)), "but it need not lead");
 
-    let mut bed = Bed::of(5, 5);
-    bed.member(2).avoid_as_voter = true;
-    assert_eq!(bed.settle().len(), 3, "four that are left have three voters");
-    assert!(!bed.settle().contains(&2));
+    let mut fixture = Bed::of(5, 5);
+    fixture.member(2).avoid_as_voter = true;
+    assert_eq!(fixture.settle().len(), 3, "four that are left have three voters");
+    assert!(!fixture.settle().contains(&2));
 }
 
 #[test]
 fn a_voter_that_came_back_as_another_leaves_when_that_one_can_take_its_place() {
-    let hindered: [fn(&mut Candidate); 2] =
+    let obstacles: [fn(&mut Candidate); 2] =
         [|member| member.avoid_as_voter = true, |member| member.dead = true];
-    for hinder in hindered {
-        let mut bed = Bed::of(3, 3);
-        bed.members.retain(|member| member.id.0 != 3);
+    for obstruct in obstacles {
+        let mut fixture = Bed::of(3, 3);
+        fixture.members.retain(|member| member.id.0 != 3);
 
-        bed.members.push(Candidate {
+        fixture.members.push(Candidate {
             id: NodeId(4),
             zone: String::new(),
             may_vote: true,
@@ -382,104 +382,108 @@ fn a_voter_that_came_back_as_another_leaves_when_that_one_can_take_its_place() {
             dead: false,
         });
 
-        hinder(bed.member(4));
-        assert_eq!(bed.settle(), [1, 2, 3], "three do not become fewer meanwhile");
+        obstruct(fixture.member(4));
+        assert_eq!(fixture.settle(), [1, 2, 3], "three do not become fewer meanwhile");
 
-        bed.member(4).avoid_as_voter = false;
-        bed.member(4).dead = false;
-        assert_eq!(bed.settle(), [1, 2, 4]);
+        fixture.member(4).avoid_as_voter = false;
+        fixture.member(4).dead = false;
+        assert_eq!(fixture.settle(), [1, 2, 4]);
     }
 }
 
 #[test]
 fn a_removed_member_leaves_and_one_that_leads_hands_over() {
-    let mut bed = Bed::of(4, 3);
-    bed.members.retain(|member| member.id.0 != 2);
-    assert_eq!(bed.settle(), [1, 3, 4]);
-    assert!(!bed.status.learners.contains(&NodeId(2)));
+    let mut fixture = Bed::of(4, 3);
+    fixture.members.retain(|member| member.id.0 != 2);
+    assert_eq!(fixture.settle(), [1, 3, 4]);
+    assert!(!fixture.status.learners.contains(&NodeId(2)));
 
-    let mut bed = Bed::of(4, 3);
-    bed.members.retain(|member| member.id.0 != 1);
-    assert_eq!(bed.settle(), [2, 3, 4]);
+    let mut fixture = Bed::of(4, 3);
+    fixture.members.retain(|member| member.id.0 != 1);
+    assert_eq!(fixture.settle(), [2, 3, 4]);
 
-    let mut bed = Bed::of(3, 3);
-    bed.members.retain(|member| member.id.0 != 3);
-    assert_eq!(bed.settle().len(), 1, "two members have one voter");
+    let mut fixture = Bed::of(3, 3);
+    fixture.members.retain(|member| member.id.0 != 3);
+    assert_eq!(fixture.settle().len(), 1, "two members have one voter");
 }
 
 #[test]
 fn what_is_settled_stays_settled_whoever_leads() {
-    for machines in 1..=8 {
-        let mut bed = Bed::of(machines, 1);
-        for id in 1..=machines {
-            bed.member(id).zone = ["a", "b", "c"][(id % 3) as usize].into();
+    for nodes in 1..=8 {
+        let mut fixture = Bed::of(nodes, 1);
+        for id in 1..=nodes {
+            fixture.member(id).zone = ["a", "b", "c"][(id % 3) as usize].into();
         }
 
-        let voters = bed.settle();
-        for leader in voters.clone().into_iter().filter(|id| *id != bed.status.id.0).collect::<Vec<_>>() {
-            bed.lead(NodeId(leader));
-            assert_eq!(bed.settle(), voters, "led by {leader} of {machines}");
+        let voters = fixture.settle();
+        for leader in voters.clone().into_iter().filter(|id| *id != fixture.status.id.0).collect::<Vec<_>>() {
+            fixture.lead(NodeId(leader));
+            assert_eq!(fixture.settle(), voters, "led by {leader} of {nodes}");
         }
     }
 }
 
 #[test]
 fn a_voter_that_lives_and_acknowledges_nothing_is_replaced_and_one_look_says_nothing() {
-    let mut bed = Bed::of(4, 3);
+    let mut fixture = Bed::of(4, 3);
     for _ in 0..100 {
         // The flag alternates, because Raft clears it and each response sets it.
-        bed.peer(3).recent_active ^= true;
-        assert_eq!(bed.look(), Next::Nothing);
-        bed.now += 250;
+        fixture.peer(3).recent_active ^= true;
+        assert_eq!(fixture.look(), Next::Nothing);
+        fixture.now += 250;
     }
 
-    bed.peer(3).recent_active = false;
-    assert_eq!(bed.within(timing::MUTE_VOTER_MS - 1_000), Next::Nothing);
-    assert_eq!(bed.settle(), [1, 2, 4]);
+    fixture.peer(3).recent_active = false;
+    assert_eq!(fixture.within(timing::MUTE_VOTER_MS - 1_000), Next::Nothing);
+    assert_eq!(fixture.settle(), [1, 2, 4]);
 
-    let mut bed = Bed::of(3, 3);
-    bed.peer(3).recent_active = false;
-    assert_eq!(bed.within(60_000), Next::Nothing, "three stay three");
+    let mut fixture = Bed::of(3, 3);
+    fixture.peer(3).recent_active = false;
+    assert_eq!(fixture.within(60_000), Next::Nothing, "three stay three");
 
-    let mut bed = Bed::of(5, 5);
-    bed.peer(3).recent_active = false;
-    bed.slow.push(3);
-    assert_eq!(bed.within(timing::MUTE_VOTER_MS + 1_000), Next::Change(vec![remove(3), remove(5)]));
+    let mut fixture = Bed::of(5, 5);
+    fixture.peer(3).recent_active = false;
+    fixture.slow.push(3);
+    assert_eq!(fixture.within(timing::MUTE_VOTER_MS + 1_000), Next::Change(vec![remove(3), remove(5)]));
 
-    bed.take(&[remove(3), remove(5)]);
-    assert_eq!(bed.within(timing::PROMOTION_REST_MS - 5_000), Next::Nothing, "it does not come and go");
+    fixture.take(&[remove(3), remove(5)]);
+    assert_eq!(
+        fixture.within(timing::PROMOTION_REST_MS - 5_000),
+        Next::Nothing,
+        "the membership does not flap"
+    );
 }
 
 #[test]
 fn an_only_voter_that_is_drained_is_not_kept_beside_its_heir() {
-    let mut bed = Bed::of(3, 1);
-    bed.member(3).dead = true;
-    bed.member(1).avoid_as_voter = true;
-    assert_eq!(bed.settle(), [2]);
+    let mut fixture = Bed::of(3, 1);
+    fixture.member(3).dead = true;
+    fixture.member(1).avoid_as_voter = true;
+    assert_eq!(fixture.settle(), [2]);
 }
 
 #[test]
 fn newcomers_that_are_late_are_tried_again_soon_and_then_seldom() {
-    let mut bed = Bed::of(3, 1).learn(&[2, 3]);
+    let mut fixture = Bed::of(3, 1).learn(&[2, 3]);
     for round in 0..2 {
-        for peer in bed.status.peers.iter_mut() {
+        for peer in fixture.status.peers.iter_mut() {
             peer.matched = 0;
             peer.recent_active = false;
         }
 
-        let removed = bed.within(timing::PROMOTION_MS + 1_000);
+        let removed = fixture.within(timing::PROMOTION_MS + 1_000);
         let Next::Change(first) = removed else { panic!("{removed:?}") };
 
-        bed.now += 250;
-        bed.take(&first);
+        fixture.now += 250;
+        fixture.take(&first);
 
-        let Next::Change(second) = bed.look() else { panic!("both go") };
-        bed.take(&second);
-        let again = bed.within(timing::PROMOTION_MS + 1_000);
+        let Next::Change(second) = fixture.look() else { panic!("both go") };
+        fixture.take(&second);
+        let again = fixture.within(timing::PROMOTION_MS + 1_000);
         assert_eq!(again != Next::Nothing, round == 0, "{again:?}");
 
         if round == 0 {
-            bed.take(&[learn(2), learn(3)]);
+            fixture.take(&[learn(2), learn(3)]);
         }
     }
 }

@@ -66,18 +66,17 @@ impl Search {
         // next index.
         let mut chosen: Vec<(usize, u64)> = Vec::new();
         let mut value = 0;
-
         let mut from = 0;
         let mut first = 0;
-        let counts = |operation: &Operation| usize::from(operation.returned != u64::MAX);
-        let mut left = self.known;
+        let is_completed = |operation: &Operation| usize::from(operation.returned != u64::MAX);
+        let mut remaining = self.known;
         loop {
             self.steps = self.steps.checked_sub(1).ok_or(Undecided)?;
             while first < self.known && self.done[first] {
                 first += 1;
             }
 
-            if left == 0 {
+            if remaining == 0 {
                 return Ok(true);
             }
 
@@ -85,14 +84,14 @@ impl Search {
                 Some((index, after)) => {
                     chosen.push((index, value));
                     self.done[index] = true;
-                    left -= counts(&self.operations[index]);
+                    remaining -= is_completed(&self.operations[index]);
                     value = after;
                     from = 0;
                 }
                 None => {
                     let Some((index, before)) = chosen.pop() else { return Ok(false) };
                     self.done[index] = false;
-                    left += counts(&self.operations[index]);
+                    remaining += is_completed(&self.operations[index]);
                     first = first.min(index);
                     value = before;
                     from = index + 1;

@@ -67,11 +67,16 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
         self.changes.iter().map(|((revision, key), after)| (*revision, key, after))
     }
 
-    /// Checks one watch that started after revision `from`, received the events `told`, and had a bookmark at
+    /// Checks one watch that started after revision `from`, received the `events`, and had a bookmark at
     /// `until`. Each change must arrive once and in order, with none at or before `from` and none missing.
-    pub fn session(&self, from: u64, told: &[(u64, K, Option<V>)], until: Option<u64>) -> Result<(), String> {
+    pub fn session(
+        &self,
+        from: u64,
+        events: &[(u64, K, Option<V>)],
+        until: Option<u64>,
+    ) -> Result<(), String> {
         let mut last = from;
-        for (revision, key, after) in told {
+        for (revision, key, after) in events {
             if *revision <= from {
                 return Err(format!("A4: a watch from {from} received {key:?} at {revision}"));
             }
@@ -93,10 +98,10 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
         }
 
         let until = until.unwrap_or(last).max(from);
-        let mut heard = told.iter().map(|(revision, key, _)| (*revision, key)).peekable();
+        let mut received = events.iter().map(|(revision, key, _)| (*revision, key)).peekable();
         for ((revision, key), after) in self.changes.iter().filter(|((at, _), _)| *at > from && *at <= until)
         {
-            if heard.next_if_eq(&(*revision, key)).is_none() {
+            if received.next_if_eq(&(*revision, key)).is_none() {
                 return Err(format!(
                     "A4: a watch from {from} reached {until} but missed {key:?} = {after:?} at {revision}"
                 ));
@@ -125,39 +130,39 @@ mod tests {
     use super::*;
 
     fn canon() -> Canon<u8, u8> {
-        let mut canon = Canon::default();
+        let mut history = Canon::default();
         for (revision, key, after) in [(3, 1, Some(10)), (5, 2, Some(20)), (6, 1, None), (9, 1, Some(11))] {
-            assert_eq!(canon.learn(revision, &key, &after), Ok(()));
+            assert_eq!(history.learn(revision, &key, &after), Ok(()));
         }
-        canon
+        history
     }
 
     #[test]
     fn a_watch_that_heard_all_in_order_passes() {
-        let canon = canon();
-        assert_eq!(canon.session(3, &[(5, 2, Some(20)), (6, 1, None)], None), Ok(()));
-        assert_eq!(canon.session(3, &[(5, 2, Some(20)), (6, 1, None)], Some(8)), Ok(()));
-        assert_eq!(canon.session(200, &[], Some(200)), Ok(()), "the future is silent");
-        assert_eq!(canon.fold(6), BTreeMap::from([(2, (5, 20))]));
+        let history = canon();
+        assert_eq!(history.session(3, &[(5, 2, Some(20)), (6, 1, None)], None), Ok(()));
+        assert_eq!(history.session(3, &[(5, 2, Some(20)), (6, 1, None)], Some(8)), Ok(()));
+        assert_eq!(history.session(200, &[], Some(200)), Ok(()), "a future revision has no events");
+        assert_eq!(history.fold(6), BTreeMap::from([(2, (5, 20))]));
     }
 
     #[test]
     fn gaps_repetitions_old_changes_and_untrue_bookmarks_do_not_pass() {
-        let canon = canon();
-        assert!(canon.session(3, &[(6, 1, None)], None).unwrap_err().contains("but missed 2"));
-        assert!(canon.session(3, &[(5, 2, Some(20))], Some(9)).unwrap_err().contains("reached 9"));
-        assert!(canon.session(3, &[(5, 2, Some(20)), (5, 2, Some(20))], None).is_err());
-        assert!(canon.session(5, &[(5, 2, Some(20))], None).unwrap_err().contains("from 5"));
-        assert!(canon.session(3, &[(5, 2, Some(21))], None).is_err());
-        assert!(canon.clone().learn(9, &1, &Some(12)).is_err());
+        let history = canon();
+        assert!(history.session(3, &[(6, 1, None)], None).unwrap_err().contains("but missed 2"));
+        assert!(history.session(3, &[(5, 2, Some(20))], Some(9)).unwrap_err().contains("reached 9"));
+        assert!(history.session(3, &[(5, 2, Some(20)), (5, 2, Some(20))], None).is_err());
+        assert!(history.session(5, &[(5, 2, Some(20))], None).unwrap_err().contains("from 5"));
+        assert!(history.session(3, &[(5, 2, Some(21))], None).is_err());
+        assert!(history.clone().learn(9, &1, &Some(12)).is_err());
     }
 
     #[test]
     fn a_picture_takes_changes_in_order_only() {
-        let mut picture = Picture::default();
-        assert_eq!(picture.take(4, "a", Some(1)), Ok(None));
-        assert_eq!(picture.take(4, "b", Some(2)), Ok(None));
-        assert_eq!(picture.take(6, "a", None), Ok(Some(1)));
-        assert!(picture.take(5, "b", None).is_err());
+        let mut state = Picture::default();
+        assert_eq!(state.take(4, "a", Some(1)), Ok(None));
+        assert_eq!(state.take(4, "b", Some(2)), Ok(None));
+        assert_eq!(state.take(6, "a", None), Ok(Some(1)));
+        assert!(state.take(5, "b", None).is_err());
     }
 }

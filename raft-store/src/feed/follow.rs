@@ -117,7 +117,7 @@ impl Follower {
     }
 
     /// Replaces the set of possible feeders.
-    pub(crate) fn peers(&mut self, answering: &[NodeId], suspected: &[NodeId]) {
+    pub(crate) fn set_peers(&mut self, answering: &[NodeId], suspected: &[NodeId]) {
         let all =
             suspected.iter().map(|peer| (*peer, true)).chain(answering.iter().map(|peer| (*peer, false)));
         self.peers = all.filter(|(peer, _)| *peer != self.me).collect();
@@ -125,13 +125,13 @@ impl Follower {
 
     /// The feeder, its latest status and when that arrived. `None` before its first message.
     pub(crate) fn fed(&self) -> Option<(NodeId, News, Millis)> {
-        let source = self.source.as_ref()?;
-        source.news.map(|news| (source.feeder, news, source.heard))
+        let subscription = self.source.as_ref()?;
+        subscription.news.map(|feeder_status| (subscription.feeder, feeder_status, subscription.heard))
     }
 
     /// The current or requested feeder, and the stream ID.
     pub(crate) fn stream(&self) -> Option<(NodeId, u64)> {
-        self.source.map(|source| (source.feeder, source.stream))
+        self.source.map(|subscription| (subscription.feeder, subscription.stream))
     }
 
     /// Whether these are the current feeder and stream.
@@ -141,34 +141,35 @@ impl Follower {
 
     /// Whether `peer` is this replica's feeder. If so, it must not subscribe to this replica.
     pub(crate) fn feeds_us(&self, peer: NodeId) -> bool {
-        self.source.is_some_and(|source| source.feeder == peer)
+        self.source.is_some_and(|subscription| subscription.feeder == peer)
     }
 
     /// Whether the feeder has timed out. One that has already sent data and responds to gossip may only be
     /// busy, so it gets a longer timeout.
     pub(crate) fn is_silent(&self, now: Millis) -> bool {
-        self.source.is_some_and(|source| {
-            let may_be_busy = source.news.is_some() && self.peers.get(&source.feeder) == Some(&false);
-            let patience_ms = if may_be_busy { timing::FEED_MUTE_MS } else { timing::FEED_SILENCE_MS };
-            now.since(source.heard) >= patience_ms * self.timeout_factor
+        self.source.is_some_and(|subscription| {
+            let may_be_busy =
+                subscription.news.is_some() && self.peers.get(&subscription.feeder) == Some(&false);
+            let timeout_ms = if may_be_busy { timing::FEED_MUTE_MS } else { timing::FEED_SILENCE_MS };
+            now.since(subscription.heard) >= timeout_ms * self.timeout_factor
         })
     }
 
     /// Leaves a feeder that is unresponsive or unnecessary, and picks a new one if needed. Returns the nodes to notify.
-    pub(crate) fn look(&mut self, now: Millis, standing: Standing, voters: &[NodeId]) -> Look {
-        self.led = standing.leader.or(self.led);
+    pub(crate) fn look(&mut self, now: Millis, status: Standing, voters: &[NodeId]) -> Look {
+        self.led = status.leader.or(self.led);
         let leader = self.led;
 
         // A member that needs a snapshot too large for one message gets it over a feed, like an observer.
-        let standing = Standing { member: standing.member && !self.is_lacking(now), ..standing };
-        self.follow_target(now, standing.applied);
+        let status = Standing { member: status.member && !self.is_lacking(now), ..status };
+        self.follow_target(now, status.applied);
 
         if self.fed().is_some() && self.better(leader, voters).next().is_none() {
             self.in_vain = 0;
         }
 
-        let moves = self.could_do_better(now, leader, voters);
-        if moves {
+        let should_switch = self.could_do_better(now, leader, voters);
+        if should_switch {
             // Exponential backoff: a voter may be behind only briefly, but one at its subscriber limit stays
             // so for long.
             let wait_ms = (timing::FEED_SETTLED_MS << self.in_vain.min(8)).min(timing::FEED_SHUN_MS);
@@ -177,17 +178,17 @@ impl Follower {
         }
 
         self.remember_silence(now);
-        let rest_ms = self.to_leave(now, standing).or(moves.then_some(timing::FEED_RETRY_MS));
-        let left = rest_ms.map(|rest_ms| self.leave(now, rest_ms));
-        let left = left.flatten();
+        let backoff_ms = self.to_leave(now, status).or(should_switch.then_some(timing::FEED_RETRY_MS));
+        let left = backoff_ms.and_then(|backoff_ms| self.leave(now, backoff_ms));
 
         // Other feeders may be briefly behind. Until they catch up, do not fall back to the leader.
-        if moves && let Some(leader) = leader {
+        if should_switch && let Some(leader) = leader {
             self.not_before.insert(leader, Millis(now.0 + timing::FEED_REST_MS));
         }
 
-        let asks = self.source.is_none() && needs(standing, left.is_some());
-        Look { left, asked: asks.then(|| self.ask(now, voters, leader)).flatten() }
+        let needs_feeder = self.source.is_none() && needs(status, left.is_some());
+        let asked = if needs_feeder { self.ask(now, voters, leader) } else { None };
+        Look { left, asked }
     }
 
     /// Records that the leader's log no longer has the next entry that this replica needs. The leader repeats
@@ -202,38 +203,41 @@ impl Follower {
     }
 
     fn follow_target(&mut self, now: Millis, applied: u64) {
-        let Some(source) = &mut self.source else { return };
-        let Some(news) = source.news else { return };
-        source.target = source.target.filter(|(commit, _)| applied < *commit).or(Some((news.commit, now)));
+        let Some(subscription) = &mut self.source else { return };
+        let Some(feeder_status) = subscription.news else { return };
+        subscription.target =
+            subscription.target.filter(|(commit, _)| applied < *commit).or(Some((feeder_status.commit, now)));
     }
 
     /// Whether this replica has been behind its feeder for too long. Its own subscribers would be just as far behind.
     pub(crate) fn lags(&self, now: Millis) -> bool {
-        let target = self.source.and_then(|source| source.target);
+        let target = self.source.and_then(|subscription| subscription.target);
         target.is_some_and(|(_, since)| now.since(since) >= timing::FEED_LAG_MS)
     }
 
     /// Records unresponsive feeders, so that any number of silent voters cannot keep an observer from trying
     /// other nodes.
     fn remember_silence(&mut self, now: Millis) {
-        if let Some(source) = self.source.filter(|_| self.is_silent(now)) {
-            self.silent.insert(source.feeder, Millis(now.0 + timing::FEED_SILENT_MS));
+        if let Some(subscription) = self.source
+            && self.is_silent(now)
+        {
+            self.silent.insert(subscription.feeder, Millis(now.0 + timing::FEED_SILENT_MS));
         }
         self.silent.retain(|_, until| *until > now);
     }
 
     /// If the feeder should be left now, returns how long to wait before trying it again.
-    fn to_leave(&self, now: Millis, standing: Standing) -> Option<u64> {
-        let source = self.source.as_ref()?;
-        let hears = standing.member && standing.silent_ms < timing::FEED_SILENCE_MS;
-        let leaderless = source.leaderless.is_some_and(|at| now.since(at) >= timing::FEED_LEADERLESS_MS);
-        if standing.leads || hears {
+    fn to_leave(&self, now: Millis, status: Standing) -> Option<u64> {
+        let subscription = self.source.as_ref()?;
+        let has_leader = status.member && status.silent_ms < timing::FEED_SILENCE_MS;
+        let is_leaderless =
+            subscription.leaderless.is_some_and(|at| now.since(at) >= timing::FEED_LEADERLESS_MS);
+        let is_too_far =
+            subscription.news.is_some_and(|feeder_status| feeder_status.hops >= limits::FEED_HOPS);
+
+        if status.leads || has_leader {
             Some(0)
-        } else if self.is_silent(now) {
-            Some(timing::FEED_REST_MS)
-        } else if leaderless {
-            Some(timing::FEED_REST_MS)
-        } else if source.news.is_some_and(|news| news.hops >= limits::FEED_HOPS) {
+        } else if self.is_silent(now) || is_leaderless || is_too_far {
             Some(timing::FEED_REST_MS)
         } else {
             None
@@ -242,16 +246,17 @@ impl Follower {
 
     /// Whether the feed has run for a while, and a better feeder is available.
     fn could_do_better(&self, now: Millis, leader: Option<NodeId>, voters: &[NodeId]) -> bool {
-        let Some(source) = &self.source else { return false };
+        let Some(subscription) = &self.source else { return false };
+
         // Add jitter, so that nodes that joined together do not switch together: a node that has left its
         // feeder briefly cannot feed others.
-        let later_ms = crate::replica::mix(self.seed ^ self.streams) % timing::FEED_SETTLED_MS;
+        let jitter_ms = crate::replica::mix(self.seed ^ self.streams) % timing::FEED_SETTLED_MS;
         let settled =
-            now.since(source.began) >= timing::FEED_SETTLED_MS + later_ms && now >= self.better_from;
-        let answers = |peer| self.peers.get(&peer) == Some(&false) && !self.silent.contains_key(&peer);
-        let rests = |peer| self.not_before.get(&peer).is_some_and(|until| *until > now);
+            now.since(subscription.began) >= timing::FEED_SETTLED_MS + jitter_ms && now >= self.better_from;
+        let is_responsive = |peer| self.peers.get(&peer) == Some(&false) && !self.silent.contains_key(&peer);
+        let is_backing_off = |peer| self.not_before.get(&peer).is_some_and(|until| *until > now);
 
-        settled && self.better(leader, voters).any(|peer| answers(peer) && !rests(peer))
+        settled && self.better(leader, voters).any(|peer| is_responsive(peer) && !is_backing_off(peer))
     }
 
     /// The non-leader voters that would be better than the current feeder. Any of them is better than the
@@ -259,21 +264,26 @@ impl Follower {
     /// voters have few subscriber slots. If the feeder is a voter and a single observer could serve all
     /// others, voters with a lower ID are better, so that all feeds start at the first voter.
     fn better(&self, leader: Option<NodeId>, voters: &[NodeId]) -> impl Iterator<Item = NodeId> {
-        let far = |source: &Source| source.news.is_some_and(|news| news.hops > 1);
-        let any = self.source.is_some_and(|source| Some(source.feeder) == leader || far(&source));
-        let second = self.source.map(|source| source.feeder);
-        let second = second.filter(|feeder| voters.contains(feeder) && self.peers.len() <= limits::FEEDS);
-        let voting =
-            self.peers.keys().copied().filter(move |peer| voters.contains(peer) && Some(*peer) != leader);
+        let is_far =
+            |subscription: &Source| subscription.news.is_some_and(|feeder_status| feeder_status.hops > 1);
+        let is_any_better = self
+            .source
+            .is_some_and(|subscription| Some(subscription.feeder) == leader || is_far(&subscription));
 
-        voting.filter(move |peer| any || second.is_some_and(|second| *peer < second))
+        let is_small_cluster = self.peers.len() <= limits::FEEDS;
+        let feeder = self.source.map(|subscription| subscription.feeder);
+        let feeding_voter = feeder.filter(|feeder| voters.contains(feeder) && is_small_cluster);
+
+        let candidates =
+            self.peers.keys().copied().filter(move |peer| voters.contains(peer) && Some(*peer) != leader);
+        candidates.filter(move |peer| is_any_better || feeding_voter.is_some_and(|voter| *peer < voter))
     }
 
-    fn leave(&mut self, now: Millis, rest_ms: u64) -> Option<(NodeId, u64)> {
-        let source = self.source.take()?;
+    fn leave(&mut self, now: Millis, backoff_ms: u64) -> Option<(NodeId, u64)> {
+        let subscription = self.source.take()?;
         self.expected.clear();
-        self.not_before.insert(source.feeder, Millis(now.0 + rest_ms));
-        Some((source.feeder, source.stream))
+        self.not_before.insert(subscription.feeder, Millis(now.0 + backoff_ms));
+        Some((subscription.feeder, subscription.stream))
     }
 
     /// Picks the best available feeder, in this order: subscribers suggested by a voter, voters, other observers, the
@@ -285,16 +295,16 @@ impl Follower {
             return None;
         }
 
-        let votes = |peer: &NodeId| voters.contains(peer);
-        let named_by_voter = self.refused_by.as_ref().is_some_and(votes);
+        let is_voter = |peer: &NodeId| voters.contains(peer);
+        let suggested_by_voter = self.refused_by.as_ref().is_some_and(is_voter);
         let rank = |peer: &NodeId| {
             if self.peers.get(peer) == Some(&true) || self.silent.contains_key(peer) {
                 5
             } else if leader == Some(*peer) {
                 4
-            } else if self.hinted.contains(peer) && named_by_voter {
+            } else if self.hinted.contains(peer) && suggested_by_voter {
                 0
-            } else if votes(peer) {
+            } else if is_voter(peer) {
                 1
             } else if self.hinted.contains(peer) {
                 2
@@ -303,18 +313,17 @@ impl Follower {
             }
         };
 
-        let chance = |peer: &NodeId| {
-            if votes(peer) {
+        let tie_breaker = |peer: &NodeId| {
+            if is_voter(peer) {
                 0
             } else {
                 crate::replica::mix(self.seed ^ peer.0.rotate_left(17) ^ self.streams)
             }
         };
 
-        let free = self.peers.keys().filter(|peer| !self.not_before.contains_key(peer));
-        let feeder = *free.min_by_key(|peer| (rank(peer), chance(peer), **peer))?;
+        let available = self.peers.keys().filter(|peer| !self.not_before.contains_key(peer));
+        let feeder = *available.min_by_key(|peer| (rank(peer), tie_breaker(peer), **peer))?;
         self.streams += 1;
-
         self.source = Some(Source {
             feeder,
             stream: self.streams,
@@ -331,68 +340,67 @@ impl Follower {
     }
 
     /// Records a message from the feeder.
-    pub(crate) fn heard(&mut self, now: Millis, news: News) {
-        let Some(source) = &mut self.source else { return };
-        source.heard = now;
+    pub(crate) fn heard(&mut self, now: Millis, feeder_status: News) {
+        let Some(subscription) = &mut self.source else { return };
+        subscription.heard = now;
         self.refusals = 0;
 
         self.hinted.clear();
-        self.silent.remove(&source.feeder);
-        source.news = Some(news);
-        source.leaderless = match news.leader {
-            0 => source.leaderless.or(Some(now)),
+        self.silent.remove(&subscription.feeder);
+        subscription.news = Some(feeder_status);
+        subscription.leaderless = match feeder_status.leader {
+            0 => subscription.leaderless.or(Some(now)),
             _ => None,
         };
     }
 
     /// Records a snapshot chunk. This postpones switching to a better feeder, which would discard the received chunks.
     pub(crate) fn takes_state(&mut self, now: Millis) {
-        if let Some(source) = &mut self.source {
-            source.began = now;
+        if let Some(subscription) = &mut self.source {
+            subscription.began = now;
         }
     }
 
     /// Counts the bytes of a batch that is passed to Raft.
     pub(crate) fn took(&mut self, bytes: u64) {
-        if let Some(source) = &mut self.source {
-            source.since_bytes += bytes;
+        if let Some(subscription) = &mut self.source {
+            subscription.since_bytes += bytes;
         }
     }
 
     /// The feeder and stream to send an acknowledgement to, if one is due. Not every batch is acknowledged:
     /// the feeder needs acknowledgements only for flow control and liveness.
     pub(crate) fn acknowledges(&mut self, now: Millis) -> Option<(NodeId, u64)> {
-        let source = self.source.as_mut()?;
-        let late = now.since(source.acknowledged) >= timing::FEED_ACK_MS;
-        if !late && source.since_bytes < limits::FEED_CREDIT_BYTES / 8 {
+        let subscription = self.source.as_mut()?;
+        let is_due = now.since(subscription.acknowledged) >= timing::FEED_ACK_MS;
+        if !is_due && subscription.since_bytes < limits::FEED_CREDIT_BYTES / 8 {
             return None;
         }
 
-        source.acknowledged = now;
-        source.since_bytes = 0;
-        Some((source.feeder, source.stream))
+        subscription.acknowledged = now;
+        subscription.since_bytes = 0;
+        Some((subscription.feeder, subscription.stream))
     }
 
     /// Handles a rejection by the feeder, and records the other feeders that it suggests.
     pub(crate) fn refused(&mut self, now: Millis, reason: Reason, others: Vec<NodeId>) {
-        let rest_ms = match reason {
+        let backoff_ms = match reason {
             Reason::Behind => timing::FEED_RETRY_MS,
             Reason::Full => timing::FEED_REST_MS,
             Reason::ScopeNotServed | Reason::Diverged => timing::FEED_SHUN_MS,
         };
 
-        self.refused_by = self.source.map(|source| source.feeder);
+        self.refused_by = self.source.map(|subscription| subscription.feeder);
         self.hinted = others.into_iter().take(limits::FEED_HINTS).collect();
 
         // Back off, so that nodes do not keep polling each other while no feeder has a free slot or the needed entries.
         self.refusals += 1;
-
         if self.refusals.is_multiple_of(limits::FEED_REFUSALS) {
-            let turns = self.refusals / limits::FEED_REFUSALS;
-            self.rests_until = Millis(now.0 + (turns * timing::FEED_RETRY_MS).min(timing::FEED_REST_MS));
+            let rounds = self.refusals / limits::FEED_REFUSALS;
+            self.rests_until = Millis(now.0 + (rounds * timing::FEED_RETRY_MS).min(timing::FEED_REST_MS));
         }
 
-        self.leave(now, rest_ms);
+        self.leave(now, backoff_ms);
     }
 
     /// Records that the feeder's state differs from this replica's at `index`, and avoids that feeder for a long time.
@@ -439,9 +447,9 @@ pub(crate) struct Look {
 }
 
 /// Whether a replica without a feed needs one. A voter or learner does only if the leader has been silent for long.
-fn needs(standing: Standing, had_one: bool) -> bool {
-    let patience_ms = if had_one { timing::FEED_SILENCE_MS } else { timing::FEED_PATIENCE_MS };
-    !standing.leads && (!standing.member || standing.silent_ms >= patience_ms)
+fn needs(status: Standing, had_feed: bool) -> bool {
+    let timeout_ms = if had_feed { timing::FEED_SILENCE_MS } else { timing::FEED_PATIENCE_MS };
+    !status.leads && (!status.member || status.silent_ms >= timeout_ms)
 }
 
 /// Decides how to handle a batch, given the replica's log and term.
@@ -463,7 +471,7 @@ pub(crate) fn fit(batch: Batch, me: u64, term: u64, log: &RaftLog<Memory>) -> Fi
     // Skip entries that are already committed locally, and check only the last of them.
     let known = (log.committed.saturating_sub(index) as usize).min(batch.entries.len());
     if known > 0 {
-        index = index + known as u64;
+        index += known as u64;
         anchor_term = batch.entries[known - 1].term;
     }
 

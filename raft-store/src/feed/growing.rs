@@ -30,11 +30,11 @@ pub(crate) struct Growing {
 impl Growing {
     /// Starts a transfer. `objects` are the receiver's current objects, which share memory with equal ones in
     /// the snapshot.
-    pub(crate) fn new(from: NodeId, stream: u64, place: (u64, u64), objects: Objects) -> Growing {
+    pub(crate) fn new(from: NodeId, stream: u64, last_entry: (u64, u64), objects: Objects) -> Growing {
         Growing {
             from,
             stream,
-            place,
+            place: last_entry,
             term: 0,
             waiting: VecDeque::new(),
             taken: 0,
@@ -65,17 +65,17 @@ impl Growing {
     }
 
     /// Receives a chunk. Returns the response to send immediately if it is a duplicate or out of order.
-    pub(crate) fn offer(&mut self, piece: Piece) -> Option<Want> {
+    pub(crate) fn offer(&mut self, chunk: Piece) -> Option<Want> {
         let next = self.taken + self.waiting.len() as u64;
-        self.term = self.term.max(piece.news.term);
+        self.term = self.term.max(chunk.news.term);
 
-        match piece.number {
+        match chunk.number {
             number if number < next => Some(Want::More),
             number if number > next => Some(Want::Missing),
             _ if self.waiting.len() >= limits::FEED_PIECES || self.pieces.is_some() => None,
             number => {
-                self.pieces = piece.last.then_some(number + 1);
-                self.waiting.push_back(piece.data);
+                self.pieces = chunk.last.then_some(number + 1);
+                self.waiting.push_back(chunk.data);
                 None
             }
         }

@@ -53,38 +53,38 @@ impl Sending {
         self.place.0
     }
 
-    /// Handles an acknowledgement of `pieces` chunks. `gap` means that the receiver got a chunk out of order.
-    pub(super) fn took(&mut self, now: Millis, pieces: u64, gap: bool) {
-        while self.first < pieces && self.under_way.pop_front().is_some() {
+    /// Handles an acknowledgement of `chunks` chunks. `gap` means that the receiver got a chunk out of order.
+    pub(super) fn took(&mut self, now: Millis, chunks: u64, gap: bool) {
+        while self.first < chunks && self.under_way.pop_front().is_some() {
             self.first += 1;
             self.moved = now;
             self.again_ms = timing::FEED_PIECE_AGAIN_MS;
         }
 
-        if gap && self.first == pieces {
+        if gap && self.first == chunks {
             // Retransmit soon, but not once for every chunk that follows the missing one.
             self.again_ms = self.again_ms.min(timing::FEED_AGAIN_MS);
         }
 
         // Right after progress, a lower count may only be a delayed response.
-        self.lost |= gap && pieces < self.first && now.since(self.moved) >= timing::FEED_PIECE_AGAIN_MS;
+        self.lost |= gap && chunks < self.first && now.since(self.moved) >= timing::FEED_PIECE_AGAIN_MS;
     }
 
     /// Whether the transfer has failed: the complete snapshot was not installed in time, acknowledgements
     /// have stopped, or the receiver has lost chunks.
     pub(super) fn is_stuck(&self, now: Millis) -> bool {
-        let taken = self.pieces == Some(self.first);
-        let most_ms = if taken { timing::FEED_INSTALL_MS } else { timing::FEED_STUCK_MS };
-        self.lost || now.since(self.moved) >= most_ms
+        let is_all_acked = self.pieces == Some(self.first);
+        let timeout_ms = if is_all_acked { timing::FEED_INSTALL_MS } else { timing::FEED_STUCK_MS };
+        self.lost || now.since(self.moved) >= timeout_ms
     }
 
     /// The messages to be sent now.
-    pub(super) fn messages(&mut self, now: Millis, news: News, piece_bytes: usize) -> Vec<Vec<u8>> {
-        let mut messages = self.again(now, news);
+    pub(super) fn messages(&mut self, now: Millis, status: News, chunk_bytes: usize) -> Vec<Vec<u8>> {
+        let mut messages = self.again(now, status);
         while self.under_way.len() < limits::FEED_PIECES && self.pieces.is_none() {
             let number = self.first + self.under_way.len() as u64;
-            let data = self.cut(number, piece_bytes);
-            messages.push(self.message(news, number, &data));
+            let data = self.cut(number, chunk_bytes);
+            messages.push(self.message(status, number, &data));
             self.under_way.push_back(data);
         }
 
@@ -92,7 +92,7 @@ impl Sending {
     }
 
     /// Retransmits the unacknowledged chunks if they have timed out.
-    fn again(&mut self, now: Millis, news: News) -> Vec<Vec<u8>> {
+    fn again(&mut self, now: Millis, status: News) -> Vec<Vec<u8>> {
         let wait_ms = self.again_ms;
         if self.under_way.is_empty() || now.since(self.moved.max(self.repeated)) < wait_ms {
             return Vec::new();
@@ -102,12 +102,12 @@ impl Sending {
         self.repeated = now;
 
         let numbered = (self.first..).zip(&self.under_way);
-        numbered.map(|(number, data)| self.message(news, number, data)).collect()
+        numbered.map(|(number, data)| self.message(status, number, data)).collect()
     }
 
-    fn cut(&mut self, number: u64, piece_bytes: usize) -> Vec<u8> {
-        while self.encoded.len() <= piece_bytes {
-            let more = self.encoder.next(piece_bytes);
+    fn cut(&mut self, number: u64, chunk_bytes: usize) -> Vec<u8> {
+        while self.encoded.len() <= chunk_bytes {
+            let more = self.encoder.next(chunk_bytes);
             if more.is_empty() {
                 self.pieces = Some(number + 1);
                 return std::mem::take(&mut self.encoded);
@@ -115,13 +115,13 @@ impl Sending {
             self.encoded.extend_from_slice(&more);
         }
 
-        let rest = self.encoded.split_off(piece_bytes);
+        let rest = self.encoded.split_off(chunk_bytes);
         std::mem::replace(&mut self.encoded, rest)
     }
 
-    fn message(&self, news: News, number: u64, data: &[u8]) -> Vec<u8> {
+    fn message(&self, status: News, number: u64, data: &[u8]) -> Vec<u8> {
         encode(&Feed::Piece(Piece {
-            news,
+            news: status,
             place: self.place,
             number,
             last: self.pieces == Some(number + 1),

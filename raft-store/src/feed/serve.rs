@@ -61,8 +61,17 @@ struct Feeding {
     /// Set from the start of a snapshot transfer until the subscriber reaches this index. The log is kept for
     /// it meanwhile.
     behind: Option<u64>,
-    /// The last retransmission: the index it followed, its time, and the delay before the next.
-    again: (u64, Millis, u64),
+    again: Retransmit,
+}
+
+/// The last retransmission of entries to a subscriber.
+#[derive(Clone, Copy)]
+struct Retransmit {
+    /// The index that the resent entries follow.
+    after: u64,
+    at: Millis,
+    /// The delay before the next retransmission from the same index.
+    delay_ms: u64,
 }
 
 /// All feeds of a feeder.
@@ -97,7 +106,7 @@ type Shared = Option<(u64, u64, Body)>;
 
 impl Feeder {
     /// The number of subscribers.
-    pub(crate) fn feeds(&self) -> usize {
+    pub(crate) fn subscriber_count(&self) -> usize {
         self.feeds.len()
     }
 
@@ -111,9 +120,10 @@ impl Feeder {
     /// The feeders to suggest to a rejected node: if there is no free slot, the subscribers that have caught
     /// up with `applied`; otherwise, or if none has, the voters.
     pub(crate) fn better(&self, reason: Reason, voters: &[NodeId], applied: u64) -> Vec<NodeId> {
-        let fed = self.feeds.iter().filter(|(_, feed)| feed.has_caught_up(applied)).map(|(id, _)| *id);
-        let fed: Vec<NodeId> = fed.take(limits::FEED_HINTS).collect();
-        if reason == Reason::Full && !fed.is_empty() { fed } else { voters.to_vec() }
+        let caught_up =
+            self.feeds.iter().filter(|(_, subscriber)| subscriber.has_caught_up(applied)).map(|(id, _)| *id);
+        let caught_up: Vec<NodeId> = caught_up.take(limits::FEED_HINTS).collect();
+        if reason == Reason::Full && !caught_up.is_empty() { caught_up } else { voters.to_vec() }
     }
 
     /// Accepts a subscription, or returns the reason for rejecting it.
@@ -121,12 +131,12 @@ impl Feeder {
         &mut self,
         now: Millis,
         (from, stream): (NodeId, u64),
-        (scope, place): (Scope, Place),
-        stock: &Stock<'_>,
+        (scope, position): (Scope, Place),
+        context: &Stock<'_>,
     ) -> Result<(), Reason> {
         // Ignore duplicate and delayed requests: each stream is requested once, and stream IDs increase.
         // Restarting the feed would lose the data in flight.
-        if self.feeds.get(&from).is_some_and(|feed| feed.stream >= stream) {
+        if self.feeds.get(&from).is_some_and(|subscriber| subscriber.stream >= stream) {
             return Ok(());
         }
 
@@ -134,15 +144,15 @@ impl Feeder {
 
         if scope != Scope::Full {
             Err(Reason::ScopeNotServed)
-        } else if !stock.fresh || stock.applied.index == 0 || !has(&place, stock) {
+        } else if !context.fresh || context.applied.index == 0 || !has(&position, context) {
             Err(Reason::Behind)
-        } else if differs(&place, stock) {
+        } else if differs(&position, context) {
             Err(Reason::Diverged)
-        } else if !self.has_place(now, from, stock) {
+        } else if !self.has_place(now, from, context) {
             Err(Reason::Full)
         } else {
             self.stale_since = None;
-            self.feeds.insert(from, Feeding::new(now, (stream, self.subscribed), place.index));
+            self.feeds.insert(from, Feeding::new(now, (stream, self.subscribed), position.index));
             self.subscribed += 1;
             Ok(())
         }
@@ -150,32 +160,42 @@ impl Feeder {
 
     /// Finds a slot for a subscriber. A voter or learner always gets one: it may have no other reachable
     /// feeder, and commits may depend on it.
-    fn has_place(&mut self, now: Millis, asker: NodeId, stock: &Stock<'_>) -> bool {
-        let is_free = self.feeds.len() < self.places(stock) || stock.members.contains(asker);
-        is_free || self.take_place(now, stock)
+    fn has_place(&mut self, now: Millis, node: NodeId, context: &Stock<'_>) -> bool {
+        let is_free = self.feeds.len() < self.places(context) || context.members.contains(node);
+        is_free || self.take_place(now, context)
     }
 
     /// The current subscriber limit. Voters and learners get extra slots. So do snapshot receivers, because a
     /// transfer can take long and they cannot feed others until they catch up.
-    fn places(&self, stock: &Stock<'_>) -> usize {
-        let takes = |(id, feed): &(&NodeId, &Feeding)| feed.takes_state() && !stock.members.contains(**id);
-        let members = self.feeds.keys().filter(|id| stock.members.contains(**id)).count();
-        bound(stock) + members + self.feeds.iter().filter(takes).count().min(limits::FEED_STATES)
+    fn places(&self, context: &Stock<'_>) -> usize {
+        let is_receiving = |(id, subscriber): &(&NodeId, &Feeding)| {
+            subscriber.takes_state() && !context.members.contains(**id)
+        };
+        let members = self.feeds.keys().filter(|id| context.members.contains(**id)).count();
+        bound(context) + members + self.feeds.iter().filter(is_receiving).count().min(limits::FEED_STATES)
     }
 
     /// Evicts a lagging subscriber, so that slow nodes do not lock out all others. One that is receiving or
     /// waiting for a snapshot does not count as lagging, unless its disk had no space.
-    fn take_place(&mut self, now: Millis, stock: &Stock<'_>) -> bool {
-        let lags = |(id, feed): &(&NodeId, &Feeding)| {
-            let late = feed.roomless || now.since(feed.near) >= timing::FEED_HELD_MS;
-            late && !stock.members.contains(**id)
+    fn take_place(&mut self, now: Millis, context: &Stock<'_>) -> bool {
+        let is_lagging = |(id, subscriber): &(&NodeId, &Feeding)| {
+            let late = subscriber.roomless || now.since(subscriber.near) >= timing::FEED_HELD_MS;
+            late && !context.members.contains(**id)
         };
-        let slowest = self.feeds.iter().filter(lags).min_by_key(|(_, feed)| feed.acked).map(|(to, _)| *to);
-        let Some(to) = slowest.filter(|_| self.feeds.len() <= self.places(stock)) else { return false };
-        let Some(feed) = self.feeds.remove(&to) else { return false };
+        let slowest = self
+            .feeds
+            .iter()
+            .filter(is_lagging)
+            .min_by_key(|(_, subscriber)| subscriber.acked)
+            .map(|(to, _)| *to);
+        let Some(to) = slowest else { return false };
+        if self.feeds.len() > self.places(context) {
+            return false;
+        }
+        let Some(subscriber) = self.feeds.remove(&to) else { return false };
 
-        let others = self.better(Reason::Full, &stock.others, stock.applied.index);
-        self.parting.push(feed.refused(to, Reason::Full, &others));
+        let others = self.better(Reason::Full, &context.others, context.applied.index);
+        self.parting.push(subscriber.refused(to, Reason::Full, &others));
         true
     }
 
@@ -187,33 +207,33 @@ impl Feeder {
         stream: u64,
         (index, fits): (u64, bool),
     ) {
-        let known = |feed: &&mut Feeding| feed.stream == stream && index < TERM_INDEX_LIMIT;
-        let Some(feed) = self.feeds.get_mut(&from).filter(known) else { return };
+        let known = |subscriber: &&mut Feeding| subscriber.stream == stream && index < TERM_INDEX_LIMIT;
+        let Some(subscriber) = self.feeds.get_mut(&from).filter(known) else { return };
 
-        feed.heard = now;
-        if index > feed.acked {
-            feed.acked = index;
-            feed.moved = now;
-            feed.again.2 = timing::FEED_AGAIN_MS;
+        subscriber.heard = now;
+        if index > subscriber.acked {
+            subscriber.acked = index;
+            subscriber.moved = now;
+            subscriber.again.delay_ms = timing::FEED_AGAIN_MS;
         }
 
-        while feed.under_way.front().is_some_and(|(end, _)| *end <= index) {
-            feed.under_way.pop_front();
+        while subscriber.under_way.front().is_some_and(|(end, _)| *end <= index) {
+            subscriber.under_way.pop_front();
         }
 
-        if feed.state.as_ref().is_some_and(|state| state.index() <= index) {
-            feed.state = None;
-            feed.next = feed.next.max(index + 1);
+        if subscriber.state.as_ref().is_some_and(|transfer| transfer.index() <= index) {
+            subscriber.state = None;
+            subscriber.next = subscriber.next.max(index + 1);
         }
 
-        if !fits && feed.state.is_none() {
-            feed.send_again(now, index);
+        if !fits && subscriber.state.is_none() {
+            subscriber.send_again(now, index);
         }
     }
 
     /// Removes a subscriber that has left, if the stream ID matches.
     pub(crate) fn left(&mut self, from: NodeId, stream: u64) {
-        if self.feeds.get(&from).is_some_and(|feed| feed.stream == stream) {
+        if self.feeds.get(&from).is_some_and(|subscriber| subscriber.stream == stream) {
             self.feeds.remove(&from);
         }
     }
@@ -224,34 +244,41 @@ impl Feeder {
         now: Millis,
         from: NodeId,
         stream: u64,
-        (index, pieces, want): (u64, u64, Want),
+        (index, chunks, response): (u64, u64, Want),
     ) {
-        let Some(feed) = self.feeds.get_mut(&from).filter(|feed| feed.stream == stream) else { return };
-        feed.heard = now;
+        let Some(subscriber) = self.feeds.get_mut(&from).filter(|subscriber| subscriber.stream == stream)
+        else {
+            return;
+        };
+        subscriber.heard = now;
 
-        let Some(state) = feed.state.as_mut().filter(|state| state.index() == index) else { return };
-        match want {
+        let Some(transfer) = subscriber.state.as_mut().filter(|transfer| transfer.index() == index) else {
+            return;
+        };
+        match response {
             Want::More | Want::Missing => {
-                state.took(now, pieces, want == Want::Missing);
-                feed.roomless &= pieces == 0;
+                transfer.took(now, chunks, response == Want::Missing);
+                subscriber.roomless &= chunks == 0;
             }
             Want::Room => {
-                feed.begin_anew(Millis(now.0 + timing::FEED_ROOM_MS));
-                feed.roomless = true;
+                subscriber.begin_anew(Millis(now.0 + timing::FEED_ROOM_MS));
+                subscriber.roomless = true;
             }
         }
     }
 
     /// Records that a read on a subscriber is waiting for this index.
     pub(crate) fn hurry(&mut self, from: NodeId, stream: u64, index: u64) {
-        if let Some(feed) = self.feeds.get_mut(&from).filter(|feed| feed.stream == stream) {
-            feed.hurried = feed.hurried.max(index);
+        if let Some(subscriber) = self.feeds.get_mut(&from).filter(|subscriber| subscriber.stream == stream) {
+            subscriber.hurried = subscriber.hurried.max(index);
         }
     }
 
     /// For each subscriber, the first index that the log should keep, memory permitting.
     pub(crate) fn needs(&self) -> impl Iterator<Item = u64> + '_ {
-        self.feeds.values().map(|feed| feed.state.as_ref().map_or(feed.acked, Sending::index) + 1)
+        self.feeds
+            .values()
+            .map(|subscriber| subscriber.state.as_ref().map_or(subscriber.acked, Sending::index) + 1)
     }
 
     /// When the entries that are held back for batching must be sent.
@@ -261,84 +288,92 @@ impl Feeder {
 
     /// Returns all messages to send now. Entries are batched briefly and sent to many subscribers at once,
     /// because each batch costs every subscriber a message and a sync.
-    pub(crate) fn pump(&mut self, now: Millis, stock: &Stock<'_>) -> Vec<Said> {
-        for feed in self.feeds.values_mut() {
-            feed.look(now, stock);
+    pub(crate) fn pump(&mut self, now: Millis, context: &Stock<'_>) -> Vec<Said> {
+        for subscriber in self.feeds.values_mut() {
+            subscriber.look(now, context);
         }
 
-        let mut said = self.shed(now, stock);
-        let mut shared: Shared = None;
-        let mut states = self.feeds.values().filter(|feed| feed.state.is_some()).count();
-        let turns: Vec<Millis> = (0..PARTS).map(|part| turn(part, self.fed[part])).collect();
+        let mut messages = self.shed(now, context);
+        let mut cache: Shared = None;
+        let mut transfers = self.feeds.values().filter(|subscriber| subscriber.state.is_some()).count();
+        let send_times: Vec<Millis> = (0..PARTS).map(|group| turn(group, self.fed[group])).collect();
         self.due = None;
 
-        for (to, feed) in &mut self.feeds {
-            let turn = turns[feed.number % PARTS];
-            let mut out = Vec::new();
-            if now >= turn || feed.hurried >= feed.next {
-                out = feed.batches(stock, &mut shared);
-            } else if feed.waits(stock) {
-                self.due = self.due.map_or(Some(turn), |due| Some(due.min(turn)));
+        for (to, subscriber) in &mut self.feeds {
+            let send_time = send_times[subscriber.number % PARTS];
+            let mut bodies = Vec::new();
+            if now >= send_time || subscriber.hurried >= subscriber.next {
+                bodies = subscriber.batches(context, &mut cache);
+            } else if subscriber.waits(context) {
+                self.due = Some(self.due.map_or(send_time, |due| due.min(send_time)));
             }
 
-            if !out.is_empty() {
-                self.fed[feed.number % PARTS] = Some(now);
+            if !bodies.is_empty() {
+                self.fed[subscriber.number % PARTS] = Some(now);
             }
 
-            if feed.lacks(stock) && now >= feed.no_state_before && states < limits::FEED_STATES {
-                states += 1;
-                feed.begin_state(now, stock);
+            if subscriber.lacks(context)
+                && now >= subscriber.no_state_before
+                && transfers < limits::FEED_STATES
+            {
+                transfers += 1;
+                subscriber.begin_state(now, context);
             }
 
-            if let Some(state) = &mut feed.state {
-                out.extend(state.messages(now, stock.news, stock.piece_bytes).into_iter().map(Arc::new));
+            if let Some(transfer) = &mut subscriber.state {
+                bodies.extend(
+                    transfer.messages(now, context.news, context.piece_bytes).into_iter().map(Arc::new),
+                );
             }
-            if out.is_empty() && now.since(feed.said) >= timing::FEED_BEAT_MS {
-                out.push(feed.beat(stock));
+            if bodies.is_empty() && now.since(subscriber.said) >= timing::FEED_BEAT_MS {
+                bodies.push(subscriber.beat(context));
             }
-            if !out.is_empty() {
-                feed.said = now;
+            if !bodies.is_empty() {
+                subscriber.said = now;
             }
 
-            let stream = feed.stream;
-            said.extend(out.into_iter().map(|body| Said { to: *to, stream, body }));
+            let stream = subscriber.stream;
+            messages.extend(bodies.into_iter().map(|body| Said { to: *to, stream, body }));
         }
 
-        said
+        messages
     }
 
     /// Drops subscribers that timed out or exceed the limit, and all of them if this replica is stale.
-    fn shed(&mut self, now: Millis, stock: &Stock<'_>) -> Vec<Said> {
+    fn shed(&mut self, now: Millis, context: &Stock<'_>) -> Vec<Said> {
         // A snapshot receiver writes chunks as they arrive, and is silent while its disk stalls. The transfer
         // has its own timeout.
-        self.feeds.retain(|_, feed| feed.state.is_some() || now.since(feed.heard) < timing::FEED_LOST_MS);
-        self.stale_since = if stock.fresh { None } else { self.stale_since.or(Some(now)) };
+        self.feeds.retain(|_, subscriber| {
+            subscriber.state.is_some() || now.since(subscriber.heard) < timing::FEED_LOST_MS
+        });
+        self.stale_since = if context.fresh { None } else { self.stale_since.or(Some(now)) };
 
         let stale = self.stale_since.is_some_and(|at| now.since(at) >= timing::FEED_STALE_MS);
-        let (keep, reason) = if stale { (0, Reason::Behind) } else { (self.places(stock), Reason::Full) };
+        let (keep, reason) = if stale { (0, Reason::Behind) } else { (self.places(context), Reason::Full) };
 
-        let mut said = std::mem::take(&mut self.parting);
+        let mut messages = std::mem::take(&mut self.parting);
         let surplus = self.feeds.len().saturating_sub(keep);
         if surplus == 0 {
-            return said;
+            return messages;
         }
 
         // Keep snapshot receivers until they catch up, because they would have to start over elsewhere.
-        let may_go =
-            |(id, feed): &(&NodeId, &Feeding)| stale || !(feed.takes_state() || stock.members.contains(**id));
-        let ranked = |(id, feed): (&NodeId, &Feeding)| (feed.rank(stock.applied.index), *id);
-        let mut going: Vec<_> = self.feeds.iter().filter(may_go).map(ranked).collect();
+        let is_evictable = |(id, subscriber): &(&NodeId, &Feeding)| {
+            stale || !(subscriber.takes_state() || context.members.contains(**id))
+        };
+        let ranked = |(id, subscriber): (&NodeId, &Feeding)| (subscriber.rank(context.applied.index), *id);
+        let mut candidates: Vec<_> = self.feeds.iter().filter(is_evictable).map(ranked).collect();
 
         // Prefer to keep caught-up subscribers, which can serve the evicted ones and are suggested to them.
         // The oldest subscribers feed the most nodes.
-        going.sort_unstable();
+        candidates.sort_unstable();
 
-        let going = going.into_iter().rev().take(surplus);
-        let gone: Vec<_> = going.filter_map(|(_, id)| Some((id, self.feeds.remove(&id)?))).collect();
-        let others = self.better(reason, &stock.others, stock.applied.index);
-        said.extend(gone.into_iter().map(|(to, feed)| feed.refused(to, reason, &others)));
+        let candidates = candidates.into_iter().rev().take(surplus);
+        let evicted: Vec<_> = candidates.filter_map(|(_, id)| Some((id, self.feeds.remove(&id)?))).collect();
+        let others = self.better(reason, &context.others, context.applied.index);
+        messages.extend(evicted.into_iter().map(|(to, subscriber)| subscriber.refused(to, reason, &others)));
 
-        said
+        messages
     }
 }
 
@@ -361,7 +396,7 @@ impl Feeding {
             state: None,
             no_state_before: Millis(0),
             behind: None,
-            again: (0, Millis(0), timing::FEED_AGAIN_MS),
+            again: Retransmit { after: 0, at: Millis(0), delay_ms: timing::FEED_AGAIN_MS },
         }
     }
 
@@ -394,39 +429,41 @@ impl Feeding {
     /// Resumes sending after `index`. Retransmissions from the same index back off, because several batches
     /// may be rejected.
     fn send_again(&mut self, now: Millis, index: u64) {
-        let (after, at, wait_ms) = self.again;
-        if after == index && now.since(at) < wait_ms {
+        let Retransmit { after, at, delay_ms } = self.again;
+        if after == index && now.since(at) < delay_ms {
             return;
         }
 
-        let wait_ms = if after == index { (wait_ms * 2).min(timing::FEED_AGAIN_MOST_MS) } else { wait_ms };
-        self.again = (index, now, wait_ms);
+        let delay_ms = if after == index { (delay_ms * 2).min(timing::FEED_AGAIN_MOST_MS) } else { delay_ms };
+        self.again = Retransmit { after: index, at: now, delay_ms };
         self.next = index + 1;
         self.under_way.clear();
     }
 
     /// Cancels a stalled snapshot transfer, and tracks whether the subscriber has caught up.
-    fn look(&mut self, now: Millis, stock: &Stock<'_>) {
-        if self.state.as_ref().is_some_and(|state| state.is_stuck(now)) {
+    fn look(&mut self, now: Millis, context: &Stock<'_>) {
+        if self.state.as_ref().is_some_and(|transfer| transfer.is_stuck(now)) {
             self.begin_anew(now);
         }
 
-        let lacks = self.lacks(stock);
-        let sent_a_state = self.state.is_some() || (lacks && now >= self.no_state_before);
+        let needs_snapshot = self.lacks(context);
+        let is_being_served = self.state.is_some() || (needs_snapshot && now >= self.no_state_before);
 
-        if self.acked >= stock.applied.index {
+        if self.acked >= context.applied.index {
             self.moved = now;
         }
 
         // A subscriber with a full disk keeps responding, but stores nothing.
-        let takes = now.since(self.moved) < timing::FEED_LAG_MS;
-        if sent_a_state || (!lacks && takes && self.acked + limits::FEED_LACKS >= stock.applied.index) {
+        let is_progressing = now.since(self.moved) < timing::FEED_LAG_MS;
+        if is_being_served
+            || (!needs_snapshot && is_progressing && self.acked + limits::FEED_LACKS >= context.applied.index)
+        {
             self.near = now;
         }
 
-        self.stuck = !sent_a_state && !takes;
+        self.stuck = !is_being_served && !is_progressing;
         if self.state.is_none() {
-            self.behind = self.behind.map(|index| index.min(stock.applied.index));
+            self.behind = self.behind.map(|index| index.min(context.applied.index));
             self.behind.take_if(|index| *index <= self.acked);
         }
     }
@@ -440,15 +477,15 @@ impl Feeding {
     }
 
     /// Whether there are entries that could be sent.
-    fn waits(&self, stock: &Stock<'_>) -> bool {
-        self.state.is_none() && self.next <= offered(stock) && self.has_room() && !self.lacks(stock)
+    fn waits(&self, context: &Stock<'_>) -> bool {
+        self.state.is_none() && self.next <= offered(context) && self.has_room() && !self.lacks(context)
     }
 
     /// Builds the next batches, as far as the log has the entries and flow control allows.
-    fn batches(&mut self, stock: &Stock<'_>, shared: &mut Shared) -> Vec<Body> {
+    fn batches(&mut self, context: &Stock<'_>, cache: &mut Shared) -> Vec<Body> {
         let mut out = Vec::new();
-        while self.state.is_none() && self.has_room() && self.next <= offered(stock) {
-            let Some((end, body)) = batch(stock, self.next, shared) else { break };
+        while self.state.is_none() && self.has_room() && self.next <= offered(context) {
+            let Some((end, body)) = batch(context, self.next, cache) else { break };
             self.under_way.push_back((end, body.len() as u64));
             self.next = end + 1;
             out.push(body);
@@ -458,42 +495,45 @@ impl Feeding {
     }
 
     /// Whether the entries that the subscriber needs next have been compacted away.
-    fn lacks(&self, stock: &Stock<'_>) -> bool {
-        self.state.is_none() && self.next <= stock.applied.index && stock.log.term_of(self.next - 1).is_none()
+    fn lacks(&self, context: &Stock<'_>) -> bool {
+        self.state.is_none()
+            && self.next <= context.applied.index
+            && context.log.term_of(self.next - 1).is_none()
     }
 
-    fn begin_state(&mut self, now: Millis, stock: &Stock<'_>) {
-        let state = Sending::new(now, stock.log.state_to_feed());
-        self.next = state.index() + 1;
+    fn begin_state(&mut self, now: Millis, context: &Stock<'_>) {
+        let transfer = Sending::new(now, context.log.state_to_feed());
+        self.next = transfer.index() + 1;
         self.under_way.clear();
         self.behind = Some(u64::MAX);
-        self.state = Some(state);
+        self.state = Some(transfer);
     }
 
     /// A heartbeat: an empty batch, which also reveals whether earlier batches were lost.
-    fn beat(&self, stock: &Stock<'_>) -> Body {
+    fn beat(&self, context: &Stock<'_>) -> Body {
         let last = self.next - 1;
-        let known = self.state.is_none() && last <= stock.applied.index;
-        let term = if known { stock.log.term_of(last) } else { None };
+        let known = self.state.is_none() && last <= context.applied.index;
+        let term = if known { context.log.term_of(last) } else { None };
         let after = term.map_or((0, 0), |term| (last, term));
-        Arc::new(encode(&Feed::Batch(Batch { news: stock.news, after, entries: Vec::new(), hash: None })))
+        Arc::new(encode(&Feed::Batch(Batch { news: context.news, after, entries: Vec::new(), hash: None })))
     }
 }
 
 /// The next send time of a subscriber group that was last served at `fed`. The groups' times are evenly staggered.
-fn turn(part: usize, fed: Option<Millis>) -> Millis {
-    let whole = timing::FEED_GATHER_MS;
-    let offset = part as u64 * timing::FEED_GATHER_MS / PARTS as u64;
-    fed.map_or(Millis(0), |fed| Millis((fed.0 + whole - offset) / whole * whole + offset))
+fn turn(group: usize, last_sent: Option<Millis>) -> Millis {
+    let period = timing::FEED_GATHER_MS;
+    let offset = group as u64 * timing::FEED_GATHER_MS / PARTS as u64;
+    last_sent
+        .map_or(Millis(0), |last_sent| Millis((last_sent.0 + period - offset) / period * period + offset))
 }
 
 /// The base subscriber limit for this replica's role.
-fn bound(stock: &Stock<'_>) -> usize {
-    if !stock.leads && !stock.votes {
+fn bound(context: &Stock<'_>) -> usize {
+    if !context.leads && !context.votes {
         limits::FEEDS
-    } else if stock.others.is_empty() {
+    } else if context.others.is_empty() {
         limits::LONE_VOTER_FEEDS
-    } else if stock.leads {
+    } else if context.leads {
         limits::LEADER_FEEDS
     } else {
         limits::VOTER_FEEDS
@@ -503,34 +543,34 @@ fn bound(stock: &Stock<'_>) -> usize {
 /// Whether this replica has applied the subscriber's position, or soon will. Under write load, replicas are
 /// briefly behind each other, and a log entry with the same index and term will be applied. The index alone
 /// is not enough: the subscriber may have entries that were lost here.
-fn has(place: &Place, stock: &Stock<'_>) -> bool {
-    place.index <= stock.applied.index || stock.log.term_of(place.index) == Some(place.term)
+fn has(position: &Place, context: &Stock<'_>) -> bool {
+    position.index <= context.applied.index || context.log.term_of(position.index) == Some(position.term)
 }
 
 /// Whether the subscriber's position is known to conflict with the local term or hash at that index.
-fn differs(place: &Place, stock: &Stock<'_>) -> bool {
-    let term = stock.log.term_of(place.index);
-    let last = (place.index == stock.applied.index).then_some(stock.applied.hash);
-    let hash = stock.recent.at(place.index).or(last);
-    place.index > 0 && (term.is_some_and(|term| term != place.term) || !place.may_be(hash))
+fn differs(position: &Place, context: &Stock<'_>) -> bool {
+    let term = context.log.term_of(position.index);
+    let last = (position.index == context.applied.index).then_some(context.applied.hash);
+    let hash = context.recent.at(position.index).or(last);
+    position.index > 0 && (term.is_some_and(|term| term != position.term) || !position.may_be(hash))
 }
 
 /// The last index that may be sent: the applied index.
-fn offered(stock: &Stock<'_>) -> u64 {
-    if planted!(StaleFeedUncommitted) { stock.log.last_index_held() } else { stock.applied.index }
+fn offered(context: &Stock<'_>) -> u64 {
+    if planted!(StaleFeedUncommitted) { context.log.last_index_held() } else { context.applied.index }
 }
 
 /// The encoded batch that starts at `next`, and its last index. `None` if the entries have been compacted away.
-fn batch(stock: &Stock<'_>, next: u64, shared: &mut Shared) -> Option<(u64, Body)> {
-    if let Some((_, end, body)) = shared.as_ref().filter(|(first, ..)| *first == next) {
+fn batch(context: &Stock<'_>, next: u64, cache: &mut Shared) -> Option<(u64, Body)> {
+    if let Some((_, end, body)) = cache.as_ref().filter(|(first, ..)| *first == next) {
         return Some((*end, body.clone()));
     }
 
-    let last = offered(stock);
-    let term = stock.log.term_of(next - 1)?;
-    let entries = stock.log.some(next, last, limits::FEED_BATCH_BYTES)?;
+    let last = offered(context);
+    let term = context.log.term_of(next - 1)?;
+    let entries = context.log.some(next, last, limits::FEED_BATCH_BYTES)?;
     let mut batch = Batch {
-        news: stock.news,
+        news: context.news,
         after: (next - 1, term),
         entries: entries.into_iter().map(FedEntry::of).collect(),
         hash: None,
@@ -541,9 +581,9 @@ fn batch(stock: &Stock<'_>, next: u64, shared: &mut Shared) -> Option<(u64, Body
     }
 
     let end = batch.end();
-    batch.hash = stock.recent.at(end);
+    batch.hash = context.recent.at(end);
 
     let body = Arc::new(encode(&Feed::Batch(batch)));
-    *shared = Some((next, end, body.clone()));
+    *cache = Some((next, end, body.clone()));
     Some((end, body))
 }

@@ -42,7 +42,9 @@ fn log(terms: &[u64], committed: u64) -> RaftLog<Memory> {
 
 fn fitted(batch: Batch, log: &RaftLog<Memory>) -> Result<(u64, u64, usize, u64, u64), String> {
     match fit(batch, 9, 3, log) {
-        Fit::Step(m) => Ok((m.index, m.log_term, m.entries.len(), m.commit, m.term)),
+        Fit::Step(message) => {
+            Ok((message.index, message.log_term, message.entries.len(), message.commit, message.term))
+        }
         other => Err(format!("{other:?}")),
     }
 }
@@ -81,20 +83,20 @@ fn a_batch_with_a_gap_before_it_is_told_from_one_that_contradicts_what_is_commit
 #[test]
 fn numbers_that_raft_would_trust_or_panic_at_are_refused() {
     let log = log(&[3, 3], 12);
-    let nonsense = |change: fn(&mut Batch)| {
+    let assert_invalid = |change: fn(&mut Batch)| {
         let mut fed = batch((12, 3), &[3, 4]);
         change(&mut fed);
-        assert_eq!(fitted(fed, &log), Err("Nonsense".into()));
+        assert_eq!(fitted(fed, &log), Err("Invalid".into()));
     };
 
-    nonsense(|fed| fed.news.term = 0);
-    nonsense(|fed| fed.news.term = u64::MAX);
-    nonsense(|fed| fed.news.commit = 13);
-    nonsense(|fed| fed.after.1 = 0);
-    nonsense(|fed| fed.after = (0, 3));
-    nonsense(|fed| fed.entries[1].term = 2);
-    nonsense(|fed| fed.entries[1].term = 6);
-    nonsense(|fed| fed.entries[0].kind = 9);
+    assert_invalid(|fed| fed.news.term = 0);
+    assert_invalid(|fed| fed.news.term = u64::MAX);
+    assert_invalid(|fed| fed.news.commit = 13);
+    assert_invalid(|fed| fed.after.1 = 0);
+    assert_invalid(|fed| fed.after = (0, 3));
+    assert_invalid(|fed| fed.entries[1].term = 2);
+    assert_invalid(|fed| fed.entries[1].term = 6);
+    assert_invalid(|fed| fed.entries[0].kind = 9);
 }
 
 const ALONE: Standing =
@@ -102,7 +104,7 @@ const ALONE: Standing =
 
 fn follower() -> Follower {
     let mut follower = Follower::new(NodeId(9), 7, 1 << 32);
-    follower.peers(&[1, 2, 3, 8, 9].map(NodeId), &[]);
+    follower.set_peers(&[1, 2, 3, 8, 9].map(NodeId), &[]);
     follower
 }
 
@@ -118,12 +120,12 @@ fn voters_that_do_not_lead_are_asked_first_then_observers_then_the_leader() {
     }
 
     assert_eq!(asked, [2, 3, 8, 1], "all ask the same voter first");
-    follower.peers(&[NodeId(1)], &[2, 3].map(NodeId));
+    follower.set_peers(&[NodeId(1)], &[2, 3].map(NodeId));
 
     let (first, _) = follower.look(Millis(9_000), ALONE, &voters).asked.unwrap();
     follower.refused(Millis(9_000), Reason::Full, vec![]);
     let (second, _) = follower.look(Millis(9_000), ALONE, &voters).asked.unwrap();
-    assert!(first == NodeId(1) && second != first, "who is suspected is asked last, and asked all the same");
+    assert!(first == NodeId(1) && second != first, "a suspected node is still tried, but last");
 }
 
 #[test]
@@ -133,14 +135,14 @@ fn in_an_election_nobody_leaves_its_feeder_for_who_led_until_then() {
     let (feeder, _) = follower.look(Millis(0), ALONE, &voters).asked.unwrap();
     assert_eq!(feeder, NodeId(2));
 
-    let nobody_leads = Standing { leader: None, ..ALONE };
+    let leaderless = Standing { leader: None, ..ALONE };
     for now in (1..60).map(|second| Millis(second * 1_000)) {
         follower.heard(now, news(3));
-        assert!(follower.look(now, nobody_leads, &voters).left.is_none());
+        assert!(follower.look(now, leaderless, &voters).left.is_none());
     }
 
     follower.refused(Millis(60_000), Reason::Full, vec![]);
-    assert_eq!(follower.look(Millis(60_000), nobody_leads, &voters).asked.unwrap().0, NodeId(3));
+    assert_eq!(follower.look(Millis(60_000), leaderless, &voters).asked.unwrap().0, NodeId(3));
 }
 
 #[test]
@@ -167,7 +169,7 @@ fn who_is_fed_by_another_voter_than_most_moves_but_not_to_one_that_said_nothing(
 
 #[test]
 fn a_silent_feeder_is_left_sooner_if_it_is_suspected_and_a_speaking_one_is_kept() {
-    for (is_suspected, patience_ms) in [(true, timing::FEED_SILENCE_MS), (false, timing::FEED_MUTE_MS)] {
+    for (is_suspected, timeout_ms) in [(true, timing::FEED_SILENCE_MS), (false, timing::FEED_MUTE_MS)] {
         let mut follower = follower();
         let (first, stream) = follower.look(Millis(0), ALONE, &[]).asked.unwrap();
         assert!(follower.is_from(first, stream));
@@ -175,16 +177,16 @@ fn a_silent_feeder_is_left_sooner_if_it_is_suspected_and_a_speaking_one_is_kept(
         if is_suspected {
             let others: Vec<NodeId> =
                 [1, 2, 3, 8].map(NodeId).into_iter().filter(|id| *id != first).collect();
-            follower.peers(&others, &[first]);
+            follower.set_peers(&others, &[first]);
         }
 
         follower.heard(Millis(500), news(3));
-        let look = follower.look(Millis(499 + patience_ms), ALONE, &[]);
-        assert!(look.left.is_none() && look.asked.is_none());
+        let change = follower.look(Millis(499 + timeout_ms), ALONE, &[]);
+        assert!(change.left.is_none() && change.asked.is_none());
 
-        let look = follower.look(Millis(500 + patience_ms), ALONE, &[]);
-        assert_eq!(look.left, Some((first, stream)));
-        assert!(look.asked.is_some_and(|(next, _)| next != first), "another at once");
+        let change = follower.look(Millis(500 + timeout_ms), ALONE, &[]);
+        assert_eq!(change.left, Some((first, stream)));
+        assert!(change.asked.is_some_and(|(next, _)| next != first), "another at once");
     }
 }
 
@@ -208,7 +210,7 @@ fn a_feeder_with_another_state_is_shunned_and_named() {
     let mut follower = follower();
     let (feeder, _) = follower.look(Millis(0), ALONE, &[]).asked.unwrap();
     follower.expect(20, [1; 32]);
-    assert!(follower.agrees(19, [9; 32]), "nobody said what it should be");
+    assert!(follower.agrees(19, [9; 32]), "no hash is expected");
     assert!(!follower.agrees(20, [9; 32]));
     assert!(follower.differs(Millis(0), 20).is_some());
     assert_eq!(follower.diverged, Some((feeder, 20)));
@@ -257,64 +259,61 @@ fn at(index: u64, term: u64) -> Place {
     Place { index, term, hash: [0; 32] }
 }
 
-fn said(feeder: &mut Feeder, now: u64, stock: &Stock<'_>) -> Vec<Feed> {
-    feeder.pump(Millis(now), stock).into_iter().map(|said| decode(&said.body).unwrap()).collect()
+fn said(feeder: &mut Feeder, now: u64, context: &Stock<'_>) -> Vec<Feed> {
+    feeder.pump(Millis(now), context).into_iter().map(|message| decode(&message.body).unwrap()).collect()
 }
 
 #[test]
 fn only_what_is_applied_is_fed_and_what_is_forgotten_comes_as_a_state() {
     let store = Store::with(5);
-    let stock = store.stock(14);
+    let context = store.stock(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(12, 3)), &stock).unwrap();
-    let [Feed::Batch(batch)] = &said(&mut feeder, 1, &stock)[..] else { panic!() };
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(12, 3)), &context).unwrap();
+    let [Feed::Batch(batch)] = &said(&mut feeder, 1, &context)[..] else { panic!() };
 
     assert_eq!((batch.after, batch.end()), ((12, 3), 14));
-    feeder.subscribe(Millis(1), (NodeId(9), 2), (FULL, Place::default()), &stock).unwrap();
-    assert!(matches!(&said(&mut feeder, 1, &stock)[..], [Feed::Piece(_), ..]));
+    feeder.subscribe(Millis(1), (NodeId(9), 2), (FULL, Place::default()), &context).unwrap();
+    assert!(matches!(&said(&mut feeder, 1, &context)[..], [Feed::Piece(_), ..]));
 }
 
 #[test]
 fn subscriptions_are_refused_with_the_reason() {
     let store = Store::with(5);
     let mut feeder = Feeder::default();
-    let mut ask = |from: u64, scope, place, stock: &Stock<'_>| {
-        feeder.subscribe(Millis(1), (NodeId(from), 1), (scope, place), stock)
+    let mut subscribe = |from: u64, scope, position, context: &Stock<'_>| {
+        feeder.subscribe(Millis(1), (NodeId(from), 1), (scope, position), context)
     };
 
-    let stock = store.stock(14);
-    assert_eq!(ask(9, Scope::Node, at(12, 3), &stock), Err(Reason::ScopeNotServed));
-    assert_eq!(ask(9, FULL, at(16, 3), &stock), Err(Reason::Behind));
-    assert_eq!(ask(9, FULL, at(12, 2), &stock), Err(Reason::Diverged));
+    let context = store.stock(14);
+    assert_eq!(subscribe(9, Scope::Node, at(12, 3), &context), Err(Reason::ScopeNotServed));
+    assert_eq!(subscribe(9, FULL, at(16, 3), &context), Err(Reason::Behind));
+    assert_eq!(subscribe(9, FULL, at(12, 2), &context), Err(Reason::Diverged));
 
     let stale = Stock { fresh: false, ..store.stock(14) };
-    assert_eq!(ask(9, FULL, at(12, 3), &stale), Err(Reason::Behind));
+    assert_eq!(subscribe(9, FULL, at(12, 3), &stale), Err(Reason::Behind));
 
     for from in 0..limits::FEEDS as u64 {
-        assert_eq!(ask(100 + from, FULL, at(12, 3), &stock), Ok(()));
+        assert_eq!(subscribe(100 + from, FULL, at(12, 3), &context), Ok(()));
     }
 
-    assert_eq!(ask(9, FULL, at(12, 3), &stock), Err(Reason::Full));
-    assert_eq!(ask(100, FULL, at(12, 3), &stock), Ok(()), "who is fed may ask again");
+    assert_eq!(subscribe(9, FULL, at(12, 3), &context), Err(Reason::Full));
+    assert_eq!(subscribe(100, FULL, at(12, 3), &context), Ok(()), "a subscriber may repeat its request");
 }
 
 #[test]
 fn who_is_a_moment_ahead_is_fed_where_the_log_holds_what_it_has() {
     let store = Store::with(5);
     let mut feeder = Feeder::default();
-    let mut ask =
-        |place, stock: &Stock<'_>| feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, place), stock);
-    assert_eq!(
-        ask(at(14, 4), &store.stock(12)),
-        Err(Reason::Behind),
-        "another entry: it will go, or the asker is wrong"
-    );
+    let mut subscribe = |position, context: &Stock<'_>| {
+        feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, position), context)
+    };
+    assert_eq!(subscribe(at(14, 4), &store.stock(12)), Err(Reason::Behind), "the entry has another term");
 
-    assert_eq!(ask(at(16, 3), &store.stock(12)), Err(Reason::Behind), "not here yet, or lost");
-    assert_eq!(ask(at(14, 3), &store.stock(12)), Ok(()));
+    assert_eq!(subscribe(at(16, 3), &store.stock(12)), Err(Reason::Behind), "not here yet, or lost");
+    assert_eq!(subscribe(at(14, 3), &store.stock(12)), Ok(()));
 
-    let news: Vec<_> = said(&mut feeder, timing::FEED_BEAT_MS, &store.stock(12));
-    assert!(matches!(&news[..], [Feed::Batch(batch)] if batch.is_news()), "nothing that it has: {news:?}");
+    let sent: Vec<_> = said(&mut feeder, timing::FEED_BEAT_MS, &store.stock(12));
+    assert!(matches!(&sent[..], [Feed::Batch(batch)] if batch.is_news()), "no entries are resent: {sent:?}");
     assert_eq!(said(&mut feeder, timing::FEED_BEAT_MS + 1, &store.stock(14)), [], "nor when it is applied");
 
     let fed = said(&mut feeder, timing::FEED_BEAT_MS + 2, &store.stock(15));
@@ -327,16 +326,16 @@ fn who_is_a_moment_ahead_is_fed_where_the_log_holds_what_it_has() {
 #[test]
 fn who_is_refused_by_all_does_not_ask_without_end() {
     let mut follower = follower();
-    let mut asks = 0;
+    let mut requests = 0;
     for now in 1..=10_000 {
         // Every request is rejected immediately, because the other nodes are behind too.
         while follower.look(Millis(now), ALONE, &[1, 2, 3].map(NodeId)).asked.is_some() {
-            asks += 1;
+            requests += 1;
             follower.refused(Millis(now), Reason::Behind, vec![]);
         }
     }
 
-    assert!((40..=110).contains(&asks), "{asks} asks in ten seconds");
+    assert!((40..=110).contains(&requests), "{requests} requests in ten seconds");
 }
 
 #[test]
@@ -363,27 +362,27 @@ fn who_is_fed_by_the_leader_asks_voters_again_soon_and_less_often_while_that_is_
 fn who_does_not_come_to_what_its_feeder_had_lags_until_it_does() {
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
-    let look = |follower: &mut Follower, now, applied, commit| {
+    let is_lagging = |follower: &mut Follower, now, applied, commit| {
         follower.look(Millis(now), Standing { applied, ..ALONE }, &voters);
         follower.heard(Millis(now), news(commit));
         follower.look(Millis(now), Standing { applied, ..ALONE }, &voters);
         follower.lags(Millis(now))
     };
-    assert!(!look(&mut follower, 1, 5, 9));
+    assert!(!is_lagging(&mut follower, 1, 5, 9));
 
     for now in (100..=10_000).step_by(100) {
-        assert!(!look(&mut follower, now, 8, 9 + now), "{now}");
+        assert!(!is_lagging(&mut follower, now, 8, 9 + now), "{now}");
     }
 
-    assert!(look(&mut follower, 10_001, 8, 20_000));
-    assert!(!look(&mut follower, 10_100, 9, 20_000), "that far it has come");
+    assert!(is_lagging(&mut follower, 10_001, 8, 20_000));
+    assert!(!is_lagging(&mut follower, 10_100, 9, 20_000), "the target is reached");
 }
 
 #[test]
 fn who_was_named_is_asked_before_others() {
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
-    follower.peers(&[1, 2, 3, 5, 6, 7, 8, 9].map(NodeId), &[]);
+    follower.set_peers(&[1, 2, 3, 5, 6, 7, 8, 9].map(NodeId), &[]);
 
     let mut asked = Vec::new();
     for _ in 0..4 {
@@ -398,28 +397,28 @@ fn who_was_named_is_asked_before_others() {
 #[test]
 fn what_did_not_fit_comes_again_but_not_at_every_complaint() {
     let store = Store::with(5);
-    let stock = store.stock(14);
+    let context = store.stock(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(11, 3)), &stock).unwrap();
-    assert_eq!(said(&mut feeder, 1, &stock).len(), 1);
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(11, 3)), &context).unwrap();
+    assert_eq!(said(&mut feeder, 1, &context).len(), 1);
 
     feeder.acknowledged(Millis(200), NodeId(9), 1, (11, false));
     feeder.acknowledged(Millis(201), NodeId(9), 1, (11, false));
-    let [Feed::Batch(batch)] = &said(&mut feeder, 202, &stock)[..] else { panic!() };
+    let [Feed::Batch(batch)] = &said(&mut feeder, 202, &context)[..] else { panic!() };
 
     assert_eq!(batch.after, (11, 3));
     feeder.acknowledged(Millis(203), NodeId(9), 1, (11, false));
-    assert_eq!(said(&mut feeder, 204, &stock), []);
+    assert_eq!(said(&mut feeder, 204, &context), []);
 
     feeder.acknowledged(Millis(210), NodeId(9), 1, (14, true));
-    let [Feed::Batch(beat)] = &said(&mut feeder, 500, &stock)[..] else { panic!() };
+    let [Feed::Batch(beat)] = &said(&mut feeder, 500, &context)[..] else { panic!() };
 
-    assert_eq!((beat.after, beat.entries.len()), ((14, 3), 0), "a beat shows what was sent before");
+    assert_eq!((beat.after, beat.entries.len()), ((14, 3), 0), "a heartbeat names the last entry sent");
     assert!(
-        said(&mut feeder, 500 + timing::FEED_LOST_MS, &stock).is_empty(),
-        "who says nothing is forgotten"
+        said(&mut feeder, 500 + timing::FEED_LOST_MS, &context).is_empty(),
+        "a silent subscriber is dropped"
     );
-    assert_eq!(feeder.feeds(), 0);
+    assert_eq!(feeder.subscriber_count(), 0);
 }
 
 #[test]
@@ -431,18 +430,19 @@ fn no_more_than_the_credit_is_under_way() {
     let log =
         Memory::new((10, 2), (11..31).map(big).collect(), HardState::default(), State::first(NodeId(1)));
     let store = Store { log, recent: Recent::default(), members: Members::default() };
-    let stock = store.stock(30);
+    let context = store.stock(30);
 
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(10, 2)), &stock).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(10, 2)), &context).unwrap();
 
-    let bytes = |said: Vec<super::serve::Said>| said.iter().map(|said| said.body.len() as u64).sum::<u64>();
-    let first = bytes(feeder.pump(Millis(1), &stock));
+    let bytes =
+        |sent: Vec<super::serve::Said>| sent.iter().map(|message| message.body.len() as u64).sum::<u64>();
+    let first = bytes(feeder.pump(Millis(1), &context));
     assert!((limits::FEED_CREDIT_BYTES..limits::FEED_CREDIT_BYTES + (1 << 20)).contains(&first), "{first}");
-    assert_eq!(bytes(feeder.pump(Millis(2), &stock)), 0);
+    assert_eq!(bytes(feeder.pump(Millis(2), &context)), 0);
 
     feeder.acknowledged(Millis(3), NodeId(9), 1, (12, true));
-    assert!(bytes(feeder.pump(Millis(2 + timing::FEED_GATHER_MS), &stock)) > 0);
+    assert!(bytes(feeder.pump(Millis(2 + timing::FEED_GATHER_MS), &context)) > 0);
 }
 
 #[test]
@@ -492,66 +492,66 @@ fn what_is_applied_shortly_after_a_batch_is_gathered_and_not_all_are_fed_at_once
 #[test]
 fn a_state_goes_in_pieces_of_which_few_are_under_way() {
     let store = Store::with(5);
-    let stock = store.stock(14);
+    let context = store.stock(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, Place::default()), &stock).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, Place::default()), &context).unwrap();
 
-    let mut growing = super::growing::Growing::new(NodeId(1), 1, (1, 1), Default::default());
+    let mut partial = super::growing::Growing::new(NodeId(1), 1, (1, 1), Default::default());
     let mut now = 1;
-    let mut pieces = 0;
-    while !growing.is_whole() {
-        for feed in said(&mut feeder, now, &stock) {
-            let Feed::Piece(piece) = feed else { panic!("{feed:?}") };
-            assert!(piece.is_sound() && piece.number < growing.taken() + limits::FEED_PIECES as u64);
-            assert!(growing.offer(piece).is_none());
+    let mut chunks = 0;
+    while !partial.is_whole() {
+        for feed in said(&mut feeder, now, &context) {
+            let Feed::Piece(chunk) = feed else { panic!("{feed:?}") };
+            assert!(chunk.is_sound() && chunk.number < partial.taken() + limits::FEED_PIECES as u64);
+            assert!(partial.offer(chunk).is_none());
         }
 
         // Acknowledging one chunk allows another to be sent.
-        let data = growing.next().expect("one came");
-        growing.take(&data);
-        pieces += 1;
-        feeder.took(Millis(now), NodeId(9), 1, (1, pieces, Want::More));
+        let data = partial.next().expect("one came");
+        partial.take(&data);
+        chunks += 1;
+        feeder.took(Millis(now), NodeId(9), 1, (1, chunks, Want::More));
         now += 1;
     }
 
-    assert!(pieces > limits::FEED_PIECES as u64, "{pieces}");
-    assert_eq!(feeder.needs().min(), Some(2), "what follows on it is kept");
+    assert!(chunks > limits::FEED_PIECES as u64, "{chunks}");
+    assert_eq!(feeder.needs().min(), Some(2), "the later entries are kept");
 
-    let state = growing.finish().unwrap();
+    let state = partial.finish().unwrap();
     assert_eq!(crate::snapshot::encode(&state), crate::snapshot::encode(&State::first(NodeId(1))));
 
     feeder.acknowledged(Millis(now), NodeId(9), 1, (14, true));
-    said(&mut feeder, now, &stock);
+    said(&mut feeder, now, &context);
     assert_eq!(feeder.needs().min(), Some(15));
 }
 
 #[test]
 fn who_asks_twice_under_one_stream_or_late_under_an_older_one_is_sent_no_second_state() {
     let store = Store::with(5);
-    let stock = store.stock(14);
+    let context = store.stock(14);
 
     let mut feeder = Feeder::default();
-    let ask = |feeder: &mut Feeder, stream| {
-        feeder.subscribe(Millis(1), (NodeId(9), stream), (FULL, Place::default()), &stock).unwrap();
-        said(feeder, 1, &stock).len()
+    let subscribe = |feeder: &mut Feeder, stream| {
+        feeder.subscribe(Millis(1), (NodeId(9), stream), (FULL, Place::default()), &context).unwrap();
+        said(feeder, 1, &context).len()
     };
-    assert_eq!(ask(&mut feeder, 2), limits::FEED_PIECES);
-    assert_eq!(ask(&mut feeder, 2), 0, "it came twice");
+    assert_eq!(subscribe(&mut feeder, 2), limits::FEED_PIECES);
+    assert_eq!(subscribe(&mut feeder, 2), 0, "it came twice");
 
-    assert_eq!(ask(&mut feeder, 1), 0, "it came late");
-    assert_eq!(ask(&mut feeder, 3), limits::FEED_PIECES);
+    assert_eq!(subscribe(&mut feeder, 1), 0, "it came late");
+    assert_eq!(subscribe(&mut feeder, 3), limits::FEED_PIECES);
 }
 
 #[test]
 fn a_state_whose_taker_has_lost_what_it_had_taken_is_begun_anew() {
     let store = Store::with(5);
-    let stock = store.stock(14);
+    let context = store.stock(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, Place::default()), &stock).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, Place::default()), &context).unwrap();
 
     let first = |feeder: &mut Feeder, now: u64| {
-        let number = |feed| if let Feed::Piece(piece) = feed { Some(piece.number) } else { None };
-        said(feeder, now, &stock).into_iter().find_map(number)
+        let number = |feed| if let Feed::Piece(chunk) = feed { Some(chunk.number) } else { None };
+        said(feeder, now, &context).into_iter().find_map(number)
     };
     assert_eq!(first(&mut feeder, 1), Some(0));
 
@@ -559,10 +559,10 @@ fn a_state_whose_taker_has_lost_what_it_had_taken_is_begun_anew() {
     assert_eq!(first(&mut feeder, 2), Some(4));
 
     feeder.took(Millis(3), NodeId(9), 1, (1, 0, Want::Missing));
-    assert_eq!(first(&mut feeder, 3), None, "that may have been said before");
+    assert_eq!(first(&mut feeder, 3), None, "it may be a delayed response");
 
     let now = 2 + timing::FEED_PIECE_AGAIN_MS;
-    assert_eq!(first(&mut feeder, now), Some(2), "what is under way comes again");
+    assert_eq!(first(&mut feeder, now), Some(2), "chunks in flight are resent");
 
     feeder.took(Millis(now + 1), NodeId(9), 1, (1, 0, Want::Missing));
     assert_eq!(first(&mut feeder, now + 1), Some(0));
@@ -571,40 +571,40 @@ fn a_state_whose_taker_has_lost_what_it_had_taken_is_begun_anew() {
 #[test]
 fn a_lost_piece_comes_again_and_a_state_of_which_nothing_is_taken_is_begun_anew() {
     let store = Store::with(5);
-    let stock = store.stock(14);
+    let context = store.stock(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, Place::default()), &stock).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, Place::default()), &context).unwrap();
 
-    let numbers = |said: Vec<Feed>| -> Vec<u64> {
-        let number = |feed| if let Feed::Piece(piece) = feed { Some(piece.number) } else { None };
-        said.into_iter().filter_map(number).collect()
+    let numbers = |messages: Vec<Feed>| -> Vec<u64> {
+        let number = |feed| if let Feed::Piece(chunk) = feed { Some(chunk.number) } else { None };
+        messages.into_iter().filter_map(number).collect()
     };
-    assert_eq!(numbers(said(&mut feeder, 1, &stock)), [0, 1, 2, 3]);
+    assert_eq!(numbers(said(&mut feeder, 1, &context)), [0, 1, 2, 3]);
 
     feeder.took(Millis(2), NodeId(9), 1, (1, 1, Want::More));
-    assert_eq!(numbers(said(&mut feeder, 2, &stock)), [4]);
+    assert_eq!(numbers(said(&mut feeder, 2, &context)), [4]);
 
     feeder.took(Millis(3), NodeId(9), 1, (1, 1, Want::Missing));
-    assert_eq!(numbers(said(&mut feeder, 4, &stock)), [], "not at every complaint");
-    assert_eq!(numbers(said(&mut feeder, 2 + timing::FEED_AGAIN_MS, &stock)), [1, 2, 3, 4]);
+    assert_eq!(numbers(said(&mut feeder, 4, &context)), [], "retransmission is delayed");
+    assert_eq!(numbers(said(&mut feeder, 2 + timing::FEED_AGAIN_MS, &context)), [1, 2, 3, 4]);
 
     let mut now = 200;
     let mut sent = Vec::new();
     while now < 100 + timing::FEED_STUCK_MS {
         feeder.acknowledged(Millis(now), NodeId(9), 1, (0, true));
-        sent.extend(numbers(said(&mut feeder, now, &stock)));
+        sent.extend(numbers(said(&mut feeder, now, &context)));
         now += 25;
     }
 
     assert!(sent.contains(&1) && sent.ends_with(&[0, 1, 2, 3]), "{sent:?}");
     feeder.took(Millis(now), NodeId(9), 1, (1, 0, Want::Room));
-    assert_eq!(numbers(said(&mut feeder, now, &stock)), [], "no room there");
-    assert_eq!(feeder.needs().min(), Some(1), "from the begin, which the log has forgotten");
+    assert_eq!(numbers(said(&mut feeder, now, &context)), [], "the receiver's disk is full");
+    assert_eq!(feeder.needs().min(), Some(1), "it needs the compacted start of the log");
 
     now += 2_000;
     feeder.acknowledged(Millis(now), NodeId(9), 1, (0, true));
     now += 2_000;
     feeder.acknowledged(Millis(now), NodeId(9), 1, (0, true));
-    assert_eq!(numbers(said(&mut feeder, now, &stock)), []);
-    assert_eq!(numbers(said(&mut feeder, now + 1_100, &stock)), [0, 1, 2, 3], "asked again after a while");
+    assert_eq!(numbers(said(&mut feeder, now, &context)), []);
+    assert_eq!(numbers(said(&mut feeder, now + 1_100, &context)), [0, 1, 2, 3], "retried after a delay");
 }

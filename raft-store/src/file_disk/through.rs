@@ -89,15 +89,15 @@ impl Writes {
         let open =
             || OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(path);
         // This fails on a filesystem without `O_DIRECT`. Any other problem surfaces through the buffered descriptor.
-        let direct = (!self.by_cache).then(open).and_then(Result::ok).map(Arc::new);
+        let direct = if self.by_cache { None } else { open().ok().map(Arc::new) };
         self.target = Some(Target { name: name.to_owned(), file, direct });
     }
 
     /// Writes to the target file, and returns once the data is durable.
     pub(super) fn perform(&mut self, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
         let mut write = self.prepare(offset, sectors)?;
-        let done = write.perform();
-        self.end(write, done)
+        let result = write.perform();
+        self.end(write, result)
     }
 
     fn prepare(&mut self, offset: u64, sectors: &[u8]) -> Result<Write, DiskError> {
@@ -113,10 +113,10 @@ impl Writes {
         let begin = buffer.as_ptr().align_offset(PAGE).min(PAGE);
         buffer[begin..begin + sectors.len()].copy_from_slice(sectors);
 
-        let whole = offset.is_multiple_of(SECTOR as u64) && sectors.len().is_multiple_of(SECTOR);
+        let is_aligned = offset.is_multiple_of(SECTOR as u64) && sectors.len().is_multiple_of(SECTOR);
         Ok(Write {
             file: target.file.clone(),
-            direct: target.direct.clone().filter(|_| whole),
+            direct: if is_aligned { target.direct.clone() } else { None },
             offset,
             buffer,
             begin,
@@ -125,7 +125,7 @@ impl Writes {
         })
     }
 
-    fn end(&mut self, write: Write, done: Result<(), Failure>) -> Result<(), DiskError> {
+    fn end(&mut self, write: Write, result: Result<(), Failure>) -> Result<(), DiskError> {
         if write.refused {
             self.by_cache = true;
             if let Some(target) = &mut self.target {
@@ -137,7 +137,7 @@ impl Writes {
         }
 
         let file = self.target.as_ref().map_or("", |target| &target.name);
-        done.map_err(|(operation, error)| DiskError::new(operation, file, error))
+        result.map_err(|(operation, error)| DiskError::new(operation, file, error))
     }
 }
 
@@ -181,28 +181,28 @@ mod tests {
 
     #[test]
     fn bytes_arrive_by_either_way_and_in_any_order() {
-        let mut of = Fixture::new("ways");
-        of.writes.perform(2 * SECTOR as u64, &[7; 2 * SECTOR]).unwrap();
+        let mut fixture = Fixture::new("ways");
+        fixture.writes.perform(2 * SECTOR as u64, &[7; 2 * SECTOR]).unwrap();
 
         // A partial sector goes through the page cache, on top of data that was written directly.
-        of.writes.perform(2 * SECTOR as u64 + 100, &[8; 50]).unwrap();
-        of.writes.perform(3 * SECTOR as u64, &[9; SECTOR]).unwrap();
-        of.writes.perform(SECTOR as u64, &[6; SECTOR]).unwrap();
-        of.writes.perform(0, &[5; SECTOR]).unwrap();
+        fixture.writes.perform(2 * SECTOR as u64 + 100, &[8; 50]).unwrap();
+        fixture.writes.perform(3 * SECTOR as u64, &[9; SECTOR]).unwrap();
+        fixture.writes.perform(SECTOR as u64, &[6; SECTOR]).unwrap();
+        fixture.writes.perform(0, &[5; SECTOR]).unwrap();
 
         let mut mixed = [7; SECTOR];
         mixed[100..150].fill(8);
         assert_eq!(
-            [of.sector(0), of.sector(1), of.sector(2), of.sector(3)],
+            [fixture.sector(0), fixture.sector(1), fixture.sector(2), fixture.sector(3)],
             [[5; SECTOR], [6; SECTOR], mixed, [9; SECTOR]]
         );
-        assert_eq!(of.file.metadata().unwrap().len(), 8 * SECTOR as u64);
+        assert_eq!(fixture.file.metadata().unwrap().len(), 8 * SECTOR as u64);
     }
 
     #[test]
     fn where_direct_writes_are_refused_the_cache_is_used_from_then_on() {
-        let mut of = Fixture::new("refused");
-        let mut write = of.writes.prepare(0, &[4; SECTOR]).unwrap();
+        let mut fixture = Fixture::new("refused");
+        let mut write = fixture.writes.prepare(0, &[4; SECTOR]).unwrap();
         if write.direct.is_none() {
             // The filesystem does not support `O_DIRECT` (an old tmpfs). The other tests cover the fallback.
             return;
@@ -210,17 +210,17 @@ mod tests {
 
         // Misalign the write, as it would be on a device with larger sectors.
         write.offset = 8;
-        let done = write.perform();
+        let result = write.perform();
         assert!(write.refused);
 
-        of.writes.end(write, done).unwrap();
-        assert!(of.writes.by_cache);
+        fixture.writes.end(write, result).unwrap();
+        assert!(fixture.writes.by_cache);
 
         let mut written = [4; SECTOR];
         written[..8].fill(0);
-        assert_eq!(of.sector(0), written);
+        assert_eq!(fixture.sector(0), written);
 
-        let next = of.writes.prepare(0, &[5; SECTOR]).unwrap();
+        let next = fixture.writes.prepare(0, &[5; SECTOR]).unwrap();
         assert!(next.direct.is_none());
     }
 

@@ -73,9 +73,9 @@ fn what_is_local_or_addressed_wrongly_is_refused() {
     let response = MessageType::MsgHeartbeatResponse;
     assert_eq!(give(&mut replica, 3, &message(response, 2, 1, term)), 1, "claims to be another");
     assert_eq!(give(&mut replica, 2, &message(response, 2, 7, term)), 1, "not to us");
-    assert_eq!(give(&mut replica, 9, &message(response, 9, 1, term)), 1, "response of a stranger");
+    assert_eq!(give(&mut replica, 9, &message(response, 9, 1, term)), 1, "response from a non-member");
     assert_eq!(give(&mut replica, 1, &message(response, 1, 1, term)), 1, "from ourselves");
-    assert_eq!(give(&mut replica, 2, &message(response, 2, 1, term)), 0, "in order");
+    assert_eq!(give(&mut replica, 2, &message(response, 2, 1, term)), 0, "valid");
 }
 
 #[test]
@@ -106,18 +106,18 @@ fn a_stranger_does_not_depose_a_leader() {
 #[test]
 fn empty_read_indexes_and_foreign_contexts_are_refused() {
     let mut replica = leader();
-    let mut ask = message(MessageType::MsgReadIndex, 2, 1, 0);
-    assert_eq!(give(&mut replica, 2, &ask), 1, "raft would panic");
+    let mut request = message(MessageType::MsgReadIndex, 2, 1, 0);
+    assert_eq!(give(&mut replica, 2, &request), 1, "raft would panic");
 
-    ask.entries = vec![Entry { data: b"anything".to_vec(), ..Entry::default() }];
-    assert_eq!(give(&mut replica, 2, &ask), 1);
+    request.entries = vec![Entry { data: b"anything".to_vec(), ..Entry::default() }];
+    assert_eq!(give(&mut replica, 2, &request), 1);
 
     let context = |asker| ReadContext { asker: NodeId(asker), boot: 1, counter: 1 }.encode();
-    ask.entries[0].data = context(3);
-    assert_eq!(give(&mut replica, 2, &ask), 1, "another's context");
+    request.entries[0].data = context(3);
+    assert_eq!(give(&mut replica, 2, &request), 1, "another's context");
 
-    ask.entries[0].data = context(2);
-    assert_eq!(give(&mut replica, 2, &ask), 0);
+    request.entries[0].data = context(2);
+    assert_eq!(give(&mut replica, 2, &request), 0);
 }
 
 #[test]
@@ -161,7 +161,10 @@ fn a_heartbeat_beyond_our_log_never_reaches_raft() {
     let mut replica = joining();
     give(&mut replica, 1, &beyond(1, 2));
     let fatal = replica.advance(Millis(4)).unwrap_err();
-    assert!(matches!(fatal, Fatal::RolledBack { last: 0, promised: 10 }), "somebody counts on what we lost");
+    assert!(
+        matches!(fatal, Fatal::RolledBack { last: 0, promised: 10 }),
+        "the leader relies on lost entries"
+    );
     assert!(matches!(replica.advance(Millis(5)), Err(Fatal::Stopped)));
 }
 
@@ -232,7 +235,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn nothing_from_a_peer_makes_a_replica_panic(
+    fn arbitrary_messages_cause_no_panic(
         kind in 0..20i32,
         from in 1..4u64,
         numbers in proptest::collection::vec(prop_oneof![0..8u64, Just(u64::MAX), any::<u64>()], 8),
@@ -261,7 +264,7 @@ proptest! {
     }
 
     #[test]
-    fn no_mutation_of_a_real_message_makes_a_replica_panic(at in any::<prop::sample::Index>(), mask in 1..=255u8, cut in any::<prop::sample::Index>()) {
+    fn mutated_messages_cause_no_panic(at in any::<prop::sample::Index>(), mask in 1..=255u8, cut in any::<prop::sample::Index>()) {
         let (mut one, mut two) = (leader(), joining());
         for bytes in real_messages() {
             let mut flipped = bytes.clone();

@@ -79,7 +79,7 @@ impl Batch {
 
     fn encode_body(&self, bytes: &mut Vec<u8>) {
         let HardState { term, vote, commit } = self.hard_state;
-        for number in [term, vote, commit].iter() {
+        for number in [term, vote, commit] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
 
@@ -110,10 +110,10 @@ impl Batch {
 
 impl Chain {
     pub(crate) fn then(&self, sequence: u64, body: &[u8]) -> Chain {
-        let mut marks = Vec::with_capacity(64);
-        marks.extend_from_slice(&self.0);
-        marks.extend_from_slice(&sequence.to_le_bytes());
-        Chain(sum::over(marks, body))
+        let mut fields = Vec::with_capacity(64);
+        fields.extend_from_slice(&self.0);
+        fields.extend_from_slice(&sequence.to_le_bytes());
+        Chain(sum::over(fields, body))
     }
 }
 

@@ -41,7 +41,7 @@ impl<D: Disk> Log<D> {
 
         let file = match Aside::create(&mut self.disk, TEMPORARY) {
             Err(error) if error.is_full() => return Ok(false),
-            made => made?,
+            created => created?,
         };
         self.fed = Some(FedFile { index, whole: false, file });
 
@@ -51,32 +51,32 @@ impl<D: Disk> Log<D> {
 
     /// Appends bytes, and syncs and verifies them once `step_bytes` have accumulated.
     pub(crate) fn write_fed(&mut self, bytes: &[u8], step_bytes: u64) -> Result<bool, LogError> {
-        let Some(mut fed) = self.fed.take() else { return Ok(false) };
+        let Some(mut snapshot) = self.fed.take() else { return Ok(false) };
         // Leave space for another log segment, which may be needed during the transfer.
-        let has_room = self.has_room(bytes.len() as u64 + self.segment_bytes);
-        let written = if has_room { fed.file.write(&mut self.disk, bytes) } else { Ok(()) };
+        let has_space = self.has_room(bytes.len() as u64 + self.segment_bytes);
+        let written = if has_space { snapshot.file.write(&mut self.disk, bytes) } else { Ok(()) };
 
-        let full = matches!(&written, Err(error) if error.is_full());
-        if !has_room || full {
-            self.failed_transfer_bytes = fed.file.length + bytes.len() as u64;
+        let is_full = matches!(&written, Err(error) if error.is_full());
+        if !has_space || is_full {
+            self.failed_transfer_bytes = snapshot.file.length + bytes.len() as u64;
             self.disk.remove(TEMPORARY)?;
             return Ok(false);
         }
 
         written?;
-        if fed.file.length - fed.file.checked >= step_bytes {
-            fed.file.check(&mut self.disk)?;
+        if snapshot.file.length - snapshot.file.checked >= step_bytes {
+            snapshot.file.check(&mut self.disk)?;
         }
 
-        self.fed = Some(fed);
+        self.fed = Some(snapshot);
         Ok(true)
     }
 
     /// Syncs and verifies the rest of the file, and marks it complete.
     pub(crate) fn end_fed(&mut self) -> Result<(), LogError> {
-        if let Some(fed) = &mut self.fed {
-            fed.file.check(&mut self.disk)?;
-            fed.whole = true;
+        if let Some(snapshot) = &mut self.fed {
+            snapshot.file.check(&mut self.disk)?;
+            snapshot.whole = true;
             self.failed_transfer_bytes = 0;
         }
         Ok(())

@@ -17,21 +17,21 @@ impl Cleared {
         self.0
     }
 
-    /// Whether the message has several entries whose total size exceeds `most` bytes.
-    pub(crate) fn is_longer_than(&self, most: u64) -> bool {
-        self.0.entries.len() > 1 && self.0.entries.iter().map(length).sum::<u64>() > most
+    /// Whether the message has several entries whose total size exceeds `max_bytes` bytes.
+    pub(crate) fn is_longer_than(&self, max_bytes: u64) -> bool {
+        self.0.entries.len() > 1 && self.0.entries.iter().map(length).sum::<u64>() > max_bytes
     }
 
-    /// Splits an append whose entries exceed `most` bytes. raft-rs extends an unsent append without a size
+    /// Splits an append whose entries exceed `max_bytes` bytes. raft-rs extends an unsent append without a size
     /// limit, so everything that a follower is missing could end up in one message, which the follower would
     /// reject as too large.
-    pub(crate) fn split(self, most: u64) -> Vec<Cleared> {
+    pub(crate) fn split(self, max_bytes: u64) -> Vec<Cleared> {
         let Cleared(mut rest) = self;
         let mut parts = Vec::new();
         let mut bytes = 0;
         for entry in std::mem::take(&mut rest.entries) {
             bytes += length(&entry);
-            if bytes > most
+            if bytes > max_bytes
                 && let Some(last) = rest.entries.last()
             {
                 let next = part_after(&rest, last);

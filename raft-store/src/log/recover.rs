@@ -161,26 +161,26 @@ pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Foun
     let (snapshot, replay) = read_snapshot_and_log(disk, identity, &names, &ordinals)?;
     let mut replay = replay?;
     let mut stale = std::mem::take(&mut replay.stale);
-    let mut found = if replay.found.segments.is_empty() {
+    let mut recovered = if replay.found.segments.is_empty() {
         Err(missing_log_error(&snapshot))
     } else {
         replay.finish(snapshot)
     };
 
-    if matches!(&found, Err(error) if !matches!(error, OpenError::Empty)) {
-        return found;
+    if matches!(&recovered, Err(error) if !matches!(error, OpenError::Empty)) {
+        return recovered;
     }
 
-    let index = found.as_ref().map_or(0, |found| found.snapshot_index);
+    let index = recovered.as_ref().map_or(0, |recovered| recovered.snapshot_index);
     stale.extend(names.iter().filter(|name| is_leftover(name, index)).cloned());
 
-    if let Ok(found) = &mut found {
-        found.obsolete_files = defer_large_deletions(disk, &mut stale)?;
-        found.snapshot_bytes = if index == 0 { 0 } else { disk.length(&snapfile::name(index))? };
+    if let Ok(recovered) = &mut recovered {
+        recovered.obsolete_files = defer_large_deletions(disk, &mut stale)?;
+        recovered.snapshot_bytes = if index == 0 { 0 } else { disk.length(&snapfile::name(index))? };
     }
 
     clean(disk, stale)?;
-    found
+    recovered
 }
 
 type Snapshot = Option<(String, u64, State)>;
@@ -225,11 +225,11 @@ fn covered<D: Disk>(
         let name = segment::name(ordinal);
         let mut bytes = [0; segment::HEADER_BYTES];
         let count = disk.read_at(&name, 0, &mut bytes)?;
-        let ours = check_owner(identity, segment::KIND, &name, &bytes[..count]).is_ok();
-        let sound =
-            Segment::decode_header(&bytes[..count]).filter(|header| ours && header.ordinal == ordinal);
+        let is_ours = check_owner(identity, segment::KIND, &name, &bytes[..count]).is_ok();
+        let valid =
+            Segment::decode_header(&bytes[..count]).filter(|header| is_ours && header.ordinal == ordinal);
 
-        sound.map(|header| Ok(Segment { length: disk.length(&name)?, ..header })).transpose()
+        valid.map(|header| Ok(Segment { length: disk.length(&name)?, ..header })).transpose()
     };
 
     let mut segments = Vec::new();
@@ -267,8 +267,9 @@ fn replay<'a, D: Disk>(
         }
 
         let found = &mut replay.found;
-        let met = found.segments.first().is_some_and(|first| first.first_sequence < found.next_sequence);
-        if met || covered.is_empty() {
+        let has_batch =
+            found.segments.first().is_some_and(|first| first.first_sequence < found.next_sequence);
+        if has_batch || covered.is_empty() {
             covered.append(&mut found.segments);
             found.segments = covered;
             return Ok(replay);
@@ -321,7 +322,9 @@ fn clean<D: Disk>(disk: &mut D, stale: Vec<String>) -> Result<(), OpenError> {
         return Ok(());
     }
 
-    stale.iter().try_for_each(|name| disk.remove(name))?;
+    for name in &stale {
+        disk.remove(name)?;
+    }
     Ok(disk.sync_dir()?)
 }
 
@@ -370,14 +373,14 @@ impl Replay<'_> {
 
     /// Checks that a segment continues the previous one.
     fn enter(&mut self, name: &str, header: &Segment) -> Result<(), OpenError> {
-        let found = &mut self.found;
-        if found.segments.is_empty() {
-            found.next_sequence = header.first_sequence;
-            found.chain = header.chain;
-            found.base = header.base;
+        let log = &mut self.found;
+        if log.segments.is_empty() {
+            log.next_sequence = header.first_sequence;
+            log.chain = header.chain;
+            log.base = header.base;
         } else {
-            let follows = found.segments.last().is_some_and(|last| last.ordinal + 1 == header.ordinal);
-            if !follows || header.first_sequence != found.next_sequence || header.chain != found.chain {
+            let follows = log.segments.last().is_some_and(|last| last.ordinal + 1 == header.ordinal);
+            if !follows || header.first_sequence != log.next_sequence || header.chain != log.chain {
                 return Err(corrupt(
                     name,
                     0,
@@ -385,15 +388,15 @@ impl Replay<'_> {
                 ));
             }
 
-            if header.base != found.last {
+            if header.base != log.last {
                 // A snapshot from the leader replaced the log here.
-                found.entries.clear();
-                found.base = header.base;
+                log.entries.clear();
+                log.base = header.base;
             }
         }
 
-        found.last = header.base;
-        found.boot = found.boot.max(header.boot);
+        log.last = header.base;
+        log.boot = log.boot.max(header.boot);
         Ok(())
     }
 
@@ -443,54 +446,54 @@ impl Replay<'_> {
     }
 
     fn take(&mut self, name: &str, at: usize, batch: Batch, chain: Chain) -> Result<(), OpenError> {
-        let found = &mut self.found;
+        let log = &mut self.found;
         for entry in batch.entries {
-            if (1..=found.base.0).contains(&entry.index) {
+            if (1..=log.base.0).contains(&entry.index) {
                 // A new leader replaced the entries that precede this segment. The snapshot covers them, or
                 // the earlier segments would still exist.
-                found.entries.clear();
-                found.base = (entry.index - 1, 0);
-                found.last = found.base;
+                log.entries.clear();
+                log.base = (entry.index - 1, 0);
+                log.last = log.base;
             }
 
-            let follows = entry.index > found.base.0 && entry.index <= found.last.0 + 1;
-            if !follows || entry.term < found.base.1 || entry.index <= found.hard_state.commit {
+            let follows = entry.index > log.base.0 && entry.index <= log.last.0 + 1;
+            if !follows || entry.term < log.base.1 || entry.index <= log.hard_state.commit {
                 return Err(corrupt(name, at, "an entry does not follow the previous entries"));
             }
 
-            found.entries.truncate((entry.index - found.base.0 - 1) as usize);
-            found.last = (entry.index, entry.term);
-            found.entries.push(&entry);
+            log.entries.truncate((entry.index - log.base.0 - 1) as usize);
+            log.last = (entry.index, entry.term);
+            log.entries.push(&entry);
         }
 
-        found.hard_state = batch.hard_state;
-        found.next_sequence += 1;
-        found.chain = chain;
+        log.hard_state = batch.hard_state;
+        log.next_sequence += 1;
+        log.chain = chain;
 
         Ok(())
     }
 
     /// Combines the log with the snapshot.
     fn finish(self, snapshot: Snapshot) -> Result<Found, OpenError> {
-        let mut found = self.found;
-        let end = found.segments.last().map(Segment::name).unwrap_or_default();
+        let mut log = self.found;
+        let end = log.segments.last().map(Segment::name).unwrap_or_default();
 
         let Some((file, sequence, state)) = snapshot else {
-            return if found.base == (0, 0) && found.entries.is_empty() {
-                Ok(found)
+            return if log.base == (0, 0) && log.entries.is_empty() {
+                Ok(log)
             } else {
                 Err(corrupt(&end, 0, "the snapshot that this log continues is missing"))
             };
         };
 
-        if found.next_sequence <= sequence {
+        if log.next_sequence <= sequence {
             return Err(corrupt(&end, 0, "batches that were synced before the snapshot are missing"));
         }
 
         let index = state.applied_index;
         let term = state.applied_term;
 
-        if found.base.0 > index {
+        if log.base.0 > index {
             return Err(corrupt(
                 &file,
                 0,
@@ -498,27 +501,27 @@ impl Replay<'_> {
             ));
         }
 
-        if found.term_at(index) == Some(term) {
-            found.forget_to(index, term);
+        if log.term_at(index) == Some(term) {
+            log.forget_to(index, term);
         } else {
             // The crash happened after the leader's snapshot was installed, but before the new log was started.
-            found.restart_at(index, term);
+            log.restart_at(index, term);
         }
 
-        found.hard_state.commit = found.hard_state.commit.max(index);
-        if found.hard_state.term < found.last.1 {
+        log.hard_state.commit = log.hard_state.commit.max(index);
+        if log.hard_state.term < log.last.1 {
             // This happens only after an interrupted snapshot install, so this node cannot have voted in that term.
-            found.hard_state.term = found.last.1;
-            found.hard_state.vote = 0;
+            log.hard_state.term = log.last.1;
+            log.hard_state.vote = 0;
         }
 
-        if found.hard_state.commit > found.last.0 {
+        if log.hard_state.commit > log.last.0 {
             return Err(corrupt(&end, 0, "committed entries are missing"));
         }
 
-        found.snapshot_index = index;
-        found.state = Some(state);
-        Ok(found)
+        log.snapshot_index = index;
+        log.state = Some(state);
+        Ok(log)
     }
 }
 

@@ -63,7 +63,7 @@ impl Segment {
 
         let numbers =
             [self.ordinal, self.first_sequence, self.boot, self.base.0, self.base.1, u64::from(self.salt)];
-        for number in numbers.iter() {
+        for number in numbers {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
 

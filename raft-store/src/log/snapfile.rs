@@ -21,6 +21,7 @@ const LONGEST: usize = 16;
 /// The maximum buffer size. Memory allocated for a whole long step would never be returned to the system.
 const AT_A_TIME: usize = 1 << 20;
 pub(super) const HEADER_BYTES: usize = PREFIX_BYTES + 8 + 4;
+
 pub(crate) fn name(index: u64) -> String {
     format!("snap-{index:016x}")
 }
@@ -43,7 +44,7 @@ pub(super) struct Aside {
 impl Aside {
     /// Creates the file, replacing any existing one.
     pub(super) fn create<D: Disk>(disk: &mut D, name: &'static str) -> Result<Aside, DiskError> {
-        if disk.list()?.iter().any(|there| there == name) {
+        if disk.list()?.iter().any(|existing| existing == name) {
             disk.remove(name)?;
         }
 
@@ -65,17 +66,17 @@ impl Aside {
         }
 
         let mut checksum = 0;
-        let mut piece = Vec::new();
+        let mut chunk = Vec::new();
         while self.checked < self.length {
-            let left = usize::try_from(self.length - self.checked).unwrap_or(usize::MAX);
-            piece.resize(left.min(AT_A_TIME), 0);
+            let remaining = usize::try_from(self.length - self.checked).unwrap_or(usize::MAX);
+            chunk.resize(remaining.min(AT_A_TIME), 0);
 
-            let count = disk.read_at(self.name, self.checked, &mut piece)?;
-            if count < piece.len() {
+            let count = disk.read_at(self.name, self.checked, &mut chunk)?;
+            if count < chunk.len() {
                 break;
             }
 
-            checksum = crc32c::crc32c_append(checksum, &piece);
+            checksum = crc32c::crc32c_append(checksum, &chunk);
             self.checked += count as u64;
         }
 
@@ -122,28 +123,28 @@ impl Writing {
         Ok(Writing { encoder, file, index: state.applied_index, log_bytes, seen: log_bytes })
     }
 
-    /// The size of the next step, at least `least` bytes. It scales with the log's growth, so that the log
+    /// The size of the next step, at least `min_bytes` bytes. It scales with the log's growth, so that the log
     /// that startup must read stays small relative to the snapshot.
-    pub(super) fn pace(&mut self, least: usize, log_bytes: u64) -> usize {
+    pub(super) fn pace(&mut self, min_bytes: usize, log_bytes: u64) -> usize {
         let grown = log_bytes.saturating_sub(std::mem::replace(&mut self.seen, log_bytes));
         let wanted = usize::try_from(grown).unwrap_or(usize::MAX).saturating_mul(PACE);
-        wanted.clamp(least, least.saturating_mul(LONGEST))
+        wanted.clamp(min_bytes, min_bytes.saturating_mul(LONGEST))
     }
 
     /// Writes, syncs and verifies about `bytes` bytes. Returns the snapshot's length once it is complete and in place.
     pub(super) fn step<D: Disk>(&mut self, disk: &mut D, bytes: usize) -> Result<Option<u64>, LogError> {
-        let mut left = bytes;
-        let mut ends = false;
-        while left > 0 && !ends {
-            let about = left.min(AT_A_TIME);
-            let piece = self.encoder.next(about);
-            self.file.write(disk, &piece)?;
-            left = left.saturating_sub(piece.len());
-            ends = piece.len() < about;
+        let mut remaining = bytes;
+        let mut is_complete = false;
+        while remaining > 0 && !is_complete {
+            let chunk_bytes = remaining.min(AT_A_TIME);
+            let chunk = self.encoder.next(chunk_bytes);
+            self.file.write(disk, &chunk)?;
+            remaining = remaining.saturating_sub(chunk.len());
+            is_complete = chunk.len() < chunk_bytes;
         }
 
         self.file.check(disk)?;
-        if ends { self.file.put(disk, self.index).map(Some) } else { Ok(None) }
+        if is_complete { self.file.put(disk, self.index).map(Some) } else { Ok(None) }
     }
 }
 

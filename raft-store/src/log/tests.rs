@@ -166,8 +166,8 @@ fn a_rotten_snapshot_is_never_used() {
     assert!(reopen(&disk).is_ok());
 }
 
-fn is_read_back_wrong(done: &Result<(), LogError>, name: &str) -> bool {
-    matches!(done, Err(LogError::ReadBack { file }) if file == name)
+fn is_read_back_wrong(result: &Result<(), LogError>, name: &str) -> bool {
+    matches!(result, Err(LogError::ReadBack { file }) if file == name)
 }
 
 #[test]
@@ -178,27 +178,27 @@ fn a_snapshot_that_reads_back_differently_is_not_put_into_place() {
     log.begin_snapshot(&state, 5).unwrap();
     assert!(disk.flip(snapfile::TEMPORARY, snapfile::HEADER_BYTES - 3, 4));
 
-    let done = log.continue_snapshot(16, true);
-    assert!(is_read_back_wrong(&done, snapfile::TEMPORARY), "{done:?}");
+    let result = log.continue_snapshot(16, true);
+    assert!(is_read_back_wrong(&result, snapfile::TEMPORARY), "{result:?}");
     assert_eq!(reopen(&disk).unwrap().snapshot_index, 1, "the one before it is still there");
 }
 
 #[test]
 fn a_fed_state_that_reads_back_differently_is_not_used() {
-    for pieces_checked in [false, true] {
+    for verifies_chunks in [false, true] {
         let disk = MemDisk::new();
         let mut log = log_with(&disk, 5);
-        let step = if pieces_checked { 100 } else { u64::MAX };
+        let step = if verifies_chunks { 100 } else { u64::MAX };
         assert!(log.begin_fed(9).unwrap());
         assert!(log.write_fed(&[7; 90], u64::MAX).unwrap());
         assert!(disk.flip(fedfile::TEMPORARY, snapfile::HEADER_BYTES + 3, 4));
 
-        let done = log.write_fed(&[7; 90], step).map(drop);
-        assert_eq!(is_read_back_wrong(&done, fedfile::TEMPORARY), pieces_checked);
+        let result = log.write_fed(&[7; 90], step).map(drop);
+        assert_eq!(is_read_back_wrong(&result, fedfile::TEMPORARY), verifies_chunks);
 
-        if !pieces_checked {
-            let done = log.end_fed();
-            assert!(is_read_back_wrong(&done, fedfile::TEMPORARY), "{done:?}");
+        if !verifies_chunks {
+            let result = log.end_fed();
+            assert!(is_read_back_wrong(&result, fedfile::TEMPORARY), "{result:?}");
         }
     }
 }
@@ -258,10 +258,10 @@ fn a_snapshot_keeps_ahead_of_the_log_that_grows_meanwhile() {
     let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId(1) };
     let state = State::first(NodeId(1));
     let mut writing = snapfile::Writing::begin(&mut disk, &identity, &state, 0, 1_000).unwrap();
-    assert_eq!(writing.pace(100, 1_000), 100, "at rest it goes on all the same");
+    assert_eq!(writing.pace(100, 1_000), 100, "it progresses while the log is idle");
     assert_eq!(writing.pace(100, 1_005), 100);
     assert_eq!(writing.pace(100, 1_055), 800);
-    assert_eq!(writing.pace(100, 9_000), 1_600, "a step has an end");
+    assert_eq!(writing.pace(100, 9_000), 1_600, "a step's size is limited");
 }
 
 /// A state that is large enough to be read on several threads.
@@ -349,7 +349,7 @@ fn segments_that_the_snapshot_covers_are_not_read_and_go_later() {
     let found = reopen(&disk).unwrap();
     assert_eq!(indexes(&found), (56..=60).collect::<Vec<_>>());
     assert_eq!(found.hard_state, HardState { term: 2, vote: 9, commit: 60 });
-    assert!(found.log_bytes < 3 * SEGMENT, "what is not needed does not ask for a snapshot");
+    assert!(found.log_bytes < 3 * SEGMENT, "covered segments do not trigger a snapshot");
 
     let mut log = Log::start(disk.clone(), OURS, SEGMENT, 6, found).unwrap();
     assert_eq!(log.segments.len(), names.len() + 1, "they are still known");
@@ -461,7 +461,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_batch_survives_its_encoding(batch in some_batch(), sequence: u64, salt: u32) {
+    fn batch_round_trips(batch in some_batch(), sequence: u64, salt: u32) {
         let before = Chain([3; 32]);
         let (bytes, after) = batch.encode(sequence, &before, salt);
         prop_assert_eq!(bytes.len(), batch.encoded_length());
@@ -469,7 +469,7 @@ proptest! {
     }
 
     #[test]
-    fn no_truncation_and_no_flip_of_a_batch_is_taken(batch in some_batch(), salt: u32, mask in 1..=255u8) {
+    fn damaged_batch_is_rejected(batch in some_batch(), salt: u32, mask in 1..=255u8) {
         let (bytes, _) = batch.encode(4, &Chain::default(), salt);
         for length in 0..bytes.len() {
             prop_assert_eq!(read_batch(&bytes[..length], salt), None);
@@ -482,7 +482,7 @@ proptest! {
     }
 
     #[test]
-    fn no_damage_to_a_segment_yields_other_entries(at in 0usize..3_000, mask in 1..=255u8, cut in 0usize..3_000) {
+    fn damaged_segment_never_yields_wrong_entries(at in 0usize..3_000, mask in 1..=255u8, cut in 0usize..3_000) {
         let disk = MemDisk::new();
         drop(log_with(&disk, 25));
         let names: Vec<String> = disk.list().unwrap();

@@ -90,15 +90,15 @@ impl<D: Disk> Replica<D> {
             return Err(Fatal::Command { index, source: CodecError::ClusterVersion { needed, newest } });
         }
 
-        let begins = matches!(command, Command::Epoch { term: begun } if begun == self.node.raft.term);
+        let begins_epoch = matches!(command, Command::Epoch { term: begun } if begun == self.node.raft.term);
         let outcome = self.state.apply(index, term, command, &entry.data);
 
-        if begins {
+        if begins_epoch {
             // A new leader drops read requests until it has committed an entry.
             self.reads.leader_changed();
         }
 
-        if begins && self.is_established() {
+        if begins_epoch && self.is_established() {
             self.effects.push(Effect::EpochBegan { epoch: Epoch(term) });
         }
         if let Some(id) = self.proposals.applied(index, term) {

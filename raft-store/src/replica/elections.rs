@@ -112,29 +112,29 @@ impl<D: Disk> Replica<D> {
     /// deterministic one after each step.
     pub(super) fn set_election_timeout(&mut self) {
         let raft = &self.node.raft;
-        let at = (raft.term, raft.state, raft.leader_id);
-        let holds = |set: &Set| {
-            raft.randomized_election_timeout() == set.ticks
-                && set.at == at
-                && Arc::ptr_eq(&set.members, &self.state.members)
+        let raft_state = (raft.term, raft.state, raft.leader_id);
+        let is_current = |cached: &Set| {
+            raft.randomized_election_timeout() == cached.ticks
+                && cached.at == raft_state
+                && Arc::ptr_eq(&cached.members, &self.state.members)
         };
 
-        if self.elections.set.as_ref().is_some_and(holds) {
+        if self.elections.set.as_ref().is_some_and(is_current) {
             return;
         }
 
         let term = raft.term;
         let leader = self.leader();
         let elections = &mut self.elections;
-        let was_candidate = elections.set.as_ref().is_some_and(|set| is_candidate(set.at.1));
-        elections.attempts += u64::from(is_candidate(at.1) && !was_candidate);
+        let was_candidate = elections.set.as_ref().is_some_and(|cached| is_candidate(cached.at.1));
+        elections.attempts += u64::from(is_candidate(raft_state.1) && !was_candidate);
         elections.leader = leader.or(elections.leader);
 
         let draw = mix(self.config.seed ^ mix(term) ^ mix(elections.attempts << 32));
-        let turn = turn(&self.state.members.voters, elections.leader, self.config.id);
-        let ticks = ticks(timing::ELECTION_MIN_TICKS, timing::ELECTION_MAX_TICKS, turn, draw);
+        let slot = turn(&self.state.members.voters, elections.leader, self.config.id);
+        let ticks = ticks(timing::ELECTION_MIN_TICKS, timing::ELECTION_MAX_TICKS, slot, draw);
         self.node.raft.set_randomized_election_timeout(ticks);
-        elections.set = Some(Set { ticks, at, members: self.state.members.clone() });
+        elections.set = Some(Set { ticks, at: raft_state, members: self.state.members.clone() });
     }
 }
 
@@ -144,24 +144,24 @@ fn is_candidate(role: StateRole) -> bool {
 
 /// The slot of `me` and the number of slots. `None` for a non-voter or the last leader.
 pub(super) fn turn(voters: &[NodeId], leader: Option<NodeId>, me: NodeId) -> Option<(usize, usize)> {
-    let at = |id: NodeId| voters.iter().position(|voter| *voter == id);
-    let mine = at(me)?;
-    let all = voters.len();
-    match leader.and_then(at) {
-        Some(leads) if leads == mine => None,
-        Some(leads) => Some(((mine + all - leads - 1) % all, all - 1)),
-        None => Some((mine, all)),
+    let position = |id: NodeId| voters.iter().position(|voter| *voter == id);
+    let own_position = position(me)?;
+    let count = voters.len();
+    match leader.and_then(position) {
+        Some(leader_position) if leader_position == own_position => None,
+        Some(leader_position) => Some(((own_position + count - leader_position - 1) % count, count - 1)),
+        None => Some((own_position, count)),
     }
 }
 
 /// Picks a timeout in `min..max` ticks. One tick is left unused between slots, because the voters' ticks are
 /// not aligned. `min` itself is avoided if possible: a voter whose ticks are offset from ours would still
 /// trust the leader, and ignore the request.
-fn ticks(min: usize, max: usize, turn: Option<(usize, usize)>, draw: u64) -> usize {
+fn ticks(min: usize, max: usize, slot: Option<(usize, usize)>, draw: u64) -> usize {
     let first = if max - min > 1 { min + 1 } else { min };
     let range = max - first;
-    let (from, to) = match turn {
-        Some((turn, of)) if of <= range => (range * turn / of, range * (turn + 1) / of),
+    let (from, to) = match slot {
+        Some((slot, slots)) if slots <= range => (range * slot / slots, range * (slot + 1) / slots),
         _ => (0, range),
     };
     let is_last = first + to == max;
@@ -186,10 +186,11 @@ mod tests {
         for voters in [ids(&[3, 7]), ids(&[1, 2, 9]), ids(&[1, 2, 3, 4, 5])] {
             for leader in &voters {
                 let others = voters.iter().filter(|id| *id != leader);
-                let mut turns: Vec<_> = others.map(|id| turn(&voters, Some(*leader), *id).unwrap()).collect();
-                turns.sort_unstable();
-                let of = voters.len() - 1;
-                assert_eq!(turns, (0..of).map(|turn| (turn, of)).collect::<Vec<_>>());
+                let mut slots: Vec<_> = others.map(|id| turn(&voters, Some(*leader), *id).unwrap()).collect();
+                slots.sort_unstable();
+
+                let count = voters.len() - 1;
+                assert_eq!(slots, (0..count).map(|slot| (slot, count)).collect::<Vec<_>>());
                 assert_eq!(turn(&voters, Some(*leader), *leader), None);
             }
         }
@@ -205,14 +206,14 @@ mod tests {
 
     #[test]
     fn a_tick_lies_between_two_turns() {
-        for of in 1..=5 {
+        for slots in 1..=5 {
             let mut next = MIN + 1;
-            for turn in 0..of {
+            for slot in 0..slots {
                 let mut drawn: Vec<usize> =
-                    (0..1000).map(|draw| ticks(MIN, MAX, Some((turn, of)), draw)).collect();
+                    (0..1000).map(|draw| ticks(MIN, MAX, Some((slot, slots)), draw)).collect();
                 drawn.sort_unstable();
                 drawn.dedup();
-                assert_eq!(drawn.first(), Some(&next), "turn {turn} of {of}");
+                assert_eq!(drawn.first(), Some(&next), "slot {slot} of {slots}");
 
                 next += drawn.len() + 1;
                 assert_eq!(drawn.last(), Some(&(next - 2)));
@@ -225,9 +226,9 @@ mod tests {
     #[test]
     fn no_time_is_outside_of_what_raft_takes() {
         for (min, max) in [(1, 2), (2, 4), (20, 36), (80, 144)] {
-            for of in 1..40 {
+            for slots in 1..40 {
                 for draw in 0..40 {
-                    let ticks = ticks(min, max, Some((of - 1, of)), draw);
+                    let ticks = ticks(min, max, Some((slots - 1, slots)), draw);
                     assert!((min..max).contains(&ticks), "{ticks} of {min}..{max}");
                 }
             }

@@ -32,8 +32,8 @@ impl Expiry {
         self.looked = now;
         let changed = self.seen.and_then(|seen| {
             let changes = state.history.after(seen).ok()?;
-            let matters = |key: &&[u8]| state.ttls.contains_key(*key) || self.due.contains_key(*key);
-            let keys = changes.map(Change::key).filter(matters);
+            let has_ttl = |key: &&[u8]| state.ttls.contains_key(*key) || self.due.contains_key(*key);
+            let keys = changes.map(Change::key).filter(has_ttl);
             Some(keys.map(Key::from).collect::<Vec<Key>>())
         });
 
@@ -67,8 +67,8 @@ impl Expiry {
         }
 
         if let Some((seconds, entry)) = entry {
-            let anew = Millis(now.0 + u64::from(*seconds) * 1_000);
-            let at = before.filter(|_| planted!(TimeNotCountedAnew)).unwrap_or(anew);
+            let restarted = Millis(now.0 + u64::from(*seconds) * 1_000);
+            let at = if planted!(TimeNotCountedAnew) { before.unwrap_or(restarted) } else { restarted };
             self.due.insert(key.clone(), (at, entry.mod_revision()));
             self.queue.insert((at, key));
         }
@@ -135,10 +135,10 @@ mod tests {
         fn new() -> Bed {
             let disk = MemDisk::new();
             let replica = Replica::create_first(disk.clone(), config()).unwrap();
-            let mut bed = Bed { replica, disk, now: 0, sequence: 0 };
-            bed.run(100);
-            bed.propose(Command::OpenSession { session: SessionId(1) });
-            bed
+            let mut fixture = Bed { replica, disk, now: 0, sequence: 0 };
+            fixture.run(100);
+            fixture.propose(Command::OpenSession { session: SessionId(1) });
+            fixture
         }
 
         fn propose(&mut self, command: Command) {
@@ -148,8 +148,8 @@ mod tests {
 
         fn put(&mut self, value: &str, seconds: Option<u32>) {
             self.sequence += 1;
-            let key = "k".into();
 
+            let key = "k".into();
             let value = value.into();
             let op = match seconds {
                 Some(seconds) => Op::PutFor { key, value, seconds },
@@ -176,67 +176,67 @@ mod tests {
 
     #[test]
     fn a_key_goes_when_its_time_is_over_and_not_before() {
-        let mut bed = Bed::new();
-        bed.put("v", Some(10));
-        bed.run(9_000);
-        assert!(bed.there());
+        let mut fixture = Bed::new();
+        fixture.put("v", Some(10));
+        fixture.run(9_000);
+        assert!(fixture.there());
 
-        bed.run(3_000);
-        assert!(!bed.there());
+        fixture.run(3_000);
+        assert!(!fixture.there());
 
-        let revision = bed.replica.view().revision();
-        bed.run(60_000);
-        assert_eq!(bed.replica.view().revision(), revision, "at rest nothing is written");
+        let revision = fixture.replica.view().revision();
+        fixture.run(60_000);
+        assert_eq!(fixture.replica.view().revision(), revision, "at rest nothing is written");
     }
 
     #[test]
     fn a_change_counts_anew_and_a_plain_put_stays() {
-        let mut bed = Bed::new();
-        bed.put("v", Some(10));
-        bed.run(8_000);
-        bed.put("w", Some(10));
-        bed.run(8_000);
-        assert!(bed.there());
+        let mut fixture = Bed::new();
+        fixture.put("v", Some(10));
+        fixture.run(8_000);
+        fixture.put("w", Some(10));
+        fixture.run(8_000);
+        assert!(fixture.there());
 
-        bed.put("x", None);
-        bed.run(60_000);
-        assert!(bed.there());
+        fixture.put("x", None);
+        fixture.run(60_000);
+        assert!(fixture.there());
     }
 
     #[test]
     fn the_same_bytes_count_anew_end_a_time_and_begin_one() {
-        let mut bed = Bed::new();
-        bed.put("v", Some(10));
-        bed.run(8_000);
-        bed.put("v", Some(10));
-        bed.run(8_000);
-        assert!(bed.there(), "done again it counts anew");
+        let mut fixture = Bed::new();
+        fixture.put("v", Some(10));
+        fixture.run(8_000);
+        fixture.put("v", Some(10));
+        fixture.run(8_000);
+        assert!(fixture.there(), "a repeated write restarts the TTL");
 
-        bed.put("v", None);
-        bed.run(60_000);
-        assert!(bed.there(), "a plain put was acknowledged: the key stays");
+        fixture.put("v", None);
+        fixture.run(60_000);
+        assert!(fixture.there(), "a plain put was acknowledged: the key stays");
 
-        bed.put("v", Some(10));
-        bed.run(12_000);
-        assert!(!bed.there(), "a time that begins later counts too");
+        fixture.put("v", Some(10));
+        fixture.run(12_000);
+        assert!(!fixture.there(), "a TTL can be added later");
     }
 
     #[test]
     fn a_new_leader_counts_anew_also_from_a_snapshot() {
-        let mut bed = Bed::new();
-        bed.put("v", Some(10));
-        bed.run(8_000);
-        bed.replica = Replica::open(bed.disk.image(), config()).unwrap();
-        bed.run(8_000);
-        assert!(bed.there());
+        let mut fixture = Bed::new();
+        fixture.put("v", Some(10));
+        fixture.run(8_000);
+        fixture.replica = Replica::open(fixture.disk.image(), config()).unwrap();
+        fixture.run(8_000);
+        assert!(fixture.there());
 
-        bed.run(4_000);
-        assert!(!bed.there());
+        fixture.run(4_000);
+        assert!(!fixture.there());
     }
 
     #[test]
     fn thousands_that_are_due_at_once_are_gone_within_seconds() {
-        let mut bed = Bed::new();
+        let mut fixture = Bed::new();
         for round in 0..5 {
             let put = |n: u32| Op::PutFor {
                 key: format!("{round}/{n}").as_str().into(),
@@ -246,32 +246,32 @@ mod tests {
 
             let transaction = Transaction { compares: vec![], ops: (0..1_000).map(put).collect() };
             let sequence = round + 1;
-            bed.propose(Command::Transact { session: SessionId(1), sequence, epoch: None, transaction });
+            fixture.propose(Command::Transact { session: SessionId(1), sequence, epoch: None, transaction });
         }
 
-        assert_eq!(bed.replica.view().len(), 5_000);
-        bed.run(13_000);
-        assert_eq!(bed.replica.view().len(), 0);
+        assert_eq!(fixture.replica.view().len(), 5_000);
+        fixture.run(13_000);
+        assert_eq!(fixture.replica.view().len(), 0);
     }
 
     #[test]
     fn on_a_full_disk_nothing_expires_and_nothing_is_written() {
-        let mut bed = Bed::new();
-        bed.put("v", Some(10));
-        bed.disk.set_capacity(Some(bed.disk.used()));
+        let mut fixture = Bed::new();
+        fixture.put("v", Some(10));
+        fixture.disk.set_capacity(Some(fixture.disk.used()));
 
-        while !bed.replica.is_disk_full() {
-            bed.put(&"w".repeat(100_000), Some(10));
-            bed.run(100);
+        while !fixture.replica.is_disk_full() {
+            fixture.put(&"w".repeat(100_000), Some(10));
+            fixture.run(100);
         }
 
-        let written = bed.replica.status().last_index;
+        let written = fixture.replica.status().last_index;
         // Longer than the history's retention, so a compaction would be due too.
-        bed.run(500_000);
-        assert_eq!(bed.replica.status().last_index, written);
+        fixture.run(500_000);
+        assert_eq!(fixture.replica.status().last_index, written);
 
-        bed.disk.set_capacity(None);
-        bed.run(15_000);
-        assert!(!bed.there());
+        fixture.disk.set_capacity(None);
+        fixture.run(15_000);
+        assert!(!fixture.there());
     }
 }

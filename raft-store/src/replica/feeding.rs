@@ -18,27 +18,27 @@ use crate::{limits, timing, wire};
 impl<D: Disk> Replica<D> {
     pub(super) fn take_feed(&mut self, from: NodeId, stream: u64, message: Feed) {
         match message {
-            Feed::Subscribe { scope, from: place } => {
-                let looped = self.follower.feeds_us(from);
+            Feed::Subscribe { scope, from: position } => {
+                let would_loop = self.follower.feeds_us(from);
                 let now = self.now;
-                let taken = self.with_feeder(|feeder, stock| {
-                    if looped {
+                let result = self.with_feeder(|feeder, context| {
+                    if would_loop {
                         Err(feed::Reason::Behind)
                     } else {
-                        feeder.subscribe(now, (from, stream), (scope, place), stock)
+                        feeder.subscribe(now, (from, stream), (scope, position), context)
                     }
                 });
 
-                if let Err(reason) = taken {
+                if let Err(reason) = result {
                     let others = self.feeder.better(reason, &self.others(), self.state.applied_index);
                     self.say(from, stream, &Feed::Refused { reason, others });
                 }
             }
             Feed::Batch(batch) => self.take_batch(from, stream, batch),
             Feed::Snapshot(_) => self.refuse(from, "single-message snapshots are not supported"),
-            Feed::Piece(piece) => self.take_piece(from, stream, piece),
-            Feed::Took { index, pieces, want } => {
-                self.feeder.took(self.now, from, stream, (index, pieces, want));
+            Feed::Piece(chunk) => self.take_piece(from, stream, chunk),
+            Feed::Took { index, pieces: chunks, want: response } => {
+                self.feeder.took(self.now, from, stream, (index, chunks, response));
             }
             Feed::Ack { index, fits } => self.feeder.acknowledged(self.now, from, stream, (index, fits)),
             Feed::Leave => self.feeder.left(from, stream),
@@ -67,16 +67,16 @@ impl<D: Disk> Replica<D> {
 
     /// Notifies the voters and learners that need a snapshot too large for one message, so that they request a feed.
     pub(super) fn tell_who_lacks(&mut self) {
-        let lacking = self.node.mut_store().take_lacking();
-        let lacks = Feed::Lacks { term: self.node.raft.term, base: self.node.store().base() };
+        let peers = self.node.mut_store().take_lacking();
+        let notice = Feed::Lacks { term: self.node.raft.term, base: self.node.store().base() };
 
         if !self.leads() {
             return;
         }
 
-        for peer in lacking {
+        for peer in peers {
             if self.housekeeping.tells_lack(peer, self.now) {
-                self.say(peer, 0, &lacks);
+                self.say(peer, 0, &notice);
             }
         }
     }
@@ -96,29 +96,29 @@ impl<D: Disk> Replica<D> {
         }
 
         let kind = MessageType::MsgAppend as i32;
-        let told = Message { msg_type: kind, from: from.0, to: raft.id, term, ..Message::default() };
-        if let Err(error) = self.node.step(told) {
+        let append = Message { msg_type: kind, from: from.0, to: raft.id, term, ..Message::default() };
+        if let Err(error) = self.node.step(append) {
             self.refuse(from, &error.to_string());
         }
     }
 
     /// Leaves the feeder or subscribes to a new one, as needed. Called on every tick.
     pub(super) fn look_for_a_feed(&mut self) {
-        let standing = self.standing();
-        let look = self.follower.look(self.now, standing, &self.state.members.voters);
-        if let Some((feeder, stream)) = look.left {
+        let status = self.standing();
+        let change = self.follower.look(self.now, status, &self.state.members.voters);
+        if let Some((feeder, stream)) = change.left {
             self.say(feeder, stream, &Feed::Leave);
         }
 
-        if let Some((feeder, stream)) = look.asked {
+        if let Some((feeder, stream)) = change.asked {
             let scope = feed::Scope::Full;
             let from = self.place();
             self.say(feeder, stream, &Feed::Subscribe { scope, from });
         }
 
         // An observer with neither a feed nor recent Raft messages no longer knows the leader.
-        let deaf = self.follower.fed().is_none() && standing.silent_ms >= timing::FEED_LEADERLESS_MS;
-        if deaf && !standing.member && !standing.leads {
+        let is_isolated = self.follower.fed().is_none() && status.silent_ms >= timing::FEED_LEADERLESS_MS;
+        if is_isolated && !status.member && !status.leads {
             self.node.raft.leader_id = raft::INVALID_ID;
         }
     }
@@ -130,21 +130,22 @@ impl<D: Disk> Replica<D> {
 
     /// Sends the pending messages to all subscribers.
     pub(super) fn feed(&mut self) {
-        if self.feeder.feeds() == 0 {
+        if self.feeder.subscriber_count() == 0 {
             return;
         }
 
         let now = self.now;
-        let said = self.with_feeder(|feeder, stock| feeder.pump(now, stock));
-        for Said { to, stream, body } in said {
+        let messages = self.with_feeder(|feeder, context| feeder.pump(now, context));
+        for Said { to, stream, body } in messages {
             self.effects.push(wire::send_feed(&self.config.cluster, (to, stream), &body));
         }
     }
 
     /// Turns Raft's response to a feed batch into an acknowledgement. The appended entries are durable by now.
     pub(super) fn acknowledge_feed(&mut self, message: &Message) {
-        let told = if message.reject { self.follower.stream() } else { self.follower.acknowledges(self.now) };
-        if let Some((feeder, stream)) = told {
+        let target =
+            if message.reject { self.follower.stream() } else { self.follower.acknowledges(self.now) };
+        if let Some((feeder, stream)) = target {
             self.say(feeder, stream, &Feed::Ack { index: message.index, fits: !message.reject });
         }
     }
@@ -154,14 +155,14 @@ impl<D: Disk> Replica<D> {
         if self.writes.running_ms(self.now) < timing::SLOW_SYNC_MS || !self.follower.is_from(from, stream) {
             return;
         }
-        let news = match message {
+        let status = match message {
             Feed::Batch(batch) if batch.is_sound() => batch.news,
-            Feed::Piece(piece) if piece.is_sound() => piece.news,
+            Feed::Piece(chunk) if chunk.is_sound() => chunk.news,
             _ => return,
         };
 
-        self.follower.heard(self.now, news);
-        self.learn_leader(news);
+        self.follower.heard(self.now, status);
+        self.learn_leader(status);
         if self.follower.acknowledges(self.now).is_some() {
             self.say(from, stream, &Feed::Ack { index: self.durable_commit(), fits: true });
         }
@@ -224,8 +225,8 @@ impl<D: Disk> Replica<D> {
         }
 
         self.follower.heard(self.now, batch.news);
-        let news = batch.news;
-        self.learn_leader(news);
+        let status = batch.news;
+        self.learn_leader(status);
 
         if !batch.entries.is_empty() && self.log.is_disk_full() {
             return self.refuse(from, "the disk is full");
@@ -246,7 +247,7 @@ impl<D: Disk> Replica<D> {
                 if let Some((end, hash)) = expected.filter(|(end, _)| *end > self.state.applied_index) {
                     self.follower.expect(end, hash);
                 }
-                self.step_fed(*message, news);
+                self.step_fed(*message, status);
             }
             Fit::Gap => self.say(from, stream, &Feed::Ack { index, fits: false }),
             Fit::Diverged(index) => self.differs(index),
@@ -256,12 +257,12 @@ impl<D: Disk> Replica<D> {
 
     /// Passes a batch to Raft as a leader's append, then restores the leader and election timer, so that Raft
     /// does not mistake the feeder for a leader.
-    pub(super) fn step_fed(&mut self, message: Message, news: News) {
+    pub(super) fn step_fed(&mut self, message: Message, status: News) {
         let raft = &self.node.raft;
         let term = raft.term;
         let leader = raft.leader_id;
         let elapsed = raft.election_elapsed;
-        let followed = raft.state == raft::StateRole::Follower;
+        let was_follower = raft.state == raft::StateRole::Follower;
 
         if let Err(error) = self.node.step(message) {
             self.refuse(NodeId(feed::FEED), &error.to_string());
@@ -269,19 +270,19 @@ impl<D: Disk> Replica<D> {
 
         let member = self.is_member();
         let raft = &mut self.node.raft;
-        let same = raft.term == term && followed;
-        raft.leader_id = if member && same { leader } else { raft::INVALID_ID };
-        raft.election_elapsed = if member && !same { raft.election_elapsed } else { elapsed };
-        self.learn_leader(news);
+        let is_unchanged = raft.term == term && was_follower;
+        raft.leader_id = if member && is_unchanged { leader } else { raft::INVALID_ID };
+        raft.election_elapsed = if member && !is_unchanged { raft.election_elapsed } else { elapsed };
+        self.learn_leader(status);
     }
 
     /// An observer learns the leader's ID from its feed.
-    pub(super) fn learn_leader(&mut self, news: News) {
+    pub(super) fn learn_leader(&mut self, status: News) {
         if self.is_member() || self.leads() {
             return;
         }
 
-        let leader = if news.leader == self.config.id.0 { raft::INVALID_ID } else { news.leader };
+        let leader = if status.leader == self.config.id.0 { raft::INVALID_ID } else { status.leader };
         self.node.raft.leader_id = leader;
     }
 
@@ -301,8 +302,8 @@ impl<D: Disk> Replica<D> {
     }
 
     fn ask_index(&mut self, context: ReadContext) {
-        let room = self.node.raft.pending_read_count() < limits::PENDING_READS;
-        if self.leads() && room {
+        let has_capacity = self.node.raft.pending_read_count() < limits::PENDING_READS;
+        if self.leads() && has_capacity {
             self.node.read_index(context.encode());
         }
     }
@@ -310,10 +311,10 @@ impl<D: Disk> Replica<D> {
     fn standing(&self) -> Standing {
         let id = self.config.id;
         let members = &self.state.members;
-        let stays = [&members.voters, &members.learners, &members.learners_next];
+        let remaining = [&members.voters, &members.learners, &members.learners_next];
         Standing {
             leads: self.leads(),
-            member: stays.iter().any(|list| list.contains(&id)),
+            member: remaining.iter().any(|list| list.contains(&id)),
             silent_ms: self.now.since(self.heard.unwrap_or(self.begun.unwrap_or(self.now))),
             leader: self.leader(),
             applied: self.state.applied_index,
@@ -322,22 +323,24 @@ impl<D: Disk> Replica<D> {
 
     /// The number of feeds between this replica and a voter. `None` if its data is not current.
     fn hops(&self) -> Option<u32> {
-        let standing = self.standing();
-        let fed = || {
-            let (_, news, _) = self.follower.fed()?;
-            let near = news.hops + 1 < limits::FEED_HOPS && !self.follower.lags(self.now);
-            (near && self.has_news()).then_some(news.hops + 1)
+        let status = self.standing();
+        let hops_over_feed = || {
+            let (_, status, _) = self.follower.fed()?;
+            let near = status.hops + 1 < limits::FEED_HOPS && !self.follower.lags(self.now);
+            (near && self.has_news()).then_some(status.hops + 1)
         };
 
         // A member that hears from the leader but needs a snapshot is not current.
-        let lacks = self.follower.is_lacking(self.now);
-        let hears = self.heard.is_some() && standing.silent_ms < timing::FEED_SILENCE_MS && !lacks;
-        if standing.leads || (standing.member && hears) { Some(0) } else { fed() }
+        let needs_snapshot = self.follower.is_lacking(self.now);
+        let has_leader =
+            self.heard.is_some() && status.silent_ms < timing::FEED_SILENCE_MS && !needs_snapshot;
+        if status.leads || (status.member && has_leader) { Some(0) } else { hops_over_feed() }
     }
 
     /// Whether the feeder is responsive and knows a leader.
     fn has_news(&self) -> bool {
-        self.follower.fed().is_some_and(|(_, news, _)| news.leader != 0) && !self.follower.is_silent(self.now)
+        self.follower.fed().is_some_and(|(_, status, _)| status.leader != 0)
+            && !self.follower.is_silent(self.now)
     }
 
     /// False if the disk is full or has stalled. Subscribers are then better served by another node.
@@ -361,11 +364,11 @@ impl<D: Disk> Replica<D> {
     fn with_feeder<T>(&mut self, work: impl FnOnce(&mut Feeder, &Stock<'_>) -> T) -> T {
         let mut feeder = std::mem::take(&mut self.feeder);
         let hops = self.hops();
-        let far = hops.is_none() && self.has_news();
+        let is_too_far = hops.is_none() && self.has_news();
 
         let raft = &self.node.raft;
-        let leader = self.leader().filter(|_| hops.is_some()).map_or(0, |leader| leader.0);
-        let stock = Stock {
+        let leader = if hops.is_some() { self.leader().map_or(0, |leader| leader.0) } else { 0 };
+        let context = Stock {
             log: self.node.store(),
             recent: &self.recent,
             applied: self.place(),
@@ -373,7 +376,7 @@ impl<D: Disk> Replica<D> {
                 term: raft.term,
                 leader,
                 commit: raft.raft_log.committed,
-                hops: if far { limits::FEED_HOPS } else { feeder.comes_from(hops) },
+                hops: if is_too_far { limits::FEED_HOPS } else { feeder.comes_from(hops) },
             },
             leads: self.leads(),
             votes: self.state.members.voters.contains(&self.config.id),
@@ -384,9 +387,9 @@ impl<D: Disk> Replica<D> {
             piece_bytes: self.config.feed_piece_bytes,
         };
 
-        let done = work(&mut feeder, &stock);
+        let result = work(&mut feeder, &context);
         self.feeder = feeder;
-        done
+        result
     }
 
     pub(super) fn say(&mut self, to: NodeId, stream: u64, message: &Feed) {

@@ -48,7 +48,7 @@ impl Housekeeping {
         }
     }
 
-    pub(super) fn ticked(&mut self) {
+    pub(super) fn record_tick(&mut self) {
         self.ticked = true;
     }
 
@@ -160,10 +160,10 @@ impl<D: Disk> Replica<D> {
     }
 
     pub(super) fn see_who_answers(&mut self) {
-        let leads = self.leads();
-        let led = std::mem::replace(&mut self.housekeeping.led, leads);
+        let is_leader = self.leads();
+        let was_leader = std::mem::replace(&mut self.housekeeping.led, is_leader);
 
-        if !leads {
+        if !is_leader {
             self.housekeeping.lacks_told.clear();
             return self.housekeeping.answered.clear();
         }
@@ -173,28 +173,28 @@ impl<D: Disk> Replica<D> {
         let others = self.node.raft.prs().iter().filter(|(id, _)| **id != me);
 
         // A new leader does not know which peers were responsive, so it assumes that all were.
-        let active = others.filter(|(_, peer)| peer.recent_active || !led);
-        let answered = &mut self.housekeeping.answered;
-        answered.extend(active.map(|(id, _)| (*id, now)));
-        answered.retain(|_, at| now.since(*at) < timing::LAGGARD_MS);
+        let active = others.filter(|(_, peer)| peer.recent_active || !was_leader);
+        let last_response = &mut self.housekeeping.answered;
+        last_response.extend(active.map(|(id, _)| (*id, now)));
+        last_response.retain(|_, at| now.since(*at) < timing::LAGGARD_MS);
     }
 
     /// The first entry that a peer or subscriber still needs, either now or after its snapshot.
     fn needed_by_others(&self) -> Option<u64> {
         let base = self.node.store().base();
-        let answered = &self.housekeeping.answered;
+        let last_response = &self.housekeeping.answered;
         let peers = self.node.raft.prs().iter().filter(|(id, _)| self.leads() && **id != self.config.id.0);
-        let lacking = peers.filter_map(|(id, peer)| match peer.state {
+        let needed = peers.filter_map(|(id, peer)| match peer.state {
             // Keep the entries after the snapshot until its result is known. Installing it may take long.
             ProgressState::Snapshot => Some(peer.pending_snapshot + 1),
-            _ if !answered.contains_key(id) => None,
+            _ if !last_response.contains_key(id) => None,
             // Either a new leader does not know the peer's position yet, or the peer is receiving a snapshot
             // over a feed and will need the entries after it.
             _ if peer.matched < base => Some(base + 1),
             _ => Some(peer.matched + 1),
         });
 
-        lacking.chain(self.feeder.needs()).filter(|index| *index > base).min()
+        needed.chain(self.feeder.needs()).filter(|index| *index > base).min()
     }
 
     /// On the leader, proposes compacting the history by age.
@@ -203,10 +203,9 @@ impl<D: Disk> Replica<D> {
             return self.housekeeping.samples.clear();
         }
 
-        let floor = self.housekeeping.sample(self.now, self.state.revision);
-        let moves = |floor: &Revision| self.state.history.oldest().is_some_and(|oldest| oldest <= *floor);
-        let may = !self.log.is_disk_full() && !self.own_is_under_way();
-        if let Some(floor) = floor.filter(moves).filter(|_| may) {
+        let Some(floor) = self.housekeeping.sample(self.now, self.state.revision) else { return };
+        let drops_changes = self.state.history.oldest().is_some_and(|oldest| oldest <= floor);
+        if drops_changes && !self.log.is_disk_full() && !self.own_is_under_way() {
             self.propose_own(&Command::Compact { floor, epoch: self.state.epoch });
         }
     }

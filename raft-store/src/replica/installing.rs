@@ -32,112 +32,118 @@ impl<D: Disk> Replica<D> {
         self.growing.is_some() || self.installing.is_some()
     }
 
-    pub(super) fn take_piece(&mut self, from: NodeId, stream: u64, piece: Piece) {
+    pub(super) fn take_piece(&mut self, from: NodeId, stream: u64, chunk: Piece) {
         if self.leads() || !self.follower.is_from(from, stream) {
             return self.say(from, stream, &Feed::Leave);
         }
-        if piece.data.len() > limits::FEED_PIECE_BYTES || !piece.is_sound() {
+        if chunk.data.len() > limits::FEED_PIECE_BYTES || !chunk.is_sound() {
             return self.refuse(from, "invalid snapshot chunk");
         }
 
-        self.follower.heard(self.now, piece.news);
+        self.follower.heard(self.now, chunk.news);
         self.follower.takes_state(self.now);
-        self.learn_leader(piece.news);
+        self.learn_leader(chunk.news);
 
-        let (index, term) = piece.place;
+        let (index, term) = chunk.place;
         let log = &self.node.raft.raft_log;
         let committed = log.committed;
         if index <= committed {
             self.say(from, stream, &Feed::Ack { index: self.durable_commit(), fits: true })
         } else if log.match_term(index, term) {
             // The log already has all of the snapshot's entries. They were only not known to be committed.
-            let own = self.node.raft.term.max(piece.news.term);
-            let message = follow::append(self.config.id.0, own, (index, term), index, Vec::new());
-            self.step_fed(message, piece.news);
+            let current_term = self.node.raft.term.max(chunk.news.term);
+            let message = follow::append(self.config.id.0, current_term, (index, term), index, Vec::new());
+            self.step_fed(message, chunk.news);
         } else if self.log.is_disk_full() {
             self.say(from, stream, &Feed::Took { index, pieces: 0, want: Want::Room });
         } else {
-            return self.grow(from, stream, piece);
+            return self.grow(from, stream, chunk);
         }
 
         self.growing = None;
     }
 
-    fn grow(&mut self, from: NodeId, stream: u64, piece: Piece) {
-        let place = piece.place;
+    fn grow(&mut self, from: NodeId, stream: u64, chunk: Piece) {
+        let last_entry = chunk.place;
         let source = (from, stream);
 
         // Ignore a delayed chunk of a snapshot that the feeder has abandoned. The feeder will not resend the
         // acknowledged chunks of the newer one.
-        let newer = |growing: &Growing| growing.source() == source && growing.place() > place;
-        if self.growing.as_ref().is_some_and(newer) {
+        let is_newer = |partial: &Growing| partial.source() == source && partial.place() > last_entry;
+        if self.growing.as_ref().is_some_and(is_newer) {
             return;
         }
 
-        let same = |growing: &Growing| growing.source() == source && growing.place() == place;
-        let mut growing = match self.growing.take().filter(same) {
-            Some(growing) => growing,
-            None => Growing::new(from, stream, place, self.state.objects.clone()),
+        let is_same = |partial: &Growing| partial.source() == source && partial.place() == last_entry;
+        let mut partial = match self.growing.take().filter(is_same) {
+            Some(partial) => partial,
+            None => Growing::new(from, stream, last_entry, self.state.objects.clone()),
         };
 
-        if let Some(want) = growing.offer(piece) {
-            self.say(from, stream, &Feed::Took { index: place.0, pieces: growing.taken(), want });
+        if let Some(response) = partial.offer(chunk) {
+            self.say(
+                from,
+                stream,
+                &Feed::Took { index: last_entry.0, pieces: partial.taken(), want: response },
+            );
         }
 
-        self.growing = Some(growing);
+        self.growing = Some(partial);
     }
 
     /// Writes and decodes the chunks that arrived since the last round.
     pub(super) fn take_in_fed(&mut self) -> Result<(), Fatal> {
-        let fed = self.follower.stream();
-        let Some(mut growing) = self.growing.take().filter(|growing| fed == Some(growing.source())) else {
+        let current_source = self.follower.stream();
+        let Some(mut partial) =
+            self.growing.take().filter(|partial| current_source == Some(partial.source()))
+        else {
             return Ok(self.log.blocking().drop_fed()?);
         };
-        if !growing.is_waiting() {
-            self.growing = Some(growing);
+        if !partial.is_waiting() {
+            self.growing = Some(partial);
             return Ok(());
         }
 
-        let (from, stream) = growing.source();
-        let (index, _) = growing.place();
-        let written = self.write_pieces(&mut growing)?;
+        let (from, stream) = partial.source();
+        let (index, _) = partial.place();
+        let written = self.write_pieces(&mut partial)?;
         if !written {
             self.refuse(from, "not enough disk space for the replicated snapshot");
             self.say(from, stream, &Feed::Took { index, pieces: 0, want: Want::Room });
-        } else if growing.is_hopeless() {
+        } else if partial.is_hopeless() {
             self.give_up(from)?;
-        } else if growing.is_whole() {
-            self.end_growing(growing)?;
+        } else if partial.is_whole() {
+            self.end_growing(partial)?;
         } else {
-            self.say(from, stream, &Feed::Took { index, pieces: growing.taken(), want: Want::More });
-            self.growing = Some(growing);
+            self.say(from, stream, &Feed::Took { index, pieces: partial.taken(), want: Want::More });
+            self.growing = Some(partial);
         }
 
         Ok(())
     }
 
     /// Returns false if the disk has no space for the chunks.
-    fn write_pieces(&mut self, growing: &mut Growing) -> Result<bool, Fatal> {
-        if growing.taken() == 0 && !self.log.blocking().begin_fed(growing.place().0)? {
+    fn write_pieces(&mut self, partial: &mut Growing) -> Result<bool, Fatal> {
+        if partial.taken() == 0 && !self.log.blocking().begin_fed(partial.place().0)? {
             return Ok(false);
         }
 
-        while let Some(piece) = growing.next() {
-            if !self.log.blocking().write_fed(&piece, 4 * self.config.snapshot_step_bytes as u64)? {
+        while let Some(chunk) = partial.next() {
+            if !self.log.blocking().write_fed(&chunk, 4 * self.config.snapshot_step_bytes as u64)? {
                 return Ok(false);
             }
-            growing.take(&piece);
+            partial.take(&chunk);
         }
 
         Ok(true)
     }
 
-    fn end_growing(&mut self, growing: Growing) -> Result<(), Fatal> {
-        let (from, stream) = growing.source();
-        let place = growing.place();
-        let term = growing.term();
-        match growing.finish() {
-            Ok(state) if (state.applied_index, state.applied_term) == place => {
+    fn end_growing(&mut self, partial: Growing) -> Result<(), Fatal> {
+        let (from, stream) = partial.source();
+        let last_entry = partial.place();
+        let term = partial.term();
+        match partial.finish() {
+            Ok(state) if (state.applied_index, state.applied_term) == last_entry => {
                 self.log.blocking().end_fed()?;
                 self.installing = Some(Installing { state, from, stream, term });
                 Ok(())
@@ -158,8 +164,8 @@ impl<D: Disk> Replica<D> {
     /// Installs a received snapshot if it is newer. Call this only while the disk is idle, because it
     /// recreates the Raft node.
     pub(super) fn install_fed(&mut self) -> Result<(), Fatal> {
-        let Some(installing) = self.installing.take() else { return Ok(()) };
-        let Installing { state, from, stream, term } = installing;
+        let Some(received) = self.installing.take() else { return Ok(()) };
+        let Installing { state, from, stream, term } = received;
         let index = state.applied_index;
         let applied_term = state.applied_term;
 
@@ -175,9 +181,9 @@ impl<D: Disk> Replica<D> {
         }
 
         let leader = self.node.raft.leader_id;
-        let own = self.node.raft.hard_state();
-        let term = own.term.max(term).max(applied_term);
-        let vote = if term == own.term { own.vote } else { raft::INVALID_ID };
+        let current = self.node.raft.hard_state();
+        let term = current.term.max(term).max(applied_term);
+        let vote = if term == current.term { current.vote } else { raft::INVALID_ID };
         let hard_state = HardState { term, vote, commit: index };
         self.log.blocking().install(&state, hard_state.clone(), Vec::new())?;
 

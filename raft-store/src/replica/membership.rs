@@ -63,9 +63,8 @@ impl<D: Disk> Replica<D> {
 
         let named: BTreeSet<NodeId> = changes.iter().map(MemberChange::node).collect();
         let (voters, learners) = after(&members.voters, &members.learners, changes);
-        if named.len() != changes.len() || named.is_empty() || named.contains(&NodeId(0)) {
-            Err(Outcome::Refused(Refusal::BadChange))
-        } else if voters.is_empty() {
+        if named.len() != changes.len() || named.is_empty() || named.contains(&NodeId(0)) || voters.is_empty()
+        {
             Err(Outcome::Refused(Refusal::BadChange))
         } else if !voters.contains(&self.config.id) && !planted!(LeaderLeaves) {
             Err(Outcome::Refused(Refusal::LeaderWouldLeave))
@@ -167,8 +166,12 @@ fn after(voters: &[NodeId], learners: &[NodeId], changes: &[MemberChange]) -> (V
         learners.remove(&change.node());
 
         match change {
-            MemberChange::AddVoter(id) => drop(voters.insert(*id)),
-            MemberChange::AddLearner(id) => drop(learners.insert(*id)),
+            MemberChange::AddVoter(id) => {
+                voters.insert(*id);
+            }
+            MemberChange::AddLearner(id) => {
+                learners.insert(*id);
+            }
             MemberChange::Remove(_) => {}
         }
     }

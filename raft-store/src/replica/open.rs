@@ -50,8 +50,8 @@ impl<D: Disk> Replica<D> {
     /// Opens an existing store. A torn write at the end of the log is discarded; any other damage is an error.
     pub fn open(mut disk: D, config: Config) -> Result<Self, OpenError> {
         let identity = identity(&config)?;
-        let mut found = recover::recover(&mut disk, &identity)?;
-        if let Some((file, offset)) = &found.cut {
+        let mut recovered = recover::recover(&mut disk, &identity)?;
+        if let Some((file, offset)) = &recovered.cut {
             tracing::warn!(
                 file,
                 offset,
@@ -59,15 +59,19 @@ impl<D: Disk> Replica<D> {
             );
         }
 
-        let state = found.state.take().unwrap_or_default();
+        let state = recovered.state.take().unwrap_or_default();
         if !config.supported.holds(state.version) {
             return Err(OpenError::ClusterVersion { cluster: state.version, supported: config.supported });
         }
 
-        let memory =
-            Memory::new(found.base, std::mem::take(&mut found.entries), found.hard_state.clone(), state);
-        let last = found.last.0;
-        let log = Log::start(disk, identity, config.segment_bytes, config.seed, found)?;
+        let memory = Memory::new(
+            recovered.base,
+            std::mem::take(&mut recovered.entries),
+            recovered.hard_state.clone(),
+            state,
+        );
+        let last = recovered.last.0;
+        let log = Log::start(disk, identity, config.segment_bytes, config.seed, recovered)?;
 
         Self::begin(log, memory, config, last)
     }
@@ -77,23 +81,24 @@ impl<D: Disk> Replica<D> {
         recover::expect_empty(&disk)?;
 
         let log = Log::create(disk, identity, config.segment_bytes, config.seed, first.as_ref())?;
-        let mut found = Found::nothing();
+        let mut recovered = Found::nothing();
         let state = first.unwrap_or_default();
         if state.applied_index > 0 {
-            found.begin_at(&state);
+            recovered.begin_at(&state);
         }
 
-        let memory = Memory::new(found.base, found.entries, found.hard_state, state);
-        Self::begin(log, memory, config, found.last.0)
+        let memory = Memory::new(recovered.base, recovered.entries, recovered.hard_state, state);
+        Self::begin(log, memory, config, recovered.last.0)
     }
 
     fn begin(log: Log<D>, memory: Memory, config: Config, last: u64) -> Result<Self, OpenError> {
         let memory = memory.in_messages_of(config.snapshot_message_bytes);
         let state = memory.view().state().clone();
 
-        let refused = |error: raft::Error| OpenError::Consensus(error.to_string());
-        let settings = settings(&config, state.applied_index);
-        let node = RawNode::new(&settings, memory, &raft_log_drain::logger()).map_err(refused)?;
+        let to_open_error = |error: raft::Error| OpenError::Consensus(error.to_string());
+        let raft_settings = settings(&config, state.applied_index);
+        let node = RawNode::new(&raft_settings, memory, &raft_log_drain::logger()).map_err(to_open_error)?;
+
         let mut replica = Replica {
             shown: state.applied_index,
             reads: Reads::new(config.id, log.boot()),

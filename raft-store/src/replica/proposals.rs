@@ -104,25 +104,25 @@ impl<D: Disk> Replica<D> {
 
     fn propose_within_budget(&mut self, queue: Vec<(Option<ProposalId>, Vec<u8>)>) {
         let mut used = self.node.raft.uncommitted_size() as u64;
-        let mut taken = Vec::with_capacity(queue.len());
+        let mut accepted = Vec::with_capacity(queue.len());
         for (id, data) in queue {
             let size = data.len() as u64;
             // Raft accepts any size when nothing is uncommitted. Otherwise it rejects the whole message if
             // that exceeds the limit.
             if used == 0 || used + size <= limits::UNCOMMITTED_BYTES || id.is_none() {
                 used += size;
-                taken.push((id, data));
+                accepted.push((id, data));
             } else {
                 self.answer(id, Outcome::Refused(Refusal::Busy));
             }
         }
 
         let (ids, entries): (Vec<_>, Vec<_>) =
-            taken.into_iter().map(|(id, data)| (id, Entry { data, ..Entry::default() })).unzip();
-        let with_own = ids.contains(&None);
+            accepted.into_iter().map(|(id, data)| (id, Entry { data, ..Entry::default() })).unzip();
+        let has_internal = ids.contains(&None);
         self.propose_entries(ids, entries);
 
-        if with_own {
+        if has_internal {
             self.proposals.own_end = self.node.raft.raft_log.last_index();
         }
     }
@@ -149,7 +149,10 @@ impl<D: Disk> Replica<D> {
                 Some(_) => Refusal::HandingOver,
                 None => Refusal::Busy,
             };
-            return ids.into_iter().for_each(|id| self.answer(id, Outcome::Refused(refusal)));
+            for id in ids {
+                self.answer(id, Outcome::Refused(refusal));
+            }
+            return;
         }
 
         // The appends carry the commit index.
@@ -157,8 +160,8 @@ impl<D: Disk> Replica<D> {
 
         let term = self.node.raft.term;
         let first = before + 1;
-        let named = ids.into_iter().zip(first..).filter_map(|(id, index)| id.map(|id| (index, (term, id))));
-        self.proposals.pending.extend(named);
+        let awaited = ids.into_iter().zip(first..).filter_map(|(id, index)| id.map(|id| (index, (term, id))));
+        self.proposals.pending.extend(awaited);
     }
 
     /// Reports `Lost` for requests that were pending when leadership was lost.

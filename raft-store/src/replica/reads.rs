@@ -61,8 +61,8 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    pub(super) fn new(asker: NodeId, boot: u64) -> Reads {
-        let next = ReadContext { asker, boot, counter: 0 };
+    pub(super) fn new(requester: NodeId, boot: u64) -> Reads {
+        let next = ReadContext { asker: requester, boot, counter: 0 };
         Reads { next, waiting: Vec::new(), rounds: Vec::new(), backoff: 1, now: Millis(0) }
     }
 
@@ -76,7 +76,7 @@ impl Reads {
         &mut self,
         node: &mut RawNode<Memory>,
         now: Millis,
-        by_raft: bool,
+        through_raft: bool,
     ) -> Option<ReadContext> {
         if self.waiting.is_empty() || self.rounds.len() >= ROUNDS || node.raft.leader_id == INVALID_ID {
             return None;
@@ -88,13 +88,13 @@ impl Reads {
         let by_lease = planted!(ReadByLease) && node.raft.state == StateRole::Leader;
         let index = by_lease.then_some(node.raft.raft_log.committed);
 
-        if by_raft {
+        if through_raft {
             node.read_index(context.encode());
         }
 
         let reads = std::mem::take(&mut self.waiting);
         self.rounds.push(Round { context, reads, begun: now, backoff: self.backoff, index });
-        (!by_raft).then_some(context)
+        (!through_raft).then_some(context)
     }
 
     /// Handles Raft's read states, and returns those that other nodes requested.
@@ -152,7 +152,7 @@ impl Reads {
         let is_late = |read: &mut (ReadId, Millis)| now.since(read.1) >= timing::READ_DEADLINE_MS * factor;
         let late = |reads: &mut Vec<(ReadId, Millis)>| reads.extract_if(.., is_late).collect::<Vec<_>>();
         let mut failed = late(&mut self.waiting);
-        for round in self.rounds.iter_mut() {
+        for round in &mut self.rounds {
             failed.extend(late(&mut round.reads));
         }
 
@@ -175,7 +175,7 @@ impl Reads {
     }
 
     fn retry(&mut self, due: impl Fn(&Round) -> bool) {
-        let given_up = self.rounds.extract_if(.., |round| round.index.is_none() && due(round));
-        self.waiting.extend(given_up.flat_map(|round| round.reads));
+        let abandoned = self.rounds.extract_if(.., |round| round.index.is_none() && due(round));
+        self.waiting.extend(abandoned.flat_map(|round| round.reads));
     }
 }

@@ -138,10 +138,10 @@ impl<D: Disk> Replica<D> {
         }
 
         match self.heir() {
-            Some(heir) if !sample.has_yielded => {
-                tracing::warn!(to = %heir, "the leader's disk has stalled; transferring leadership");
+            Some(successor) if !sample.has_yielded => {
+                tracing::warn!(to = %successor, "the leader's disk has stalled; transferring leadership");
                 sample.has_yielded = true;
-                self.node.transfer_leader(heir.0);
+                self.node.transfer_leader(successor.0);
             }
             Some(_) => self.node.raft.become_follower(sample.term, raft::INVALID_ID),
             None => {}
@@ -162,19 +162,19 @@ impl<D: Disk> Replica<D> {
         }
 
         let unfit = self.log.is_disk_full() || self.slow_disk.slow_in_a_row >= timing::SLOW_SYNCS;
-        let rest_ms = timing::HAND_OVER_REST_MS << self.slow_disk.in_vain.min(LONGEST_REST);
-        let rested = self.slow_disk.handed_over.is_none_or(|at| self.now.since(at) >= rest_ms);
+        let backoff_ms = timing::HAND_OVER_REST_MS << self.slow_disk.in_vain.min(LONGEST_REST);
+        let is_backoff_over = self.slow_disk.handed_over.is_none_or(|at| self.now.since(at) >= backoff_ms);
         if unfit
-            && rested
+            && is_backoff_over
             && self.is_established()
             && !self.state.members.is_joint()
-            && let Some(heir) = self.heir()
+            && let Some(successor) = self.heir()
         {
             self.slow_disk.handed_over = Some(self.now);
             self.slow_disk.in_vain += u32::from(self.log.is_disk_full());
             self.slow_disk.slow_in_a_row = 0;
-            tracing::warn!(to = %heir, full = self.log.is_disk_full(), "the leader's disk is full or slow; transferring leadership");
-            self.node.transfer_leader(heir.0);
+            tracing::warn!(to = %successor, full = self.log.is_disk_full(), "the leader's disk is full or slow; transferring leadership");
+            self.node.transfer_leader(successor.0);
         }
     }
 
@@ -182,14 +182,16 @@ impl<D: Disk> Replica<D> {
     /// leadership moves on to the others if that node's disk is full too.
     fn heir(&self) -> Option<NodeId> {
         let progress = self.node.raft.prs().iter();
-        let fit = progress.filter(|(id, progress)| {
+        let candidates = progress.filter(|(id, progress)| {
             **id != self.config.id.0
                 && (progress.recent_active || self.housekeeping.was_just_active(NodeId(**id), self.now))
                 && self.state.members.voters.contains(&NodeId(**id))
         });
 
-        let comes = |id: u64| Reverse((id < self.config.id.0, id));
-        fit.max_by_key(|(id, progress)| (progress.matched, comes(**id))).map(|(id, _)| NodeId(*id))
+        let round_robin_rank = |id: u64| Reverse((id < self.config.id.0, id));
+        candidates
+            .max_by_key(|(id, progress)| (progress.matched, round_robin_rank(**id)))
+            .map(|(id, _)| NodeId(*id))
     }
 }
 
@@ -302,11 +304,7 @@ mod tests {
             let copy = disk.image();
             copy.lose_unsynced();
             let after_a_power_cut = Replica::open(copy, config());
-            assert!(
-                after_a_power_cut.is_ok(),
-                "what was cut off is cut off for good: {:?}",
-                after_a_power_cut.err()
-            );
+            assert!(after_a_power_cut.is_ok(), "the truncation is durable: {:?}", after_a_power_cut.err());
         }
     }
 

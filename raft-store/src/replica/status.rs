@@ -28,13 +28,13 @@ pub(super) fn of<D: Disk>(replica: &Replica<D>) -> Status {
         disk_full: replica.log.is_disk_full(),
         refused_messages: replica.refused,
         peers: if replica.leads() { peers(replica) } else { Vec::new() },
-        fed_by: replica.follower.fed().map(|(feeder, news, heard)| FedBy {
+        fed_by: replica.follower.fed().map(|(feeder, status, received_at)| FedBy {
             feeder,
-            hops: news.hops.saturating_add(1),
-            commit: news.commit,
-            silent_ms: replica.now.since(heard),
+            hops: status.hops.saturating_add(1),
+            commit: status.commit,
+            silent_ms: replica.now.since(received_at),
         }),
-        feeds: replica.feeder.feeds(),
+        feeds: replica.feeder.subscriber_count(),
         diverged: replica.follower.diverged,
     }
 }

@@ -33,9 +33,9 @@ fn led(change: MemberChange) -> (Replica<MemDisk>, Vec<Effect>) {
 }
 
 /// Delivers a message from node 2, and returns the effects.
-fn says(replica: &mut Replica<MemDisk>, kind: MessageType, more: Message) -> Vec<Effect> {
+fn says(replica: &mut Replica<MemDisk>, kind: MessageType, fields: Message) -> Vec<Effect> {
     let term = if kind == MessageType::MsgReadIndex { 0 } else { replica.status().term };
-    let message = Message { msg_type: kind as i32, from: 2, to: 1, term, ..more };
+    let message = Message { msg_type: kind as i32, from: 2, to: 1, term, ..fields };
     let mut bytes = vec![1];
     bytes.extend_from_slice(&CLUSTER.0);
     message.encode(&mut bytes).unwrap();
@@ -43,7 +43,7 @@ fn says(replica: &mut Replica<MemDisk>, kind: MessageType, more: Message) -> Vec
     let now = replica.now;
     let refused = replica.refused;
     replica.handle(now, Input::Message { from: PEER, bytes });
-    assert_eq!(replica.refused, refused, "{message:?} is in order");
+    assert_eq!(replica.refused, refused, "{message:?} is valid");
 
     replica.advance(now).unwrap()
 }
@@ -115,8 +115,8 @@ fn a_state_that_is_as_big_as_it_may_be_takes_changes_deletes_and_decisions_and_n
     let mut now = 0;
     let mut sequence = 0;
     let mut answer = |epoch: Option<Epoch>, ops: Vec<Op>| {
-        now = now + 1;
-        sequence = sequence + 1;
+        now += 1;
+        sequence += 1;
 
         let session = SessionId(1);
         let transaction = Transaction { compares: vec![], ops };
@@ -211,21 +211,21 @@ fn a_leader_holds_only_so_many_rounds_of_reads_for_its_peers() {
 #[test]
 fn all_reads_that_wait_share_one_round() {
     let mut replica = leader(MemberChange::AddVoter(PEER));
-    let mut ask = |ids: std::ops::Range<u64>| {
+    let mut read = |ids: std::ops::Range<u64>| {
         for id in ids {
             replica.handle(Millis(2), Input::Read { id: ReadId(id) });
         }
 
-        let asked = sent(&replica.advance(Millis(2)).unwrap(), MessageType::MsgHeartbeat);
-        asked.into_iter().map(|message| message.context).collect::<Vec<_>>()
+        let heartbeats = sent(&replica.advance(Millis(2)).unwrap(), MessageType::MsgHeartbeat);
+        heartbeats.into_iter().map(|message| message.context).collect::<Vec<_>>()
     };
 
-    let first = ask(0..200);
-    assert_eq!(first.len(), 1, "one question for all of them");
+    let first = read(0..200);
+    assert_eq!(first.len(), 1, "one request for all of them");
 
-    let later = ask(200..300);
+    let later = read(200..300);
     assert_eq!(later.len(), 1);
-    assert_ne!(first, later, "who comes later has a round of its own");
+    assert_ne!(first, later, "later reads get their own round");
 
     let mut ready = |context: &Vec<u8>| {
         let message = Message { context: context.clone(), ..Message::default() };

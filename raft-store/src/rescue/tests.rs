@@ -46,8 +46,8 @@ fn store() -> (MemDisk, View) {
 fn a_rescued_store_has_the_objects_and_nothing_that_binds_it_to_the_old_one() {
     let (mut disk, before) = store();
     let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
-    let (confirmed, (last, _)) = rescued.extent();
-    assert!(confirmed <= last);
+    let (committed, (last, _)) = rescued.extent();
+    assert!(committed <= last);
 
     let new = epoch_id(OLD, 1);
     assert_ne!(new, OLD);
@@ -63,7 +63,7 @@ fn a_rescued_store_has_the_objects_and_nothing_that_binds_it_to_the_old_one() {
 
     assert!(view.get(b"s/recovered").is_some());
     assert!(view.revision().0 > before.revision().0 + REVISION_JUMP);
-    assert!(view.changes(before.revision()).is_err(), "a watch from before is told to list anew");
+    assert!(view.changes(before.revision()).is_err(), "a watch from before must list again");
     assert!(view.changes(view.revision()).is_ok());
     assert_eq!(view.members().voters, [NodeId(1)]);
     assert_eq!(view.sessions().count(), 0);
@@ -79,8 +79,8 @@ fn a_rescued_store_has_the_objects_and_nothing_that_binds_it_to_the_old_one() {
 #[test]
 fn the_tail_that_was_not_confirmed_is_kept() {
     // A voter with an uncommitted entry that reached only its own disk.
-    let mut world = MemDisk::new();
-    let mut replica = Replica::create_first(world.clone(), config(1, OLD)).unwrap();
+    let mut disk = MemDisk::new();
+    let mut replica = Replica::create_first(disk.clone(), config(1, OLD)).unwrap();
     replica.advance(Millis(1)).unwrap();
     propose(&mut replica, 2, Command::OpenSession { session: SessionId(9) });
 
@@ -88,12 +88,12 @@ fn the_tail_that_was_not_confirmed_is_kept() {
     replica.handle(Millis(3), Input::ChangeMembers { id: ProposalId(3), changes });
     replica.advance(Millis(3)).unwrap();
     propose(&mut replica, 4, transact(1, put("tail", "v")));
-    assert!(replica.view().get(b"tail").is_none(), "nobody has confirmed it");
+    assert!(replica.view().get(b"tail").is_none(), "it is not committed");
 
     drop(replica);
-    let rescued = Rescued::read(&mut world, &config(1, OLD)).unwrap();
-    let (confirmed, (last, _)) = rescued.extent();
-    assert!(confirmed < last, "{confirmed} {last}");
+    let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
+    let (committed, (last, _)) = rescued.extent();
+    assert!(committed < last, "{committed} {last}");
     assert!(rescued.view().get(b"tail").is_some());
 }
 

@@ -64,8 +64,8 @@ impl Summed {
             let entry = same.cloned().unwrap_or(entry);
             self.content.put(&entry);
 
-            if let Some(twice) = self.ordered.insert(entry) {
-                self.content.take(&twice);
+            if let Some(duplicate) = self.ordered.insert(entry) {
+                self.content.take(&duplicate);
             }
         }
     }
@@ -163,8 +163,8 @@ impl Decoder {
     }
 
     /// Like `finish`, with the objects and checksum that the caller of `take_apart` accumulated.
-    pub(super) fn finish_with(self, objects: Summed, seal: Seal) -> Result<State, SnapshotError> {
-        Decoder { objects, seal, ..self }.finish()
+    pub(super) fn finish_with(self, objects: Summed, checksum: Seal) -> Result<State, SnapshotError> {
+        Decoder { objects, seal: checksum, ..self }.finish()
     }
 
     /// Returns the state after the last chunk.
@@ -215,7 +215,7 @@ impl Decoder {
     /// Decodes one item.
     fn part(&mut self, bytes: &[u8]) -> Result<Part<()>, CodecError> {
         Ok(match self.place {
-            Place::Form => codec::part::<u8>(bytes)?.try_map(|form| self.begin(form))?,
+            Place::Form => codec::part::<u8>(bytes)?.try_map(|format| self.begin(format))?,
             Place::Version => codec::part::<Version>(bytes)?.map(|version| {
                 self.state.version = version;
                 self.place = Place::Head;
@@ -228,10 +228,10 @@ impl Decoder {
                 self.place = list.next();
                 Part::Whole((), 0)
             }
-            Place::Items(list, left) => {
+            Place::Items(list, remaining) => {
                 let part = self.item(list, bytes)?;
                 if let Part::Whole(..) = part {
-                    self.place = Place::Items(list, left - 1);
+                    self.place = Place::Items(list, remaining - 1);
                 }
                 part
             }
@@ -239,10 +239,10 @@ impl Decoder {
         })
     }
 
-    fn begin(&mut self, form: u8) -> Result<(), CodecError> {
-        self.place = match form {
+    fn begin(&mut self, format: u8) -> Result<(), CodecError> {
+        self.place = match format {
             FORM => Place::Version,
-            form => return Err(CodecError::Version(form)),
+            format => return Err(CodecError::Version(format)),
         };
         Ok(())
     }

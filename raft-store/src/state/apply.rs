@@ -66,8 +66,8 @@ impl State {
             let is_same = |entry: &Entry| entry.mod_revision() == *revision || planted!(ExpireUnchecked);
             self.ttls.contains_key(key) && self.get(&key.0).is_some_and(is_same)
         };
-        let gone = keys.iter().filter(|(key, revision)| unchanged(key, revision));
-        let ops = gone.map(|(key, _)| Op::Delete { key: key.clone() }).collect();
+        let expired = keys.iter().filter(|(key, revision)| unchanged(key, revision));
+        let ops = expired.map(|(key, _)| Op::Delete { key: key.clone() }).collect();
 
         self.transact(&Transaction { compares: Vec::new(), ops })
     }
@@ -94,12 +94,12 @@ impl State {
         };
         match seen {
             Seen::Answered(_) if planted!(AppliedTwice) => {}
-            Seen::Answered(answer) => return answer,
+            Seen::Answered(outcome) => return outcome,
             Seen::Forgotten => return Outcome::SequenceBelowWindow,
             Seen::Never => {}
         }
 
-        let answer = match epoch {
+        let outcome = match epoch {
             Some(epoch) if epoch != self.epoch && !planted!(EpochUnchecked) => {
                 Outcome::StaleEpoch { current: self.epoch }
             }
@@ -107,10 +107,10 @@ impl State {
         };
 
         if let Some(open) = self.sessions.get_mut(&session) {
-            open.record(sequence, answer.clone());
+            open.record(sequence, outcome.clone());
         }
 
-        answer
+        outcome
     }
 
     pub(crate) fn transact(&mut self, transaction: &Transaction) -> Outcome {
@@ -121,10 +121,8 @@ impl State {
             return Outcome::CompareFailed { index: failed as u32, key, actual };
         }
 
-        let revision = Revision(self.revision.0 + 1);
+        let mut revision = Revision(self.revision.0 + 1);
         let before = self.history.len();
-
-        let mut revision = revision;
         for (at, op) in last_of_each_key(&transaction.ops).into_iter().enumerate() {
             revision.0 += u64::from(planted!(TransactionSplit) && at > 0);
             self.write(op, revision);
@@ -157,8 +155,8 @@ impl State {
             // Adding or removing a TTL is a change even if the value is the same, because expiry tracks
             // revisions.
             Op::Put { key, value } => {
-                let same = self.ttls.remove(key).is_none();
-                self.put(key, value, same, revision);
+                let had_no_ttl = self.ttls.remove(key).is_none();
+                self.put(key, value, had_no_ttl, revision);
             }
             Op::PutFor { key, value, seconds } => {
                 self.ttls.insert(key.clone(), *seconds);

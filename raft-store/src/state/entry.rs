@@ -216,10 +216,13 @@ mod tests {
             (&key_of(65_535), "v", 1, 2),
             (&key_of(65_536), "v", 1, 2),
         ] {
-            let made = entry(key, value, create, modified);
-            assert_eq!((made.key(), made.value()), (key.as_bytes(), value.as_bytes()));
-            assert_eq!((made.create_revision(), made.mod_revision()), (Revision(create), Revision(modified)));
-            assert_eq!(made, entry(key, value, create, modified));
+            let built = entry(key, value, create, modified);
+            assert_eq!((built.key(), built.value()), (key.as_bytes(), value.as_bytes()));
+            assert_eq!(
+                (built.create_revision(), built.mod_revision()),
+                (Revision(create), Revision(modified))
+            );
+            assert_eq!(built, entry(key, value, create, modified));
 
             for other in [
                 entry("other", value, create, modified),
@@ -227,7 +230,7 @@ mod tests {
                 entry(key, value, create + 1, modified),
                 entry(key, value, create, modified - 1),
             ] {
-                assert_ne!(made, other);
+                assert_ne!(built, other);
             }
         }
 

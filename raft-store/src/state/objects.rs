@@ -193,7 +193,9 @@ impl<'a> Iterator for Range<'a> {
             match self.right.last_mut()?.next() {
                 Some(Node::Leaf(leaf)) => self.leaf = leaf.iter(),
                 Some(Node::Branch(branch)) => self.right.push(branch.children.iter()),
-                None => drop(self.right.pop()),
+                None => {
+                    self.right.pop();
+                }
             }
         }
     }
@@ -318,25 +320,26 @@ impl Branch {
             self.add(at, low, child);
         } else {
             right.add(at - middle, low, child);
-        };
+        }
+
         Inserted::Split(between, Node::Branch(Arc::new(right)))
     }
 
     /// Removes the child if it is empty. If it is less than a quarter full, merges it with a sibling,
     /// provided that the result is at most three quarters full.
     fn join(&mut self, at: usize) {
-        let (length, most) = self.children[at].filled();
+        let (length, capacity) = self.children[at].filled();
         if length == 0 {
             self.children.remove(at);
             if !self.lows.is_empty() {
                 self.lows.remove(at.saturating_sub(1));
             }
-        } else if length < most / 4 {
-            let both = |left: &usize| match self.children.get(left + 1) {
-                Some(right) => self.children[*left].filled().0 + right.filled().0 <= most / 4 * 3,
+        } else if length < capacity / 4 {
+            let can_merge = |left: &usize| match self.children.get(left + 1) {
+                Some(right) => self.children[*left].filled().0 + right.filled().0 <= capacity / 4 * 3,
                 None => false,
             };
-            if let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(both) {
+            if let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(can_merge) {
                 let low = self.lows.remove(left);
                 let right = self.children.remove(left + 1);
                 self.children[left].append(low, right);
@@ -349,12 +352,12 @@ impl Branch {
 /// is the case if the two entries before it are the newest, and all entries after it are older. Keys from one
 /// transaction, in any order, or a single recent key do not qualify.
 fn ascends(entries: &[Entry], at: usize) -> bool {
-    let (before, behind) = entries.split_at(at);
+    let (before, after) = entries.split_at(at);
     let [older @ .., last_but_one, last] = before else { return false };
     let since = last_but_one.create_revision();
     since <= last.create_revision()
         && older.iter().all(|entry| entry.create_revision() <= since)
-        && behind.iter().all(|entry| entry.create_revision() < since)
+        && after.iter().all(|entry| entry.create_revision() < since)
 }
 
 /// An upper bound on an entry's size in a snapshot: the key and value, their lengths and two revisions, plus

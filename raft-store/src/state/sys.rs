@@ -60,19 +60,19 @@ impl Shared {
         let counted = u32::try_from(length).expect("a key and its value are far shorter than 4 GiB");
         let in_slot = HEAD + length <= LONGEST;
         let begin = if in_slot { HEAD } else { LONG_HEAD };
-        let place = POOL.take(begin + length);
+        let memory = POOL.take(begin + length);
 
-        // SAFETY: `place` is exclusively ours, aligned to at least four, and large enough for the header and
+        // SAFETY: `memory` is exclusively ours, aligned to at least four, and large enough for the header and
         // `length` bytes. All of them are initialized here, and the parts cannot overlap a new allocation.
         unsafe {
-            let head = place.cast::<Head>();
+            let head = memory.cast::<Head>();
             head.write(Head(AtomicU32::new(OWNER | if in_slot { counted } else { LENGTH })));
 
             if !in_slot {
-                place.add(HEAD).cast::<u32>().write(counted);
+                memory.add(HEAD).cast::<u32>().write(counted);
             }
 
-            let mut next = place.add(begin);
+            let mut next = memory.add(begin);
             for part in parts {
                 next.copy_from_nonoverlapping(NonNull::from(part).cast(), part.len());
                 next = next.add(part.len());
@@ -224,8 +224,8 @@ fn alone(size: usize) -> Layout {
 
 fn allocated(layout: Layout) -> NonNull<u8> {
     // SAFETY: no layout here has size zero.
-    let made = unsafe { alloc(layout) };
-    NonNull::new(made).unwrap_or_else(|| handle_alloc_error(layout))
+    let memory = unsafe { alloc(layout) };
+    NonNull::new(memory).unwrap_or_else(|| handle_alloc_error(layout))
 }
 
 /// Maps an extent directly from the kernel. Once a larger block has been freed, glibc raises its `mmap` threshold and
@@ -237,14 +237,14 @@ fn mapped() -> NonNull<u8> {
     // and are unused.
     unsafe {
         let protection = ProtFlags::READ | ProtFlags::WRITE;
-        let Ok(made) = mmap_anonymous(std::ptr::null_mut(), all, protection, MapFlags::PRIVATE) else {
+        let Ok(mapping) = mmap_anonymous(std::ptr::null_mut(), all, protection, MapFlags::PRIVATE) else {
             handle_alloc_error(EXTENT)
         };
 
-        let before = made.cast::<u8>().align_offset(PAGE_BYTES);
-        let begin = made.cast::<u8>().add(before);
+        let before = mapping.cast::<u8>().align_offset(PAGE_BYTES);
+        let begin = mapping.cast::<u8>().add(before);
 
-        let ends = [(made.cast::<u8>(), before), (begin.add(EXTENT_BYTES), PAGE_BYTES - before)];
+        let ends = [(mapping.cast::<u8>(), before), (begin.add(EXTENT_BYTES), PAGE_BYTES - before)];
         for (end, length) in ends.into_iter().filter(|(_, length)| *length > 0) {
             // If trimming fails (too many mappings), the excess is never touched, so it uses no memory.
             let _ = munmap(end.cast(), length);
@@ -284,7 +284,6 @@ unsafe fn unmap(begin: NonNull<u8>) {
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Poisoning can be ignored, because nothing panics partway through an update of the guarded data.
     mutex.lock()
 }
 
@@ -306,14 +305,14 @@ impl Pool {
 
     /// # Safety
     ///
-    /// `place` must come from this pool's `take` with the same size, must not have been freed, and must not
+    /// `memory` must come from this pool's `take` with the same size, must not have been freed, and must not
     /// be used again.
-    unsafe fn give(&self, place: NonNull<u8>, size: usize) {
+    unsafe fn give(&self, memory: NonNull<u8>, size: usize) {
         match steps(size) {
             // SAFETY: guaranteed by the caller.
-            Some(steps) => unsafe { locked(&self.classes[steps - 1]).give(place, &self.extents) },
+            Some(steps) => unsafe { locked(&self.classes[steps - 1]).give(memory, &self.extents) },
             // SAFETY: it was allocated with this layout in `take`.
-            None => unsafe { dealloc(place.as_ptr(), alone(size)) },
+            None => unsafe { dealloc(memory.as_ptr(), alone(size)) },
         }
     }
 }
@@ -373,11 +372,11 @@ impl Class {
             }
 
             if fields.taken == 0 {
-                let place = fields.place;
-                self.roomy.swap_remove(place as usize);
+                let index = fields.place;
+                self.roomy.swap_remove(index as usize);
 
-                if let Some(moved) = self.roomy.get(place as usize) {
-                    (*moved.as_ptr()).place = place;
+                if let Some(moved) = self.roomy.get(index as usize) {
+                    (*moved.as_ptr()).place = index;
                 }
                 locked(extents).give(page);
             }
@@ -442,11 +441,11 @@ impl Extents {
         // Unmap an empty extent, unless no other extent has an empty page.
         if extent.empty == u128::MAX && self.roomy.len() > 1 {
             let begin = extent.begin;
-            let place = extent.place;
-            self.roomy.swap_remove(place as usize);
+            let index = extent.place;
+            self.roomy.swap_remove(index as usize);
 
-            if let Some(moved) = self.roomy.get(place as usize) {
-                self.all[*moved as usize].place = place;
+            if let Some(moved) = self.roomy.get(index as usize) {
+                self.all[*moved as usize].place = index;
             }
 
             self.unused.push(number);
@@ -542,18 +541,18 @@ mod tests {
     fn held(pool: &Pool) -> (usize, usize) {
         let extents = locked(&pool.extents);
         let count = extents.all.len() - extents.unused.len();
-        let there = (0..).zip(&extents.all).filter(|(number, _)| !extents.unused.contains(number));
-        let empty: u32 = there.map(|(_, extent)| extent.empty.count_ones()).sum();
+        let live = (0..).zip(&extents.all).filter(|(number, _)| !extents.unused.contains(number));
+        let empty: u32 = live.map(|(_, extent)| extent.empty.count_ones()).sum();
         (count * PAGES - empty as usize, count)
     }
 
-    fn taken(pool: &Pool, count: usize, size: usize) -> Vec<NonNull<u8>> {
+    fn allocate_many(pool: &Pool, count: usize, size: usize) -> Vec<NonNull<u8>> {
         (0..count).map(|_| pool.take(size)).collect()
     }
 
     fn give_all(pool: &Pool, slots: impl IntoIterator<Item = NonNull<u8>>, size: usize) {
-        // SAFETY: the tests free each slot once, with its original size.
         for slot in slots {
+            // SAFETY: the tests free each slot once, with its original size.
             unsafe { pool.give(slot, size) };
         }
     }
@@ -568,7 +567,7 @@ mod tests {
         let other = 100;
         let per_page = (PAGE_BYTES - STEP * usize::from(FIRST)) / size;
         let full = 2 * PAGES;
-        let mut slots = taken(pool, full * per_page, size);
+        let mut slots = allocate_many(pool, full * per_page, size);
         assert_eq!(held(pool), (full, 2), "so many pages are full");
 
         let one = slots.pop();
@@ -577,24 +576,25 @@ mod tests {
         assert_eq!(held(pool), (full, 2), "the slot that was given back is taken again");
 
         // Free all but one slot of each page, so that none is empty. Then empty every other page.
-        let (stay, go): (Vec<_>, Vec<_>) =
+        let (kept, freed): (Vec<_>, Vec<_>) =
             slots.into_iter().enumerate().partition(|(at, _)| at % per_page == 0);
-        give_all(pool, go.into_iter().map(|(_, slot)| slot), size);
+        give_all(pool, freed.into_iter().map(|(_, slot)| slot), size);
         assert_eq!(held(pool), (full, 2));
 
-        let (stay, go): (Vec<_>, Vec<_>) =
-            stay.into_iter().partition(|(at, _)| (at / per_page).is_multiple_of(2));
-        give_all(pool, go.into_iter().map(|(_, slot)| slot), size);
+        let (kept, freed): (Vec<_>, Vec<_>) =
+            kept.into_iter().partition(|(at, _)| (at / per_page).is_multiple_of(2));
+        give_all(pool, freed.into_iter().map(|(_, slot)| slot), size);
         assert_eq!(held(pool), (full / 2, 2));
 
         // Another size class reuses the empty pages, and the first one refills its remaining pages.
-        let others = taken(pool, full / 2 * ((PAGE_BYTES - STEP * usize::from(FIRST)) / other), other);
-        let again = taken(pool, full / 2 * (per_page - 1), size);
+        let others =
+            allocate_many(pool, full / 2 * ((PAGE_BYTES - STEP * usize::from(FIRST)) / other), other);
+        let again = allocate_many(pool, full / 2 * (per_page - 1), size);
         assert_eq!(held(pool), (full, 2));
 
         give_all(pool, others, other);
         give_all(pool, again, size);
-        give_all(pool, stay.into_iter().map(|(_, slot)| slot), size);
+        give_all(pool, kept.into_iter().map(|(_, slot)| slot), size);
         assert_eq!(held(pool), (0, 1), "one extent is kept");
     }
 

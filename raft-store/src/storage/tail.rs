@@ -75,7 +75,7 @@ impl Tail {
         let block = self.block + self.blocks.len() as u64 - 1;
         let Some(bytes) = self.blocks.back_mut() else { return };
 
-        let mark = Mark {
+        let slot = Mark {
             term: entry.term,
             kind: entry.entry_type,
             block,
@@ -86,16 +86,16 @@ impl Tail {
 
         bytes.extend_from_slice(&entry.data);
         bytes.extend_from_slice(&entry.context);
-        self.bytes += mark.weight();
-        self.marks.push_back(mark);
+        self.bytes += slot.weight();
+        self.marks.push_back(slot);
     }
 
     /// Removes the first entry, and returns its index and term.
     pub(crate) fn pop_front(&mut self) -> Option<(u64, u64)> {
-        let mark = self.marks.pop_front()?;
-        self.bytes -= mark.weight();
+        let slot = self.marks.pop_front()?;
+        self.bytes -= slot.weight();
 
-        let first = self.marks.front().map_or(self.block + self.blocks.len() as u64, |mark| mark.block);
+        let first = self.marks.front().map_or(self.block + self.blocks.len() as u64, |slot| slot.block);
         while self.block < first && self.blocks.pop_front().is_some() {
             self.block += 1;
         }
@@ -105,23 +105,23 @@ impl Tail {
             self.marks.shrink_to(self.marks.len() * 2);
         }
 
-        Some((self.index - 1, mark.term))
+        Some((self.index - 1, slot.term))
     }
 
     /// Keeps the first `length` entries.
     pub(crate) fn truncate(&mut self, length: usize) {
         while self.marks.len() > length
-            && let Some(mark) = self.marks.pop_back()
+            && let Some(slot) = self.marks.pop_back()
         {
-            self.bytes -= mark.weight();
+            self.bytes -= slot.weight();
 
             // If this entry starts a block, drop the block too, because the next entry may not fit in it.
-            self.blocks.truncate((mark.block - self.block) as usize + usize::from(mark.at > 0));
+            self.blocks.truncate((slot.block - self.block) as usize + usize::from(slot.at > 0));
 
-            if mark.at > 0
+            if slot.at > 0
                 && let Some(block) = self.blocks.back_mut()
             {
-                block.truncate(mark.at);
+                block.truncate(slot.at);
             }
         }
 
@@ -137,33 +137,33 @@ impl Tail {
 
     /// The term of the entry at position `at`.
     pub(crate) fn term(&self, at: usize) -> Option<u64> {
-        self.marks.get(at).map(|mark| mark.term)
+        self.marks.get(at).map(|slot| slot.term)
     }
 
     /// The entries from position `at` on.
     pub(crate) fn from(&self, at: usize) -> impl Iterator<Item = Entry> + '_ {
-        let marks = self.marks.range(at.min(self.marks.len())..);
-        marks.zip(self.index + at as u64..).map(|(mark, index)| self.entry(mark, index))
+        let slots = self.marks.range(at.min(self.marks.len())..);
+        slots.zip(self.index + at as u64..).map(|(slot, index)| self.entry(slot, index))
     }
 
     /// How many of the entries in `at..end` fit in `limit` bytes. At least one, unless the range is empty.
     pub(crate) fn fit(&self, at: usize, end: usize, limit: u64) -> usize {
         let mut size = 0u64;
-        let fits = |mark: &&Mark| {
+        let fits = |slot: &&Mark| {
             let first = size == 0;
-            size = size.saturating_add(mark.weight());
+            size = size.saturating_add(slot.weight());
             first || size <= limit
         };
 
         self.marks.range(at..end).take_while(fits).count()
     }
 
-    fn entry(&self, mark: &Mark, index: u64) -> Entry {
-        let block = self.blocks.get((mark.block - self.block) as usize).map_or(&[][..], Vec::as_slice);
-        let (data, context) = block[mark.at..][..mark.data + mark.context].split_at(mark.data);
+    fn entry(&self, slot: &Mark, index: u64) -> Entry {
+        let block = self.blocks.get((slot.block - self.block) as usize).map_or(&[][..], Vec::as_slice);
+        let (data, context) = block[slot.at..][..slot.data + slot.context].split_at(slot.data);
         Entry {
-            entry_type: mark.kind,
-            term: mark.term,
+            entry_type: slot.kind,
+            term: slot.term,
             index,
             data: data.to_vec(),
             context: context.to_vec(),
@@ -202,13 +202,16 @@ mod tests {
     proptest! {
         /// A `Tail` behaves like a plain list under any changes at both ends, and keeps no more blocks than it needs.
         #[test]
-        fn it_is_a_list(steps in proptest::collection::vec((0..4u8, 0..6usize, 0..400_000usize), 1..60)) {
+        fn tail_behaves_like_a_list(steps in proptest::collection::vec((0..4u8, 0..6usize, 0..400_000usize), 1..60)) {
             let mut tail = Tail::default();
             let mut list: VecDeque<Entry> = VecDeque::new();
             let mut next = 7;
             for (step, count, length) in steps {
                 match step {
-                    0 => (0..count).for_each(|_| { tail.pop_front(); list.pop_front(); }),
+                    0 => for _ in 0..count {
+                        tail.pop_front();
+                        list.pop_front();
+                    },
                     1 => {
                         let kept = list.len().saturating_sub(count);
                         tail.truncate(kept);
@@ -228,7 +231,7 @@ mod tests {
                 let held: usize = tail.blocks.iter().map(Vec::capacity).sum();
                 let needed: usize = list.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
                 let spare = tail.marks.capacity();
-                prop_assert!(spare <= SPARE.max(8 * list.len()), "room for {} marks of {}", spare, list.len());
+                prop_assert!(spare <= SPARE.max(8 * list.len()), "room for {} slots of {}", spare, list.len());
                 prop_assert!(held <= 2 * needed + 3 * BLOCK + 400_000, "{} for {}", held, needed);
             }
         }

@@ -37,8 +37,8 @@ pub struct Changes {
 impl Changes {
     /// Records changes that were requested explicitly, not by the autopilot.
     pub fn ask(&mut self, changes: &[MemberChange]) {
-        let leaves = |change: &&MemberChange| !matches!(change, MemberChange::AddVoter(_));
-        self.asked.extend(changes.iter().filter(leaves).map(MemberChange::node));
+        let removes_vote = |change: &&MemberChange| !matches!(change, MemberChange::AddVoter(_));
+        self.asked.extend(changes.iter().filter(removes_vote).map(MemberChange::node));
     }
 
     /// Checks that each leader's log has at most one uncommitted membership change.
@@ -51,16 +51,20 @@ impl Changes {
         let Ok(message) = Message::decode(&bytes[ENVELOPE..]) else { return };
         self.committed = self.committed.max(message.commit);
 
-        let open = self.open.entry(message.term).or_default();
+        let uncommitted = self.open.entry(message.term).or_default();
         let changes =
             message.entries.iter().filter(|entry| entry.entry_type != EntryType::EntryNormal as i32);
-        open.extend(changes.map(|entry| entry.index));
-        open.retain(|index| *index > self.committed);
-        assert!(open.len() <= 1, "C6: changes of members at {open:?}, committed is {}", self.committed);
+        uncommitted.extend(changes.map(|entry| entry.index));
+        uncommitted.retain(|index| *index > self.committed);
+        assert!(
+            uncommitted.len() <= 1,
+            "C6: membership changes at {uncommitted:?}, committed is {}",
+            self.committed
+        );
     }
 
     /// Checks that three voters shrink to fewer only on request, or if fewer than three nodes remain in the cluster.
-    fn applied(&mut self, view: &View, machines: usize) {
+    fn applied(&mut self, view: &View, nodes: usize) {
         let (newest, before) = &self.voters;
         let members = view.members();
 
@@ -69,12 +73,12 @@ impl Changes {
             return;
         }
 
-        let left: Vec<NodeId> = before.iter().copied().filter(|id| !members.voters.contains(id)).collect();
-        let is_asked = left.iter().all(|id| self.asked.contains(id));
+        let removed: Vec<NodeId> = before.iter().copied().filter(|id| !members.voters.contains(id)).collect();
+        let is_requested = removed.iter().all(|id| self.asked.contains(id));
         let shrinks = before.len() >= SAFE && members.voters.len() < SAFE;
         assert!(
-            !shrinks || is_asked || machines < SAFE,
-            "C6: of the voters {before:?} are left {:?}, with {machines} machines there, and nobody asked for that",
+            !shrinks || is_requested || nodes < SAFE,
+            "C6: the voters shrank from {before:?} to {:?} with {nodes} nodes, without a request",
             members.voters
         );
 
@@ -86,13 +90,13 @@ impl Changes {
 /// Checks a view that a replica has just applied.
 pub fn applied(world: &mut World, view: &View) {
     // Permanently broken nodes count as removed by an operator.
-    let machines = world.nodes.values().filter(|node| !node.broken).count();
-    world.checks.membership.applied(view, machines);
+    let nodes = world.nodes.values().filter(|node| !node.broken).count();
+    world.checks.membership.applied(view, nodes);
 }
 
 /// Checks that a joint configuration does not last too long.
 pub fn look(world: &mut World) {
-    let since = could_leave(world).map(|(leader, term)| match world.checks.membership.could_leave {
+    let since = leader_able_to_leave(world).map(|(leader, term)| match world.checks.membership.could_leave {
         Some((before, at, since)) if (before, at) == (leader, term) => (leader, term, since),
         _ => (leader, term, world.now),
     });
@@ -100,17 +104,17 @@ pub fn look(world: &mut World) {
     changes.could_leave = since;
 
     if let Some((leader, term, since)) = since {
-        let lasts = world.now - since;
-        changes.longest_joint_ms = changes.longest_joint_ms.max(lasts);
+        let duration_ms = world.now - since;
+        changes.longest_joint_ms = changes.longest_joint_ms.max(duration_ms);
         assert!(
-            lasts < JOINT_MS,
-            "C6: joint for {lasts} ms, though {leader} leads in term {term} and is heard"
+            duration_ms < JOINT_MS,
+            "C6: joint for {duration_ms} ms, though {leader} leads in term {term} and has a quorum"
         );
     }
 }
 
 /// The leader and its term, if the configuration is joint and a majority of both voter sets is able to end it.
-fn could_leave(world: &World) -> Option<(u64, u64)> {
+fn leader_able_to_leave(world: &World) -> Option<(u64, u64)> {
     let members = &world.checks.members;
     if !members.is_joint() {
         return None;
@@ -119,7 +123,7 @@ fn could_leave(world: &World) -> Option<(u64, u64)> {
     let leader = world.leader()?;
     let term = world.nodes[&leader].replica.as_ref().and_then(Replica::leads_since)?;
 
-    let is_well = |id: &u64| {
+    let is_healthy = |id: &u64| {
         let slow = world.nodes.get(id).is_none_or(|node| {
             let until = node.slow_until.max(node.starved_until);
             until > world.now || node.clock.stands_until(world.now).is_some()
@@ -127,10 +131,11 @@ fn could_leave(world: &World) -> Option<(u64, u64)> {
         !slow && world.is_awake(*id) && world.status(*id).is_some_and(|status| !status.disk_full)
     };
 
-    let heard = |id: &u64| world.reaches(leader, *id) && world.reaches(*id, leader);
-    let wins = |set: &[NodeId]| {
-        set.iter().map(|id| id.0).filter(|id| is_well(id) && heard(id)).count() * 2 > set.len()
+    let is_connected = |id: &u64| world.reaches(leader, *id) && world.reaches(*id, leader);
+    let has_quorum = |set: &[NodeId]| {
+        set.iter().map(|id| id.0).filter(|id| is_healthy(id) && is_connected(id)).count() * 2 > set.len()
     };
 
-    (is_well(&leader) && wins(&members.voters) && wins(&members.voters_outgoing)).then_some((leader, term))
+    (is_healthy(&leader) && has_quorum(&members.voters) && has_quorum(&members.voters_outgoing))
+        .then_some((leader, term))
 }

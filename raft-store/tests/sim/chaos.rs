@@ -58,14 +58,14 @@ fn older_binaries(seed: u64) -> BTreeMap<u64, Version> {
 fn heal_a_core(world: &mut World) {
     for _ in 0..5 {
         let members = world.members();
-        let (core, got_on) = try_a_core(world);
-        if got_on {
+        let (core, has_progressed) = try_a_core(world);
+        if has_progressed {
             return;
         }
-        assert_ne!(members, world.members(), "L1: the core {core:?} does not get on: {}", states(world));
+        assert_ne!(members, world.members(), "L1: the core {core:?} makes no progress: {}", states(world));
     }
 
-    panic!("L1: members change and change, and nothing gets on: {}", states(world));
+    panic!("L1: the membership keeps changing without progress: {}", states(world));
 }
 
 fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
@@ -78,7 +78,7 @@ fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
     }
 
     let usable = |id: &&NodeId| world.nodes.get(&id.0).is_some_and(|node| !node.broken);
-    let among = |sets: &[Vec<NodeId>]| {
+    let usable_ids = |sets: &[Vec<NodeId>]| {
         let mut ids: Vec<u64> = sets.iter().flatten().filter(usable).map(|id| id.0).collect();
         ids.sort_unstable();
         ids.dedup();
@@ -87,8 +87,9 @@ fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
 
     // Find a minimal majority of all voter sets, by removing nodes for as long as it remains one.
     let is_quorum = |sets: &[Vec<NodeId>], core: &[u64]| {
-        let wins = |set: &Vec<NodeId>| set.iter().filter(|id| core.contains(&id.0)).count() * 2 > set.len();
-        sets.iter().all(|set| set.is_empty() || wins(set))
+        let has_majority =
+            |set: &Vec<NodeId>| set.iter().filter(|id| core.contains(&id.0)).count() * 2 > set.len();
+        sets.iter().all(|set| set.is_empty() || has_majority(set))
     };
     let mut sets = vec![members.voters.clone(), members.voters_outgoing.clone()];
 
@@ -98,24 +99,25 @@ fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
     let views = world.nodes.values().filter_map(|node| node.replica.as_ref()).map(Replica::view);
     let newest = views.map(|view| view.applied().0).max().unwrap_or_default();
 
-    for id in among(&sets) {
+    for id in usable_ids(&sets) {
         let Some(replica) = &world.nodes[&id].replica else { continue };
-        let held = replica.view().members().clone();
+        let applied_members = replica.view().members().clone();
 
         let may_win = replica.status().last_index >= newest;
-        let differs = (&held.voters, &held.voters_outgoing) != (&members.voters, &members.voters_outgoing);
-        let asks_others = held.is_joint() || (may_win && differs);
-        if !asks_others {
+        let differs = (&applied_members.voters, &applied_members.voters_outgoing)
+            != (&members.voters, &members.voters_outgoing);
+        let needs_other_sets = applied_members.is_joint() || (may_win && differs);
+        if !needs_other_sets {
             continue;
         }
 
-        let more = [sets.clone(), vec![held.voters, held.voters_outgoing]].concat();
-        if is_quorum(&more, &among(&more)) {
+        let more = [sets.clone(), vec![applied_members.voters, applied_members.voters_outgoing]].concat();
+        if is_quorum(&more, &usable_ids(&more)) {
             sets = more;
         }
     }
 
-    let mut core = among(&sets);
+    let mut core = usable_ids(&sets);
     assert!(is_quorum(&sets, &core), "too much is broken");
 
     loop {
@@ -130,8 +132,8 @@ fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
         core = smaller;
     }
 
-    let got_on = crate::outsiders::core_gets_on(world, &core);
-    (core, got_on)
+    let has_progressed = crate::outsiders::core_gets_on(world, &core);
+    (core, has_progressed)
 }
 
 /// Heals everything. Then there must be a leader, all requests must complete, no joint configuration may
@@ -188,8 +190,8 @@ fn converged(world: &World) -> bool {
         view.is_some_and(|view| view.applied() == first.applied() && view.hash() == first.hash())
     });
 
-    let machines = world.nodes.values().filter(|node| !node.broken).count();
-    let settled = !world.piloted || members.voters.len() == autopilot::wanted_voters(machines, None);
+    let nodes = world.nodes.values().filter(|node| !node.broken).count();
+    let settled = !world.piloted || members.voters.len() == autopilot::wanted_voters(nodes, None);
 
     world.clients.open() == 0 && equal && settled && !members.is_joint() && whole(world)
 }
@@ -251,12 +253,12 @@ impl Report {
         self.watches += world.watchers.resumed;
         self.longest_joint_ms = self.longest_joint_ms.max(world.checks.membership.longest_joint_ms);
 
-        for (what, times) in &world.fed {
-            *self.fed.entry(what).or_default() += times;
+        for (kind, count) in &world.fed {
+            *self.fed.entry(kind).or_default() += count;
         }
 
-        for (what, times) in &world.done {
-            *self.done.entry(what.clone()).or_default() += times;
+        for (kind, count) in &world.done {
+            *self.done.entry(kind.clone()).or_default() += count;
         }
     }
 
@@ -277,16 +279,16 @@ impl Report {
         println!("feeds: {:?}", self.fed);
 
         let (points, faults): (Vec<_>, Vec<_>) =
-            self.done.iter().partition(|(what, _)| what.starts_with(DEATH));
-        println!("what happened to them, by kind:");
+            self.done.iter().partition(|(kind, _)| kind.starts_with(DEATH));
+        println!("faults and events, by kind:");
 
-        for (what, times) in faults.iter() {
-            println!("  {times:>8} {what}");
+        for (kind, count) in &faults {
+            println!("  {count:>8} {kind}");
         }
 
         println!("{} failpoints hit, all before a step of the disk:", points.len());
-        for (what, times) in points.iter() {
-            println!("  {times:>8} {what}");
+        for (kind, count) in &points {
+            println!("  {count:>8} {kind}");
         }
 
         let missed = FAILPOINTS.iter().filter(|point| !self.done.contains_key(&format!("{DEATH}{point}")));
@@ -300,7 +302,7 @@ fn clock() -> std::time::Instant {
 }
 
 const DEATH: &str = "death before ";
-const GIVEN_UP: &str = "hot key whose search for an order was given up";
+const GIVEN_UP: &str = "hot key with an undecided linearizability search";
 
 /// The disk operations at which a failure can be injected: all that 1,000 seeds have reached.
 const FAILPOINTS: [&str; 28] = [
@@ -334,8 +336,8 @@ const FAILPOINTS: [&str; 28] = [
     "writing snap.new",
 ];
 
-/// Runs the seeds on `threads` threads. Every `twice`-th seed is run again, and must produce the same trace.
-fn sweep(seeds: Range<u64>, chaos_ms: u64, twice: u64, threads: usize) {
+/// Runs the seeds on `threads` threads. Every `repeat_every`-th seed is run again, and must produce the same trace.
+fn sweep(seeds: Range<u64>, chaos_ms: u64, repeat_every: u64, threads: usize) {
     let began = clock();
     let next = AtomicU64::new(seeds.start);
     let report = Mutex::new(Report::default());
@@ -350,18 +352,18 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, twice: u64, threads: usize) {
             let world = one(seed, chaos_ms);
             report.lock().add(&world);
 
-            if seed.is_multiple_of(twice) {
-                assert_eq!(
-                    world.trace,
-                    one(seed, chaos_ms).trace,
-                    "seed {seed} took another way the second time"
-                );
+            if seed.is_multiple_of(repeat_every) {
+                assert_eq!(world.trace, one(seed, chaos_ms).trace, "seed {seed} is not deterministic");
             }
         }
     };
 
-    #[expect(clippy::disallowed_methods, reason = "each runs worlds of its own; nothing crosses")]
-    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    #[expect(clippy::disallowed_methods, reason = "the threads share no simulation state")]
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(work);
+        }
+    });
 
     let report = report.into_inner();
     report.print(began.elapsed().as_secs_f64());
@@ -369,10 +371,10 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, twice: u64, threads: usize) {
     assert!(report.writes > 10 * runs && report.reads as usize > 5 * runs, "the runs do too little");
     assert!(runs < 20 || report.leaders > 2 * runs, "the runs do too little");
 
-    let given_up = report.done.get(GIVEN_UP).copied().unwrap_or_default();
+    let undecided = report.done.get(GIVEN_UP).copied().unwrap_or_default();
     assert!(
-        given_up <= 1 + report.runs / 50,
-        "{given_up} keys without an order: too many for correct histories"
+        undecided <= 1 + report.runs / 50,
+        "{undecided} keys without an order: too many for correct histories"
     );
 
     let rare = report.deletes.min(report.expired).min(report.closed as u64);
@@ -405,17 +407,17 @@ fn one(seed: u64, chaos_ms: u64) -> World {
         }
     }
 
-    let say = Say(seed, chaos_ms);
+    let hint = Say(seed, chaos_ms);
     let world = run(seed, chaos_ms);
-    drop(say);
+    drop(hint);
 
     world
 }
 
-fn number(variable: &str, otherwise: u64) -> u64 {
+fn number(variable: &str, default: u64) -> u64 {
     let parsed =
-        |text: String| text.parse().unwrap_or_else(|_| panic!("{variable}={text} is no whole number"));
-    std::env::var(variable).map_or(otherwise, parsed)
+        |text: String| text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not an integer"));
+    std::env::var(variable).map_or(default, parsed)
 }
 
 fn cores() -> usize {
@@ -454,7 +456,7 @@ fn another_seed_gives_another_run() {
 
 /// `make sim FROM=… SEEDS=… SECONDS_EACH=…`.
 #[test]
-#[ignore = "as long as one likes: make sim"]
+#[ignore = "open-ended: make sim"]
 fn as_many_seeds_as_asked_for() {
     let from = number("SKEIN_SIM_FROM", 1_000);
     let seeds = from..from + number("SKEIN_SIM_SEEDS", 100);

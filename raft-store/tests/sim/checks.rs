@@ -19,7 +19,7 @@ pub struct Checks {
     hashes: BTreeMap<u64, [u8; 32]>,
     changes: BTreeMap<Revision, Vec<(Key, Option<Entry>)>>,
     watched: BTreeMap<NodeId, Revision>,
-    served: BTreeMap<NodeId, Revision>,
+    last_served: BTreeMap<NodeId, Revision>,
     voteless: BTreeMap<NodeId, u64>,
     looked: BTreeMap<NodeId, u64>,
     epoch_written: u64,
@@ -43,19 +43,20 @@ impl Checks {
 
     /// C4, C5: a node votes once in a term, across its restarts, and never forgets the term that it voted in.
     pub fn voted(&mut self, node: NodeId, term: u64, candidate: NodeId) {
-        let shown = self.terms.entry(node).or_insert(0);
-        *shown = term.max(*shown);
+        let highest_term = self.terms.entry(node).or_insert(0);
+        *highest_term = term.max(*highest_term);
         let known = *self.votes.entry((node, term)).or_insert(candidate);
         assert_eq!(known, candidate, "C4: {node} voted twice in term {term}");
     }
 
     /// Whether to check a node's status: it applied entries, its role changed, or enough time has passed.
     pub fn is_due(&mut self, node: NodeId, effects: &[Effect], now: u64) -> bool {
-        let looked = self.looked.entry(node).or_default();
-        let tells = |effect: &Effect| matches!(effect, Effect::Applied { .. } | Effect::RoleChanged { .. });
-        let due = effects.iter().any(tells) || now >= *looked + LOOK_MS;
+        let last_checked = self.looked.entry(node).or_default();
+        let changes_status =
+            |effect: &Effect| matches!(effect, Effect::Applied { .. } | Effect::RoleChanged { .. });
+        let due = effects.iter().any(changes_status) || now >= *last_checked + LOOK_MS;
         if due {
-            *looked = now;
+            *last_checked = now;
         }
 
         due
@@ -77,11 +78,11 @@ impl Checks {
         let before = self.terms.insert(node, status.term).unwrap_or(0);
         assert!(status.term >= before, "C4: {node} went from term {before} back to {}", status.term);
 
-        let place = (status.commit, status.applied);
-        let (commit, applied) = self.places.insert(node, place).unwrap_or_default();
+        let position = (status.commit, status.applied);
+        let (commit, applied) = self.places.insert(node, position).unwrap_or_default();
         assert!(
-            place.0 >= commit && place.1 >= applied,
-            "C4: {node} went from commit {commit} and applied {applied} back to {place:?}"
+            position.0 >= commit && position.1 >= applied,
+            "C4: {node} went from commit {commit} and applied {applied} back to {position:?}"
         );
 
         if status.role == Role::Leader && !status.joint && !status.voters.contains(&node) {
@@ -113,7 +114,7 @@ impl Checks {
 
     /// A6: what may be served locally is never older than what was served before, restarts included.
     pub fn served(&mut self, node: NodeId, revision: Revision) {
-        let before = self.served.insert(node, revision).unwrap_or_default();
+        let before = self.last_served.insert(node, revision).unwrap_or_default();
         assert!(revision >= before, "A6: {node} served revision {before}, now {revision}");
     }
 
@@ -135,16 +136,20 @@ impl Checks {
             assert_eq!(revision.0, expected, "A4: {node}'s watch has a gap");
             expected += 1;
 
-            let mut whole = std::iter::from_fn(|| changes.next_if(|change| change.revision == revision));
+            let mut of_revision =
+                std::iter::from_fn(|| changes.next_if(|change| change.revision == revision));
             if let Some(known) = self.changes.get(&revision) {
                 let same = known.iter().all(|(key, after)| {
-                    whole.next().is_some_and(|change| *change.key() == *key.0 && change.after == *after)
+                    of_revision.next().is_some_and(|change| *change.key() == *key.0 && change.after == *after)
                 });
-                assert!(same && whole.next().is_none(), "A4: {node}'s watch differs at revision {revision}");
+                assert!(
+                    same && of_revision.next().is_none(),
+                    "A4: {node}'s watch differs at revision {revision}"
+                );
                 continue;
             }
 
-            let new: Vec<_> = whole.inspect(|change| revisions_fit(change)).collect();
+            let new: Vec<_> = of_revision.inspect(|change| revisions_fit(change)).collect();
             let new: Vec<_> =
                 new.iter().map(|change| (Key::from(change.key()), change.after.clone())).collect();
             self.epochs_in(&new);
@@ -170,7 +175,7 @@ impl Checks {
     /// All changes that any watcher saw.
     pub fn changes(&self) -> impl Iterator<Item = (Revision, &Key, Option<&Entry>)> {
         let each =
-            self.changes.iter().flat_map(|(revision, all)| all.iter().map(move |one| (*revision, one)));
+            self.changes.iter().flat_map(|(revision, all)| all.iter().map(move |change| (*revision, change)));
         each.map(|(revision, (key, after))| (revision, key, after.as_ref()))
     }
 

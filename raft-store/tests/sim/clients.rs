@@ -181,12 +181,12 @@ impl Clients {
                 return self.newer(request, *revision, true);
             }
             (Intent::Brief { brief, seconds }, Outcome::Applied { revision, changed }) => {
-                assert!(*changed || seconds == 0, "a time that begins is a change");
+                assert!(*changed || seconds == 0, "setting a TTL is a change");
                 let newest = self.brief.entry(brief).or_default();
 
                 // Writing the same value again without a TTL is not a change.
-                let least = if *changed { *revision } else { Revision(0) };
-                *newest = (*newest).max((*revision, least, seconds));
+                let min_mod_revision = if *changed { *revision } else { Revision(0) };
+                *newest = (*newest).max((*revision, min_mod_revision, seconds));
 
                 return self.newer(request, *revision, *changed);
             }
@@ -230,14 +230,11 @@ impl Clients {
         let ended = self.sessions.iter_mut().find(|session| session.id == request.session);
         *ended.unwrap() = fresh;
 
-        let sequence = request.sequence + 1;
-        let called = now;
-        let floor = self.newest;
         let late = Request {
-            sequence,
+            sequence: request.sequence + 1,
             intent: Intent::Own,
-            called,
-            floor,
+            called: now,
+            floor: self.newest,
             late: true,
             attempt: 0,
             waiting: None,
@@ -258,8 +255,8 @@ impl Clients {
             .sessions
             .iter()
             .any(|session| session.id == request.session && session.phase != Phase::Closing);
-        let about_it = matches!(request.intent, Intent::Open | Intent::Close);
-        assert!(!open && !about_it, "A3: nobody closed the session of {request:?}");
+        let is_session_request = matches!(request.intent, Intent::Open | Intent::Close);
+        assert!(!open && !is_session_request, "A3: nobody closed the session of {request:?}");
 
         self.undecided.push(request);
     }
@@ -299,8 +296,7 @@ impl Clients {
     }
 
     pub fn node_died(&mut self, node: u64) {
-        let dead = |r: &mut Request| r.node == node && r.waiting.is_some();
-        for request in self.open.iter_mut().filter_map(|r| dead(r).then_some(r)) {
+        for request in self.open.iter_mut().filter(|request| request.node == node) {
             if let Some(id) = request.waiting.take() {
                 self.by_proposal.remove(&id);
             }
@@ -405,6 +401,7 @@ pub fn turn(world: &mut World) {
     let pause = world.rng.random_range(5..60);
     let time = world.now + pause;
     world.at(time, Event::Client);
+
     begin(world);
     repeat(world);
     read(world);
@@ -438,13 +435,18 @@ fn begin(world: &mut World) {
     let phase = if intent == Intent::Close { Phase::Closing } else { phase };
     world.clients.sessions[at] = Session { id: session, phase, sequence };
 
-    let called = world.now;
-    let floor = world.clients.newest;
-    let attempt = 0;
-    let node = 0;
-    let late = false;
-    let waiting = None;
-    let request = Request { session, sequence, intent, attempt, node, at: 0, called, floor, late, waiting };
+    let request = Request {
+        session,
+        sequence,
+        intent,
+        attempt: 0,
+        node: 0,
+        at: 0,
+        called: world.now,
+        floor: world.clients.newest,
+        late: false,
+        waiting: None,
+    };
     world.clients.open.push(request);
 }
 
@@ -465,8 +467,8 @@ fn intent(world: &mut World) -> Intent {
         }
         13..=15 => {
             let brief = world.rng.random_range(0..BRIEF);
-            let stays = world.rng.random_bool(0.2);
-            let seconds = if stays { 0 } else { world.rng.random_range(1..=BRIEF_SECONDS) };
+            let is_permanent = world.rng.random_bool(0.2);
+            let seconds = if is_permanent { 0 } else { world.rng.random_range(1..=BRIEF_SECONDS) };
             Intent::Brief { brief, seconds }
         }
         _ => swap(world, hot, deletes),
@@ -507,7 +509,9 @@ fn repeat(world: &mut World) {
         let now = world.now;
         let request = &mut world.clients.open[at];
         let stale = request.waiting.replace(id);
-        (request.node, request.at, request.attempt) = (node, now, request.attempt + 1);
+        request.node = node;
+        request.at = now;
+        request.attempt += 1;
 
         let command = request.command();
         let name = (request.session, request.sequence);

@@ -27,7 +27,7 @@ fn a_cut_off_leader_whose_clock_stands_still_leads_on_and_answers_nothing() {
     let (mut world, old, _) = rested();
     stop_clock(&mut world, old);
     world.isolate(old);
-    let begun = world.now;
+    let started = world.now;
     assert!(world.run_until(2_000, |w| w.leader().is_some_and(|leader| leader != old)));
 
     let Outcome::Applied { revision, .. } = propose(&mut world, put(1, "a", "1", None)) else { panic!() };
@@ -36,8 +36,8 @@ fn a_cut_off_leader_whose_clock_stands_still_leads_on_and_answers_nothing() {
     let id = world.clients.fresh_proposal();
     world.input(old, Input::Propose { id, command: put(2, "a", "2", None) });
     world.run_for(1_000);
-    assert!(world.now < begun + STALL_MS && world.reads.is_empty(), "{:?}", world.reads);
-    assert_eq!(world.status(old).unwrap().role, Role::Leader, "in its own eyes");
+    assert!(world.now < started + STALL_MS && world.reads.is_empty(), "{:?}", world.reads);
+    assert_eq!(world.status(old).unwrap().role, Role::Leader, "it has not stepped down");
 
     world.cut.clear();
     assert!(world.run_until(STALL_MS + 1_000, |w| !w.reads.is_empty()));
@@ -50,34 +50,38 @@ fn a_cut_off_leader_whose_clock_stands_still_leads_on_and_answers_nothing() {
 #[test]
 fn a_follower_whose_clock_stands_still_takes_and_acknowledges_all_the_same() {
     let (mut world, leader, term) = rested();
-    let still = leader % 3 + 1;
-    let away = (leader + 1) % 3 + 1;
-    world.isolate(away);
-    stop_clock(&mut world, still);
+    let stopped = leader % 3 + 1;
+    let isolated = (leader + 1) % 3 + 1;
+    world.isolate(isolated);
+    stop_clock(&mut world, stopped);
     assert!(is_applied(&propose(&mut world, put(1, "a", "1", None))), "the two are a majority");
 
     world.run_for(STALL_MS + 1_000);
-    assert_eq!(world.status(leader).unwrap().term, term, "and it did not take the time for silence");
+    assert_eq!(world.status(leader).unwrap().term, term, "there was no election");
 }
 
 #[test]
 fn a_write_that_needs_a_slow_disk_waits_for_it() {
     let (mut world, leader, _) = rested();
     let slow = leader % 3 + 1;
-    let away = (leader + 1) % 3 + 1;
-    world.isolate(away);
+    let isolated = (leader + 1) % 3 + 1;
+    world.isolate(isolated);
     world.nodes.get_mut(&slow).unwrap().slow_until = u64::MAX;
-    let begun = world.now;
+    let started = world.now;
     assert!(is_applied(&propose(&mut world, put(1, "a", "1", None))));
-    assert!(world.now >= begun + world.nodes[&slow].slow_ms, "acknowledged after {} ms", world.now - begun);
+    assert!(
+        world.now >= started + world.nodes[&slow].slow_ms,
+        "acknowledged after {} ms",
+        world.now - started
+    );
 }
 
 #[test]
 fn a_paused_follower_acknowledges_what_came_meanwhile_when_it_wakes() {
     let (mut world, leader, _) = rested();
     let paused = leader % 3 + 1;
-    let away = (leader + 1) % 3 + 1;
-    world.isolate(away);
+    let isolated = (leader + 1) % 3 + 1;
+    world.isolate(isolated);
     world.nodes.get_mut(&paused).unwrap().paused_until = world.now + 300;
 
     let id = world.clients.fresh_proposal();
@@ -95,11 +99,11 @@ fn a_paused_follower_acknowledges_what_came_meanwhile_when_it_wakes() {
 
 #[test]
 fn clocks_at_both_ends_of_their_range_keep_their_leader() {
-    for (leads, follows) in [(950, 1_050), (1_050, 950)] {
+    for (leader_rate, follower_rate) in [(950, 1_050), (1_050, 950)] {
         let (mut world, leader, term) = rested();
         let now = world.now;
         for (id, node) in world.nodes.iter_mut() {
-            node.clock.set_rate(now, if *id == leader { leads } else { follows });
+            node.clock.set_rate(now, if *id == leader { leader_rate } else { follower_rate });
         }
 
         for sequence in 1..=60 {
@@ -114,16 +118,16 @@ fn clocks_at_both_ends_of_their_range_keep_their_leader() {
 
 #[test]
 fn a_cluster_goes_on_though_one_machine_gets_little_of_the_processor() {
-    for place in 0..3 {
+    for offset in 0..3 {
         let (mut world, leader, _) = rested();
-        let starved = (leader + place - 1) % 3 + 1;
+        let starved = (leader + offset - 1) % 3 + 1;
         world.nodes.get_mut(&starved).unwrap().starved_until = world.now + STALL_MS;
         world.run_for(1_000);
         assert!(world.run_until(3_000, |w| w.leader().is_some()));
 
         let mut write = |n: u64| propose(&mut world, put(n, "a", &n.to_string(), None));
         let written: Vec<Outcome> = (1..=20).map(&mut write).collect();
-        assert!(written.iter().all(is_applied), "machine {starved} of leader {leader}: {written:?}");
+        assert!(written.iter().all(is_applied), "node {starved} of leader {leader}: {written:?}");
 
         world.run_for(STALL_MS);
         settle(&mut world);

@@ -64,8 +64,8 @@ fn asked(world: &World) -> u64 {
 
 /// The diverged nodes, according to the state hashes of all nodes.
 fn odd(world: &World) -> Vec<NodeId> {
-    let each = (1..=OBSERVER).filter_map(|id| Some((NodeId(id), world.status(id)?.marks)));
-    compare(&each.collect()).iter().map(|found| found.node).collect()
+    let marks = (1..=OBSERVER).filter_map(|id| Some((NodeId(id), world.status(id)?.marks)));
+    compare(&marks.collect()).iter().map(|difference| difference.node).collect()
 }
 
 /// Checks that the observer reports the divergence, accepts no more entries, and serves no reads based on that feeder.
@@ -82,7 +82,7 @@ fn keeps_away(world: &mut World) {
     world.run_for(timing::FEED_SHUN_MS - 15_000);
     assert!(
         asked(world) - before <= voters,
-        "it asks again whom it has to shun: {} times",
+        "it subscribed to banned feeders: {} times",
         asked(world) - before
     );
 
@@ -91,8 +91,9 @@ fn keeps_away(world: &mut World) {
 
     world.input(OBSERVER, Input::Read { id: ReadId(1) });
     world.run_for(timing::READ_DEADLINE_MS + 100);
-    let said: Vec<_> = world.reads.iter().filter(|(node, ..)| *node == OBSERVER).map(|read| read.2).collect();
-    assert_eq!(said, [Err(ReadFailure::Timeout)]);
+    let results: Vec<_> =
+        world.reads.iter().filter(|(node, ..)| *node == OBSERVER).map(|read| read.2).collect();
+    assert_eq!(results, [Err(ReadFailure::Timeout)]);
 
     write(world, MANY + 1..=MANY + 3, "more");
     assert_eq!(world.view(OBSERVER).applied().0, index, "nothing more comes to it");
@@ -103,8 +104,8 @@ fn keeps_away(world: &mut World) {
 fn an_observer_with_another_state_is_refused_where_its_place_is_remembered() {
     let mut world = astray();
     world.restart(OBSERVER);
-    let named = |w: &World| w.status(OBSERVER).is_some_and(|status| status.diverged.is_some());
-    assert!(world.run_until(2_000, named), "{:?}", world.status(OBSERVER));
+    let has_diverged = |w: &World| w.status(OBSERVER).is_some_and(|status| status.diverged.is_some());
+    assert!(world.run_until(2_000, has_diverged), "{:?}", world.status(OBSERVER));
     assert_eq!(odd(&world), [NodeId(OBSERVER)]);
 
     keeps_away(&mut world);
@@ -123,12 +124,12 @@ pub fn noticed() -> World {
     assert!(before > MANY);
 
     let batches = world.fed["batch"];
-    let pieces = world.fed.get("piece").copied();
+    let chunks = world.fed.get("chunk").copied();
     world.restart(OBSERVER);
-    let named = |w: &World| w.status(OBSERVER).is_some_and(|status| status.diverged.is_some());
-    assert!(world.run_until(2_000, named), "{:?}", world.status(OBSERVER));
-    assert!(world.fed["batch"] > batches && world.fed.get("piece").copied() == pieces, "by entries");
-    assert_eq!(world.view(OBSERVER).applied().0, before, "it took them before it knew");
+    let has_diverged = |w: &World| w.status(OBSERVER).is_some_and(|status| status.diverged.is_some());
+    assert!(world.run_until(2_000, has_diverged), "{:?}", world.status(OBSERVER));
+    assert!(world.fed["batch"] > batches && world.fed.get("chunk").copied() == chunks, "by entries");
+    assert_eq!(world.view(OBSERVER).applied().0, before, "it applied them before it compared hashes");
     assert_eq!(odd(&world), [NodeId(OBSERVER)]);
 
     world

@@ -53,22 +53,26 @@ fn an_observer_whose_feeder_dies_goes_on_at_its_index_with_another_within_two_se
 
     let dead = feeder_of(&world, 4).unwrap();
     let sent = world.bulk_sent;
-    let pieces = *world.fed.get("piece").unwrap_or(&0);
+    let chunks = *world.fed.get("chunk").unwrap_or(&0);
     world.crash(dead);
     assert!(world.run_until(2_000, |w| feeder_of(w, 4).is_some_and(|feeder| feeder != dead)));
 
     write(&mut world, 6, 40);
     let revision = world.view(world.leader().unwrap()).revision();
     assert!(world.run_until(2_000, |w| w.view(4).revision() == revision));
-    assert_eq!((world.bulk_sent, *world.fed.get("piece").unwrap_or(&0)), (sent, pieces), "no state was sent");
+    assert_eq!(
+        (world.bulk_sent, *world.fed.get("chunk").unwrap_or(&0)),
+        (sent, chunks),
+        "no snapshot was sent"
+    );
 }
 
 #[test]
 fn a_feeder_that_says_nothing_is_left_though_it_runs_and_leads_others() {
     let mut world = world(4, &[2, 3], &[]);
-    let mute = feeder_of(&world, 4).unwrap();
-    world.muted.insert(mute);
-    assert!(world.run_until(2_000, |w| feeder_of(w, 4).is_some_and(|feeder| feeder != mute)));
+    let muted = feeder_of(&world, 4).unwrap();
+    world.muted.insert(muted);
+    assert!(world.run_until(2_000, |w| feeder_of(w, 4).is_some_and(|feeder| feeder != muted)));
 
     write(&mut world, 1, 5);
     settle(&mut world);
@@ -82,10 +86,10 @@ fn an_observer_far_behind_gets_a_state_and_then_entries_without_a_gap_in_its_wat
     let before = world.view(4).revision();
     write(&mut world, 1, 400);
 
-    let pieces = *world.fed.get("piece").unwrap();
+    let chunks = *world.fed.get("chunk").unwrap();
     world.cut.clear();
     settle(&mut world);
-    assert!(world.fed["piece"] > pieces, "by a state");
+    assert!(world.fed["chunk"] > chunks, "by snapshot");
 
     let changes = world.view(4).changes(before).unwrap().map(|change| change.revision.0).collect::<Vec<_>>();
     assert_eq!(changes, (before.0 + 1..=400).collect::<Vec<_>>());
@@ -125,7 +129,7 @@ fn an_observer_is_promoted_without_any_transfer_and_a_demoted_voter_observes() {
 
     let sent = world.bulk_sent;
     let leader = world.leader().unwrap();
-    let out = (1..=3).find(|id| *id != leader).unwrap();
+    let removed = (1..=3).find(|id| *id != leader).unwrap();
 
     world.change(vec![MemberChange::AddLearner(NodeId(4))], |s| s.learners == [NodeId(4)]);
     let caught_up = |w: &World| {
@@ -134,16 +138,19 @@ fn an_observer_is_promoted_without_any_transfer_and_a_demoted_voter_observes() {
     };
     assert!(world.run_until(500, caught_up), "its log ends where the leader's does");
 
-    let swap = vec![MemberChange::Remove(NodeId(out)), MemberChange::AddVoter(NodeId(4))];
-    world.change(swap, |s| s.voters.contains(&NodeId(4)) && !s.voters.contains(&NodeId(out)));
-    assert!(world.run_until(500, |w| feeder_of(w, out).is_some()), "it asks for a feed as soon as it knows");
+    let swap = vec![MemberChange::Remove(NodeId(removed)), MemberChange::AddVoter(NodeId(4))];
+    world.change(swap, |s| s.voters.contains(&NodeId(4)) && !s.voters.contains(&NodeId(removed)));
+    assert!(
+        world.run_until(500, |w| feeder_of(w, removed).is_some()),
+        "it asks for a feed as soon as it knows"
+    );
 
     write(&mut world, 301, 310);
     settle(&mut world);
-    assert_eq!(world.bulk_sent, sent, "no state was sent");
+    assert_eq!(world.bulk_sent, sent, "no snapshot was sent");
 
     let members = |id: u64| world.status(id).unwrap().voters;
-    assert_eq!(members(out), members(leader));
+    assert_eq!(members(removed), members(leader));
     assert!(world.run_until(2_000, |w| feeder_of(w, 4).is_none()), "a voter hears its leader and is not fed");
 }
 
@@ -153,15 +160,15 @@ fn a_voter_that_was_removed_while_it_was_down_observes_when_it_comes_back() {
     write(&mut world, 1, 5);
 
     let leader = world.leader().unwrap();
-    let away = (1..=4).find(|id| *id != leader).unwrap();
-    world.crash(away);
-    world.change(vec![MemberChange::Remove(NodeId(away))], |s| s.voters.len() == 3);
+    let down = (1..=4).find(|id| *id != leader).unwrap();
+    world.crash(down);
+    world.change(vec![MemberChange::Remove(NodeId(down))], |s| s.voters.len() == 3);
 
     write(&mut world, 6, 9);
-    world.restart(away);
+    world.restart(down);
     settle(&mut world);
-    assert!(!world.status(away).unwrap().voters.contains(&NodeId(away)));
-    assert!(world.run_until(500, |w| w.status(away).unwrap().leader == Some(NodeId(leader))));
+    assert!(!world.status(down).unwrap().voters.contains(&NodeId(down)));
+    assert!(world.run_until(500, |w| w.status(down).unwrap().leader == Some(NodeId(leader))));
 }
 
 #[test]
@@ -228,7 +235,7 @@ fn two_hundred_observers_are_fed_within_the_bounds_though_a_feeder_of_many_dies(
     write(&mut world, 1, 20);
     settle(&mut world);
 
-    let within = |world: &World| {
+    let assert_within_limits = |world: &World| {
         let feeds: BTreeMap<u64, usize> =
             (1..=203).map(|id| (id, world.status(id).map_or(0, |s| s.feeds))).collect();
         let leader = world.leader().unwrap();
@@ -240,12 +247,12 @@ fn two_hundred_observers_are_fed_within_the_bounds_though_a_feeder_of_many_dies(
         assert!(hops(world) <= limits::FEED_HOPS, "{}", hops(world));
     };
 
-    within(&world);
+    assert_within_limits(&world);
 
     // Distant observers move closer, because the voters' direct subscribers have enough slots for all.
     assert!(world.run_until(20_000, |w| hops(w) <= 3), "one is {} feeds away", hops(&world));
 
-    within(&world);
+    assert_within_limits(&world);
 
     // A non-leader voter, which many feeds depend on, crashes.
     let leader = world.leader().unwrap();
@@ -255,13 +262,13 @@ fn two_hundred_observers_are_fed_within_the_bounds_though_a_feeder_of_many_dies(
 
     let revision = world.view(leader).revision();
     let all = |w: &World| (4..=203).all(|id| w.view(id).revision() == revision);
-    assert!(world.run_until(20_000, all), "all go on");
+    assert!(world.run_until(20_000, all), "all catch up");
 
     // Its subscribers have found other feeders.
     let near = |w: &World| all_fed(w, 4..=203) && hops(w) <= limits::FEED_HOPS;
     assert!(world.run_until(5_000, near), "one is {} feeds away", hops(&world));
 
-    within(&world);
+    assert_within_limits(&world);
 }
 
 #[test]
@@ -335,18 +342,18 @@ fn half_fed(world: &mut World, observer: u64) -> u64 {
     world.isolate(observer);
     write(world, 1, 400);
 
-    let before = world.fed.get("piece").copied().unwrap_or(0);
+    let before = world.fed.get("chunk").copied().unwrap_or(0);
     world.cut.clear();
 
-    let some = |w: &World| w.fed.get("piece").is_some_and(|pieces| *pieces > before + 8);
+    let has_chunks = |w: &World| w.fed.get("chunk").is_some_and(|chunks| *chunks > before + 8);
     for _ in 0..5_000 {
-        if some(world) {
+        if has_chunks(world) {
             break;
         }
         world.run_for(1);
     }
 
-    assert!(some(world) && world.view(observer).revision().0 < 400, "it is in the midst of a state");
+    assert!(has_chunks(world) && world.view(observer).revision().0 < 400, "it is receiving a snapshot");
     feeder_of(world, observer).expect("somebody feeds it")
 }
 
@@ -367,16 +374,17 @@ fn a_state_whose_feeder_dies_in_the_midst_comes_whole_from_another() {
 fn a_state_whose_taker_dies_in_the_midst_is_begun_anew_and_leaves_nothing_behind() {
     let mut world = world(4, &[2, 3], &[]);
     half_fed(&mut world, 4);
-    let has_part = |world: &World| world.nodes[&4].disk.list().unwrap().iter().any(|name| name == "fed.new");
-    assert!(has_part(&world), "what came is on the disk");
+    let has_partial_file =
+        |world: &World| world.nodes[&4].disk.list().unwrap().iter().any(|name| name == "fed.new");
+    assert!(has_partial_file(&world), "what came is on the disk");
 
     world.crash(4);
     world.restart(4);
-    assert!(!has_part(&world), "what is half there is nothing");
+    assert!(!has_partial_file(&world), "the partial file is removed");
     assert!(world.run_until(10_000, |w| w.view(4).revision().0 == 400));
 
     settle(&mut world);
-    assert!(!has_part(&world));
+    assert!(!has_partial_file(&world));
     assert_eq!(world.view(4).hash(), world.view(1).hash());
 }
 
@@ -389,12 +397,12 @@ fn a_state_for_which_the_disk_has_no_room_is_taken_once_there_is_some() {
     world.nodes[&4].disk.set_capacity(Some(used + (16 << 10)));
     world.run_for(4_000);
     assert!(world.view(4).revision().0 < 400);
-    assert!(world.nodes[&4].disk.used() < used, "the part that came was given up");
+    assert!(world.nodes[&4].disk.used() < used, "the partial file was removed");
     assert!(world.status(4).unwrap().fed_by.is_some(), "it still hears who leads");
 
-    let taken = world.fed["piece"];
+    let taken = world.fed["chunk"];
     world.run_for(4_000);
-    assert!(world.fed["piece"] < taken + 100, "it is not sent over and over");
+    assert!(world.fed["chunk"] < taken + 100, "it is not sent over and over");
 
     world.nodes[&4].disk.set_capacity(None);
     assert!(world.run_until(10_000, |w| w.view(4).revision().0 == 400));

@@ -103,9 +103,9 @@ fn two_full_disks_of_three_end_writes_and_neither_reads_nor_elections() {
 
     let before = last(&world).unwrap();
     world.run_for(900_000);
-    assert!(last(&world).unwrap() <= before + 6, "leadership that goes round takes the last room");
+    assert!(last(&world).unwrap() <= before + 6, "repeated leadership transfers use up the reserve");
 
-    for id in [leader, other].iter() {
+    for id in &[leader, other] {
         world.nodes[id].disk.set_capacity(None);
     }
 
@@ -126,7 +126,7 @@ fn a_write_that_two_full_disks_of_three_refused_holds_up_no_change_of_members() 
 
     let leader = world.leader().unwrap();
     let full: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    for id in full.iter() {
+    for id in &full {
         fill(&mut world, *id);
     }
 

@@ -55,7 +55,7 @@ enum Harm {
 impl Mix {
     pub fn draw(world: &mut World) -> Mix {
         let rng = &mut world.rng;
-        let mut weight = |harm: Harm, most: u32| (rng.random_range(0..=most), harm);
+        let mut weight = |fault: Harm, max: u32| (rng.random_range(0..=max), fault);
         let weights = vec![
             weight(Harm::Crash, 3),
             weight(Harm::Kill, 2),
@@ -115,10 +115,10 @@ impl Mix {
     pub fn strike(&self, world: &mut World) {
         let total: u32 = self.weights.iter().map(|(weight, _)| weight).sum();
         let mut draw = world.rng.random_range(0..total);
-        let mut harm = Harm::Nothing;
+        let mut fault = Harm::Nothing;
         for (weight, kind) in &self.weights {
             if draw < *weight {
-                harm = *kind;
+                fault = *kind;
                 break;
             }
             draw -= weight;
@@ -126,19 +126,19 @@ impl Mix {
 
         let ids: Vec<u64> = world.nodes.keys().copied().filter(|id| !world.nodes[id].broken).collect();
         let id = ids[world.rng.random_range(0..ids.len())];
-        if self.hurt(world, harm, id, &ids) {
-            world.count(&format!("{harm:?}"));
+        if self.hurt(world, fault, id, &ids) {
+            world.count(&format!("{fault:?}"));
         }
     }
 
     /// Injects a fault, and returns whether it had an effect. Delayed faults, such as a disk that will fail,
     /// are counted when they occur.
-    fn hurt(&self, world: &mut World, harm: Harm, id: u64, ids: &[u64]) -> bool {
+    fn hurt(&self, world: &mut World, fault: Harm, id: u64, ids: &[u64]) -> bool {
         let now = world.now;
         let runs = world.runs(id);
-
         let cuts = world.cut.len();
-        match harm {
+
+        match fault {
             Harm::Crash => crash_and_restart(world, id),
             Harm::Kill => {
                 world.kill(id);
@@ -148,7 +148,11 @@ impl Mix {
                 world.crash_after_outbox(id);
                 restart_soon(world, id);
             }
-            Harm::CrashAll => ids.iter().for_each(|id| crash_and_restart(world, *id)),
+            Harm::CrashAll => {
+                for id in ids {
+                    crash_and_restart(world, *id);
+                }
+            }
             Harm::DieAtStep => {
                 let after = world.rng.random_range(0..25);
                 world.nodes[&id].disk.fail_step(Some(after));
@@ -166,8 +170,8 @@ impl Mix {
                 return false;
             }
             Harm::Pause => {
-                let most = if world.rng.random_bool(0.1) { 30_000 } else { 3_000 };
-                let until = now + world.rng.random_range(100..most);
+                let max = if world.rng.random_bool(0.1) { 30_000 } else { 3_000 };
+                let until = now + world.rng.random_range(100..max);
                 let node = world.nodes.get_mut(&id).unwrap();
                 node.paused_until = node.paused_until.max(until);
             }
@@ -181,11 +185,11 @@ impl Mix {
                 world.nodes.get_mut(&id).unwrap().starved_until = until;
             }
             Harm::Isolate | Harm::CutOneWay | Harm::Halve => {
-                cut(world, harm, id, ids);
+                cut(world, fault, id, ids);
                 return world.cut.len() > cuts;
             }
             Harm::Mend => {
-                let is_hurt = cuts > 0 || !world.muted.is_empty();
+                let had_faults = cuts > 0 || !world.muted.is_empty();
                 world.cut.clear();
                 world.muted.clear();
 
@@ -193,12 +197,12 @@ impl Mix {
                     node.disk.set_capacity(None);
                 }
 
-                return is_hurt;
+                return had_faults;
             }
             Harm::Fill => {
-                let room = world.rng.random_range(0..16 << 10);
+                let free_bytes = world.rng.random_range(0..16 << 10);
                 let disk = &world.nodes[&id].disk;
-                disk.set_capacity(Some(disk.used() + room));
+                disk.set_capacity(Some(disk.used() + free_bytes));
                 return false;
             }
             Harm::Mute => return world.muted.insert(id),
@@ -213,7 +217,7 @@ impl Mix {
             Harm::ChangeMembers => return !self.autopilot && change_members(world),
             Harm::Transfer => {
                 let to = NodeId(id);
-                for node in ids.iter() {
+                for node in ids {
                     world.input(*node, Input::TransferLeadership { to });
                 }
                 return world.leader().is_some_and(|leader| leader != id) && world.members().is_voter(to);
@@ -227,8 +231,8 @@ impl Mix {
     }
 }
 
-fn cut(world: &mut World, harm: Harm, id: u64, ids: &[u64]) {
-    match harm {
+fn cut(world: &mut World, fault: Harm, id: u64, ids: &[u64]) {
+    match fault {
         Harm::Isolate => world.isolate(id),
         Harm::CutOneWay => {
             let other = ids[world.rng.random_range(0..ids.len())];
@@ -250,11 +254,11 @@ fn cut(world: &mut World, harm: Harm, id: u64, ids: &[u64]) {
 fn stand_still(world: &mut World, id: u64) {
     let now = world.now;
     let ms = world.rng.random_range(100..STALL_MS);
-    let is_machine = world.rng.random_bool(0.5);
+    let pauses_node = world.rng.random_bool(0.5);
     let node = world.nodes.get_mut(&id).unwrap();
     node.clock.stand_still(now, ms);
 
-    if is_machine {
+    if pauses_node {
         node.paused_until = node.paused_until.max(now + ms);
     }
 }
@@ -265,8 +269,8 @@ pub fn crash_and_restart(world: &mut World, id: u64) {
 }
 
 fn restart_soon(world: &mut World, id: u64) {
-    let back = world.now + world.rng.random_range(1..800);
-    world.at(back, Event::Restart(id));
+    let restart_at = world.now + world.rng.random_range(1..800);
+    world.at(restart_at, Event::Restart(id));
 }
 
 /// Whether this node may be lost permanently. A second one is never lost before the first is replaced,
@@ -296,7 +300,6 @@ fn damage(world: &mut World, id: u64) -> bool {
     world.crash(id);
     let disk = world.nodes[&id].disk.clone();
     let Ok(mut names) = disk.list() else { return false };
-
     names.sort();
 
     // The reserve holds no data, and temporary or obsolete files are never read.
@@ -309,9 +312,9 @@ fn damage(world: &mut World, id: u64) -> bool {
     let covered = covered(&disk, &names, snapshot.as_deref());
     names.retain(|name| !covered.contains(name));
 
-    let back = world.now + world.rng.random_range(1..800);
+    let restart_at = world.now + world.rng.random_range(1..800);
     if names.is_empty() {
-        world.at(back, Event::Restart(id));
+        world.at(restart_at, Event::Restart(id));
         return false;
     }
 
@@ -333,7 +336,7 @@ fn damage(world: &mut World, id: u64) -> bool {
         };
 
     if !changed {
-        world.at(back, Event::Restart(id));
+        world.at(restart_at, Event::Restart(id));
         return false;
     }
 
@@ -344,7 +347,7 @@ fn damage(world: &mut World, id: u64) -> bool {
             | OpenError::OtherCluster { .. }
             | OpenError::OtherNode { .. },
         ) => {}
-        Err(other) => panic!("C8: damage in {name} at {offset} is called {other}"),
+        Err(other) => panic!("C8: damage in {name} at {offset} is reported as {other}"),
         Ok(_) => panic!("C8: damage in {name} at {offset} of {length} goes unnoticed"),
     }
 
@@ -400,7 +403,7 @@ fn lose(world: &mut World, id: u64) {
     node.replica = None;
     let fresh = world.nodes.keys().max().unwrap() + 1;
     world.add(fresh);
-    world.count("member lost for good");
+    world.count("node lost permanently");
 }
 
 /// Makes a random membership change, well timed or not: it replaces a broken node, or adds, promotes or demotes one.
@@ -421,9 +424,9 @@ pub fn change_members(world: &mut World) -> bool {
         .filter(|id| !listed.contains(id))
         .collect();
 
-    let holds =
+    let has_caught_up =
         |id: &NodeId| status.peers.iter().any(|peer| peer.id == *id && peer.matched + 20 > status.last_index);
-    let learner = members.learners.iter().copied().find(|id| holds(id) && !is_broken(id));
+    let learner = members.learners.iter().copied().find(|id| has_caught_up(id) && !is_broken(id));
 
     let rng = &mut world.rng;
     let fresh = (!fresh.is_empty()).then(|| fresh[rng.random_range(0..fresh.len())]);
@@ -458,8 +461,9 @@ pub fn change_members(world: &mut World) -> bool {
 
 /// Runs one step of the autopilot on every node that considers itself the leader, including a deposed one.
 pub fn pilots(world: &mut World) {
-    let leads = |id: &u64| world.is_awake(*id) && world.status(*id).is_some_and(|status| status.established);
-    let leaders: Vec<u64> = world.nodes.keys().copied().filter(leads).collect();
+    let is_leader =
+        |id: &u64| world.is_awake(*id) && world.status(*id).is_some_and(|status| status.established);
+    let leaders: Vec<u64> = world.nodes.keys().copied().filter(is_leader).collect();
     if leaders.len() > 1 {
         world.count("two autopilots at once");
     }
@@ -496,8 +500,8 @@ fn pilot(world: &mut World, leader: u64) {
     }
 
     let now = world.clock(leader);
-    let pilot = world.pilots.entry((leader, status.term)).or_default();
-    match pilot.next(now, &candidates, None, &status) {
+    let autopilot = world.pilots.entry((leader, status.term)).or_default();
+    match autopilot.next(now, &candidates, None, &status) {
         Next::Nothing => {}
         Next::HandOver(to) => world.input(leader, Input::TransferLeadership { to }),
         Next::Change(changes) => {

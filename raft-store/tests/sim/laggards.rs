@@ -21,23 +21,23 @@ fn a_follower_that_lacks_more_than_a_message_may_hold_is_sent_entries() {
     settle(&mut world);
 
     let leader = world.leader().unwrap();
-    let late = (1..=3).find(|id| *id != leader).unwrap();
+    let lagging = (1..=3).find(|id| *id != leader).unwrap();
 
     // Messages between two nodes use one stream, so they stay in order.
     world.faults.max_delay_ms = 1;
 
     let sent = world.bulk_sent;
-    world.nodes.get_mut(&late).unwrap().paused_until = world.now + 3_000;
+    world.nodes.get_mut(&lagging).unwrap().paused_until = world.now + 3_000;
 
     let value = "x".repeat(limits::VALUE_BYTES - 100);
     for n in 1..=(LACKS / value.len()) as u64 {
         propose(&mut world, put(n, "k", &format!("{n} {value}"), None));
     }
 
-    assert!(world.nodes[&late].paused_until > world.now, "it lacks all of that");
+    assert!(world.nodes[&lagging].paused_until > world.now, "it lacks all of that");
     world.run_for(3_000);
     settle(&mut world);
-    assert_eq!(world.status(late).unwrap().refused_messages, 0, "messages that are too long");
+    assert_eq!(world.status(lagging).unwrap().refused_messages, 0, "messages that are too long");
     assert_eq!(world.bulk_sent, sent, "no snapshot");
 }
 
@@ -48,14 +48,14 @@ fn a_voter_that_lacks_a_state_too_big_for_a_message_is_fed_it_while_its_leader_l
 
     let sent = world.bulk_sent;
     let (leader, term) = leads(&world);
-    let late = (1..=3).find(|id| *id != leader).unwrap();
+    let lagging = (1..=3).find(|id| *id != leader).unwrap();
 
     let mut sequence = 0;
     let mut write = |world: &mut World| {
         sequence += 1;
         propose(world, put(sequence, &format!("k{}", sequence % 20), &"x".repeat(200), None));
     };
-    world.isolate(late);
+    world.isolate(lagging);
 
     for _ in 0..300 {
         write(&mut world);
@@ -66,14 +66,14 @@ fn a_voter_that_lacks_a_state_too_big_for_a_message_is_fed_it_while_its_leader_l
     write(&mut world);
     world.cut.clear();
 
-    let back = world.now;
-    let has_come = |world: &World| {
+    let reconnected_at = world.now;
+    let has_caught_up = |world: &World| {
         let peers = world.status(leader).unwrap().peers;
-        peers.iter().any(|peer| peer.id.0 == late && peer.matched + 5 > world.view(leader).applied().0)
+        peers.iter().any(|peer| peer.id.0 == lagging && peer.matched + 5 > world.view(leader).applied().0)
     };
 
-    while !has_come(&world) {
-        assert!(world.now < back + 5_000, "{:?}", world.status(late));
+    while !has_caught_up(&world) {
+        assert!(world.now < reconnected_at + 5_000, "{:?}", world.status(lagging));
         write(&mut world);
         world.run_for(20);
     }
@@ -83,8 +83,8 @@ fn a_voter_that_lacks_a_state_too_big_for_a_message_is_fed_it_while_its_leader_l
     write(&mut world);
 
     settle(&mut world);
-    assert_eq!(world.status(late).unwrap().fed_by, None);
-    assert_eq!(world.view(late).hash(), world.view(leader).hash());
+    assert_eq!(world.status(lagging).unwrap().fed_by, None);
+    assert_eq!(world.view(lagging).hash(), world.view(leader).hash());
     assert_eq!(
         (leads(&world), world.bulk_sent),
         ((leader, term), sent),

@@ -1,7 +1,7 @@
 //! Deterministic simulation of clusters of production replicas on one thread, with virtual time and faulty
 //! disks and networks, all from one seed.
 //!
-//! `world` runs the simulation and `harm` injects faults. `checks`, `changes`, `times`, `watchers` and
+//! `world` runs the simulation and `faults` injects faults. `checks`, `membership`, `ttl`, `watchers` and
 //! `raft_store::check` are the checkers. `chaos` and `scenarios` are the tests, and `planted` tests the
 //! simulator itself. `make sim SEEDS=…` runs more seeds.
 

@@ -33,30 +33,30 @@ pub fn core_gets_on(world: &mut World, core: &[u64]) -> bool {
     world.muted.retain(|id| !core.contains(id));
 
     let ids: Vec<u64> = world.nodes.keys().copied().collect();
-    let mut restless = Vec::new();
+    let mut crash_looping = Vec::new();
     for id in ids.iter().copied().filter(|id| !core.contains(id)) {
-        let fate = FATES[world.rng.random_range(0..FATES.len())];
-        world.count(&format!("outsider: {fate:?}"));
+        let impairment = FATES[world.rng.random_range(0..FATES.len())];
+        world.count(&format!("outsider: {impairment:?}"));
 
         let others = ids.iter().copied().filter(|other| *other != id);
-        match fate {
+        match impairment {
             Fate::CutOff => world.isolate(id),
             Fate::Deaf => world.cut.extend(others.map(|other| (other, id))),
             Fate::Mute => world.cut.extend(others.map(|other| (id, other))),
-            Fate::Restless => restless.push(id),
+            Fate::Restless => crash_looping.push(id),
         }
     }
 
-    for id in core.iter() {
+    for id in core {
         world.revive(*id);
     }
 
     let before = world.clients.acked();
     let end = world.now + CORE_MS;
-    let mut led = false;
-    while world.now < end && !(led && world.clients.acked() > before + 3) {
-        led |= world.leader().is_some_and(|leader| core.contains(&leader));
-        for id in &restless {
+    let mut has_led = false;
+    while world.now < end && !(has_led && world.clients.acked() > before + 3) {
+        has_led |= world.leader().is_some_and(|leader| core.contains(&leader));
+        for id in &crash_looping {
             if world.runs(*id) && world.rng.random_bool(STEP_MS as f64 / RESTLESS_MS as f64) {
                 crash_and_restart(world, *id);
             }
@@ -65,5 +65,5 @@ pub fn core_gets_on(world: &mut World, core: &[u64]) -> bool {
         world.run_for(STEP_MS);
     }
 
-    led && world.clients.acked() > before + 3
+    has_led && world.clients.acked() > before + 3
 }

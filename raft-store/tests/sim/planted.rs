@@ -36,7 +36,7 @@ const NAMED: [(&str, fn()); 11] = [
     ),
     ("two changes at once", voters::a_second_change_is_refused_until_the_first_is_complete),
     ("a return", scenarios::a_returning_node_does_not_depose_the_leader),
-    ("an observer astray", || drop(diverged::noticed())),
+    ("a diverged observer", || drop(diverged::noticed())),
 ];
 
 enum Story {
@@ -47,14 +47,14 @@ enum Story {
 /// The scenario or first seed that finds the bug, and its failure message.
 fn find(bug: Bug) -> Option<(String, String)> {
     plant(Some(bug));
-    let named = NAMED.into_iter().map(|(name, story)| (name.to_owned(), Story::Named(story)));
+    let named = NAMED.into_iter().map(|(name, scenario)| (name.to_owned(), Story::Named(scenario)));
     let seeds = (0..SEEDS).map(|seed| (format!("seed {seed}"), Story::Seed(seed)));
-    let found = named.chain(seeds).find_map(|(name, story)| {
-        let story = || match story {
-            Story::Named(story) => story(),
+    let found = named.chain(seeds).find_map(|(name, scenario)| {
+        let scenario = || match scenario {
+            Story::Named(scenario) => scenario(),
             Story::Seed(seed) => drop(run(seed, CHAOS_MS)),
         };
-        let failed = catch_unwind(AssertUnwindSafe(story)).err()?;
+        let failed = catch_unwind(AssertUnwindSafe(scenario)).err()?;
         let text = failed.downcast_ref::<String>().cloned();
         let text = text.or_else(|| failed.downcast_ref::<&str>().map(|text| (*text).to_owned()));
 
@@ -74,10 +74,10 @@ fn expect_failures() {
     static ONCE: Once = Once::new();
 
     ONCE.call_once(|| {
-        let told = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             if !EXPECTED.get() {
-                told(info);
+                previous_hook(info);
             }
         }));
     });
@@ -114,12 +114,12 @@ fn quarter(first: usize) {
 #[test]
 fn replicas_that_went_apart_are_told_by_their_marks() {
     let mut world = crate::scenarios::three_that_write(1);
-    let odd = |world: &World| {
-        let each = (1..=3).filter_map(|id| Some((NodeId(id), world.status(id)?.marks)));
-        let found = compare(&each.collect());
+    let diverged = |world: &World| {
+        let marks = (1..=3).filter_map(|id| Some((NodeId(id), world.status(id)?.marks)));
+        let found = compare(&marks.collect());
         found.iter().map(|found| found.node).collect::<Vec<_>>()
     };
-    assert_eq!(odd(&world), [], "they are the same");
+    assert_eq!(diverged(&world), [], "they are the same");
 
     let leader = NodeId(world.leader().unwrap());
     // Only the leader increments its revision, every five seconds. The simulator's own divergence check would
@@ -130,14 +130,14 @@ fn replicas_that_went_apart_are_told_by_their_marks() {
     world.run_for(6_000);
     plant(None);
     crate::scenarios::write_on(&mut world, 2);
-    assert_eq!(odd(&world), [leader]);
+    assert_eq!(diverged(&world), [leader]);
 }
 
 #[test]
 fn without_a_bug_the_same_stories_and_seeds_are_silent() {
     plant(None);
-    for (_, story) in NAMED {
-        story();
+    for (_, scenario) in NAMED {
+        scenario();
     }
 
     for seed in 0..CONTROL {

@@ -31,7 +31,7 @@ pub fn members_that_applied_are_not_forgotten_by_a_power_cut() {
 
 #[test]
 pub fn a_vote_is_not_given_twice_over_a_power_cut() {
-    let mut cut = 0;
+    let mut lost_votes = 0;
     for delay in 0..20 {
         let mut world = world(3, &[2, 3], &[]);
         world.run_for(delay);
@@ -56,11 +56,11 @@ pub fn a_vote_is_not_given_twice_over_a_power_cut() {
 
         world.restart(leads);
         world.restart(voter);
-        cut += usize::from(world.status(voter).unwrap().term == before);
+        lost_votes += usize::from(world.status(voter).unwrap().term == before);
         assert!(world.run_until(10_000, |w| w.leader().is_some_and(|leader| leader != candidate)));
     }
 
-    assert!(cut > 0, "no vote was cut off on its way to the disk");
+    assert!(lost_votes > 0, "no vote was cut off on its way to the disk");
 }
 
 /// After a failed sync, the data that a restarted process reads is only in the page cache, and another sync
@@ -69,7 +69,7 @@ pub fn a_vote_is_not_given_twice_over_a_power_cut() {
 pub fn what_a_failed_sync_left_is_durable_before_it_counts() {
     let mut world = world(1, &[], &[]);
     let first = put(1, "a", "1", None);
-    drop(propose(&mut world, first));
+    propose(&mut world, first);
 
     let disk = world.nodes[&1].disk.clone();
     disk.fail_sync(Some(0));
@@ -103,7 +103,7 @@ pub fn a_snapshot_that_its_receiver_did_not_live_to_take_is_sent_again() {
     world.isolate(behind);
 
     for n in 1..=400 {
-        drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None)));
+        propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None));
     }
 
     world.run_for(timing::LAGGARD_MS);
@@ -123,7 +123,7 @@ pub fn a_snapshot_that_its_receiver_did_not_live_to_take_is_sent_again() {
             world.run_for(200);
             world.restart(behind);
             sent = world.bulk_sent;
-            lost = lost + 1;
+            lost += 1;
         }
 
         assert!(world.now < 60_000, "it is not sent again, after {lost}");

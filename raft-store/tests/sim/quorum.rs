@@ -40,8 +40,9 @@ pub fn a_leader_that_nobody_answers_steps_down_and_neither_writes_nor_reads() {
 
         world.input(old, Input::Read { id: ReadId(2) });
         world.run_for(timing::READ_DEADLINE_MS + 100);
-        let said: Vec<_> = world.reads.iter().filter(|(node, ..)| *node == old).map(|read| read.2).collect();
-        assert_eq!(said, [Err(ReadFailure::Timeout); 2]);
+        let results: Vec<_> =
+            world.reads.iter().filter(|(node, ..)| *node == old).map(|read| read.2).collect();
+        assert_eq!(results, [Err(ReadFailure::Timeout); 2]);
 
         world.cut.clear();
         assert!(world.run_until(5_000, |w| w.leader().is_some()));
@@ -59,12 +60,12 @@ fn a_leader_that_half_of_the_voters_answer_steps_down() {
     settle(&mut world);
 
     let old = world.leader().unwrap();
-    let stays = (1..=4).find(|id| *id != old).unwrap();
-    let away: Vec<u64> = (1..=4).filter(|id| ![old, stays].contains(id)).collect();
-    for (here, there) in
-        [old, stays].into_iter().flat_map(|here| away.iter().map(move |there| (here, *there)))
-    {
-        world.cut.extend([(here, there), (there, here)]);
+    let reachable = (1..=4).find(|id| *id != old).unwrap();
+    let isolated: Vec<u64> = (1..=4).filter(|id| ![old, reachable].contains(id)).collect();
+    for here in [old, reachable] {
+        for &there in &isolated {
+            world.cut.extend([(here, there), (there, here)]);
+        }
     }
 
     assert!(world.run_until(STEPS_DOWN_MS, |w| !leads(w, old)));
@@ -80,8 +81,8 @@ fn a_leader_that_a_majority_answers_goes_on() {
     let leader = world.leader().unwrap();
     let term = world.status(leader).unwrap().term;
 
-    let away: Vec<u64> = (1..=5).filter(|id| *id != leader).take(2).collect();
-    for id in away.iter() {
+    let isolated: Vec<u64> = (1..=5).filter(|id| *id != leader).take(2).collect();
+    for id in &isolated {
         world.isolate(*id);
     }
 

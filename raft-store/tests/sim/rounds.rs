@@ -43,26 +43,26 @@ fn hears(replica: &mut Replica<sim_disk::MemDisk>, now: Millis, from: u64, messa
 #[test]
 fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answers_at_once() {
     let mut world = world(3, &[2, 3], &[]);
-    let leading = world.leader().unwrap();
-    let (mut leader, mut follower, following) = pair(&mut world);
+    let leader_id = world.leader().unwrap();
+    let (mut leader, mut follower, follower_id) = pair(&mut world);
     let now = Millis(world.now + 1);
 
     // Consecutive writes: each append carries the commit index of the previous write.
     for n in 1..=3u64 {
         leader.handle(now, Input::Propose { id: ProposalId(n), command: put(n, "k", &n.to_string(), None) });
-        let appends = to(&leader.outbox(now), following);
+        let appends = to(&leader.outbox(now), follower_id);
         assert_eq!(appends.len(), 1, "entries leave before the leader's own disk has them");
 
-        let said = leader.persist(now).unwrap();
-        assert_eq!(answers(&said), [], "nobody else has it");
+        let effects = leader.persist(now).unwrap();
+        assert_eq!(answers(&effects), [], "nobody else has it");
 
         leader.advance(now).unwrap();
 
-        hears(&mut follower, now, leading, appends);
-        assert_eq!(to(&follower.outbox(now), leading).len(), 0, "nothing is promised before the sync");
+        hears(&mut follower, now, leader_id, appends);
+        assert_eq!(to(&follower.outbox(now), leader_id).len(), 0, "nothing is promised before the sync");
 
         let before = follower.view().revision();
-        let acknowledgements = to(&follower.persist(now).unwrap(), leading);
+        let acknowledgements = to(&follower.persist(now).unwrap(), leader_id);
         assert_eq!(acknowledgements.len(), 1);
         assert_eq!(follower.view().revision(), before, "nothing is applied yet");
 
@@ -77,10 +77,10 @@ fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answer
             "the one before it has applied"
         );
 
-        hears(&mut leader, now, following, acknowledgements);
+        hears(&mut leader, now, follower_id, acknowledgements);
         leader.outbox(now);
-        let said = leader.persist(now).unwrap();
-        assert_eq!(answers(&said), [n]);
+        let effects = leader.persist(now).unwrap();
+        assert_eq!(answers(&effects), [n]);
 
         let view = leader.view();
         assert_eq!(
@@ -96,37 +96,37 @@ fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answer
 #[test]
 fn what_a_follower_has_acknowledged_outlives_a_power_cut_before_it_applied() {
     let mut world = world(3, &[2, 3], &[]);
-    let leading = world.leader().unwrap();
-    let (mut leader, mut follower, following) = pair(&mut world);
+    let leader_id = world.leader().unwrap();
+    let (mut leader, mut follower, follower_id) = pair(&mut world);
     let now = Millis(world.now + 1);
     leader.handle(now, Input::Propose { id: ProposalId(1), command: put(1, "k", "v", None) });
 
-    let appends = to(&leader.outbox(now), following);
-    hears(&mut follower, now, leading, appends);
+    let appends = to(&leader.outbox(now), follower_id);
+    hears(&mut follower, now, leader_id, appends);
     follower.outbox(now);
-    assert_eq!(to(&follower.persist(now).unwrap(), leading).len(), 1);
+    assert_eq!(to(&follower.persist(now).unwrap(), leader_id).len(), 1);
 
     let promised = leader.status().last_index;
     drop(follower);
 
-    let disk = world.nodes[&following].disk.clone();
+    let disk = world.nodes[&follower_id].disk.clone();
     disk.lose_unsynced();
-    let follower = Replica::open(disk, world.config(following, 9)).unwrap();
+    let follower = Replica::open(disk, world.config(follower_id, 9)).unwrap();
     assert_eq!(follower.status().last_index, promised);
 }
 
 #[test]
 fn a_replica_that_failed_promises_nothing() {
     let mut world = world(3, &[2, 3], &[]);
-    let leading = world.leader().unwrap();
-    let (mut leader, mut follower, following) = pair(&mut world);
+    let leader_id = world.leader().unwrap();
+    let (mut leader, mut follower, follower_id) = pair(&mut world);
     let now = Millis(world.now + 1);
     leader.handle(now, Input::Propose { id: ProposalId(1), command: put(1, "k", "v", None) });
 
-    let appends = to(&leader.outbox(now), following);
-    hears(&mut follower, now, leading, appends);
+    let appends = to(&leader.outbox(now), follower_id);
+    hears(&mut follower, now, leader_id, appends);
     follower.outbox(now);
-    world.nodes[&following].disk.fail_sync(Some(0));
+    world.nodes[&follower_id].disk.fail_sync(Some(0));
     assert!(matches!(follower.persist(now), Err(Fatal::Log(_))));
     assert!(follower.persist(now).unwrap().is_empty());
     assert!(matches!(follower.advance(now), Err(Fatal::Stopped)));

@@ -87,7 +87,7 @@ fn a_single_voter_leads_at_once_and_after_restart() {
 fn a_single_voter_sends_nothing_in_a_term_that_is_not_durable() {
     let mut world = world(2, &[], &[2]);
     for n in 1..=300 {
-        drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None)));
+        propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None));
     }
 
     world.crash(1);
@@ -140,7 +140,7 @@ fn a_follower_that_fell_behind_catches_up_by_snapshot_without_a_gap_in_its_watch
 
     let before = world.view(behind).revision();
     for n in 1..=400 {
-        drop(propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None)));
+        propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None));
     }
 
     // Entries are kept for the follower for this long.
@@ -191,7 +191,7 @@ fn a_retry_after_a_lost_answer_is_applied_once() {
     assert!(world.run_until(5_000, |w| w.leader().is_some()));
 
     propose(&mut world, put(2, "a", "2", None));
-    assert_eq!(propose(&mut world, put(1, "a", "1", None)), first, "the answer of then");
+    assert_eq!(propose(&mut world, put(1, "a", "1", None)), first, "the first result");
 
     let leader = world.leader().unwrap();
     assert_eq!(world.view(leader).get(b"a").map(|entry| entry.value()), Some(b"2".as_slice()));
@@ -218,11 +218,11 @@ fn linearizable_reads_work_at_every_replica_and_fail_without_a_majority() {
     assert!(world.run_until(500, |w| w.reads.len() == 5));
     assert!(world.reads.iter().all(|(_, _, result)| result.is_ok_and(|seen| seen >= revision)));
 
-    let lone = world.leader().unwrap();
-    world.isolate(lone);
-    world.input(lone, Input::Read { id: ReadId(2_000) });
+    let isolated = world.leader().unwrap();
+    world.isolate(isolated);
+    world.input(isolated, Input::Read { id: ReadId(2_000) });
     assert!(world.run_until(4_000, |w| w.reads.len() == 6));
-    assert_eq!(world.reads[5], (lone, ReadId(2_000), Err(ReadFailure::Timeout)));
+    assert_eq!(world.reads[5], (isolated, ReadId(2_000), Err(ReadFailure::Timeout)));
 }
 
 #[test]
@@ -247,12 +247,12 @@ fn a_read_at_a_cut_off_leader_never_misses_the_other_sides_write() {
 fn one_voter_replaces_another_in_one_joint_change() {
     let mut world = world(4, &[2, 3], &[4]);
     let leader = world.leader().unwrap();
-    let out = (1..=3).find(|id| *id != leader).unwrap();
+    let removed = (1..=3).find(|id| *id != leader).unwrap();
     let id = world.clients.fresh_proposal();
-    let changes = vec![MemberChange::Remove(NodeId(out)), MemberChange::AddVoter(NodeId(4))];
+    let changes = vec![MemberChange::Remove(NodeId(removed)), MemberChange::AddVoter(NodeId(4))];
     world.input(leader, Input::ChangeMembers { id, changes });
 
-    let voters: Vec<NodeId> = (1..=4).filter(|id| *id != out).map(NodeId).collect();
+    let voters: Vec<NodeId> = (1..=4).filter(|id| *id != removed).map(NodeId).collect();
     assert_eq!(answer(&mut world, id), Outcome::MembersChanged { voters, learners: vec![] });
     assert!(!world.status(leader).unwrap().joint);
 }
@@ -262,9 +262,9 @@ fn a_new_leader_ends_the_joint_state_that_its_predecessor_began() {
     for delay in 1..30 {
         let mut world = world(4, &[2, 3], &[4]);
         let leader = world.leader().unwrap();
-        let out = (1..=3).find(|id| *id != leader).unwrap();
+        let removed = (1..=3).find(|id| *id != leader).unwrap();
         let id = world.clients.fresh_proposal();
-        let changes = vec![MemberChange::AddLearner(NodeId(out)), MemberChange::AddVoter(NodeId(4))];
+        let changes = vec![MemberChange::AddLearner(NodeId(removed)), MemberChange::AddVoter(NodeId(4))];
         world.input(leader, Input::ChangeMembers { id, changes });
         world.run_for(delay);
         world.crash(leader);
@@ -308,11 +308,11 @@ fn leadership_is_handed_over_on_request() {
 pub fn a_returning_node_does_not_depose_the_leader() {
     let mut world = world(3, &[2, 3], &[]);
     let leader = world.leader().unwrap();
-    let lone = (1..=3).find(|id| *id != leader).unwrap();
-    world.isolate(lone);
+    let isolated = (1..=3).find(|id| *id != leader).unwrap();
+    world.isolate(isolated);
     world.run_for(5_000);
     let term = world.status(leader).unwrap().term;
-    assert_eq!(world.status(lone).unwrap().term, term, "it only asked beforehand");
+    assert_eq!(world.status(isolated).unwrap().term, term, "it only sent pre-votes");
 
     world.cut.clear();
     world.run_for(2_000);
@@ -385,7 +385,7 @@ fn a_failed_sync_stops_the_replica_and_acknowledges_nothing() {
 pub fn a_rotten_bit_in_the_log_is_no_torn_tail() {
     let mut world = world(3, &[2, 3], &[]);
     for n in 1..=6 {
-        drop(propose(&mut world, put(n, "a", &n.to_string(), None)));
+        propose(&mut world, put(n, "a", &n.to_string(), None));
     }
 
     settle(&mut world);
@@ -400,8 +400,8 @@ pub fn a_rotten_bit_in_the_log_is_no_torn_tail() {
 
     match Replica::open(disk.image(), world.config(2, 9_999)) {
         Err(OpenError::Corrupt { .. }) => {}
-        Err(other) => panic!("a rotten bit is called {other}"),
-        Ok(_) => panic!("a rotten bit is cut off as a torn tail"),
+        Err(other) => panic!("a flipped bit is reported as {other}"),
+        Ok(_) => panic!("a flipped bit is treated as a torn write"),
     }
 }
 
@@ -413,7 +413,7 @@ pub fn a_rolled_back_disk_stops_its_replica() {
     let image = world.nodes[&victim].disk.image();
 
     for n in 1..=5 {
-        drop(propose(&mut world, put(n, "a", &n.to_string(), None)));
+        propose(&mut world, put(n, "a", &n.to_string(), None));
     }
 
     world.run_for(300);
@@ -500,7 +500,7 @@ fn keys_expire_everywhere_at_the_same_entry_whoever_leads_by_then() {
 
     world.run_for(3_000);
     let leader = world.leader().unwrap();
-    assert!(world.view(leader).get(b"t").is_some(), "a new leader counts anew");
+    assert!(world.view(leader).get(b"t").is_some(), "a new leader restarts the TTL");
     assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| w.view(leader).get(b"t").is_none())));
 
     world.restart(old);
@@ -514,12 +514,12 @@ fn who_lags_and_answers_is_sent_what_it_lacks_and_no_snapshot() {
     settle(&mut world);
 
     let leader = world.leader().unwrap();
-    let late = (1..=3).find(|id| *id != leader).unwrap();
+    let lagging = (1..=3).find(|id| *id != leader).unwrap();
     let sent = world.bulk_sent;
 
     for burst in 0..5 {
         // Pause the follower for many writes, but briefly enough that it still counts as responsive.
-        world.nodes.get_mut(&late).unwrap().paused_until = world.now + 700;
+        world.nodes.get_mut(&lagging).unwrap().paused_until = world.now + 700;
 
         for n in 1..=70 {
             let n = burst * 70 + n;
@@ -527,7 +527,7 @@ fn who_lags_and_answers_is_sent_what_it_lacks_and_no_snapshot() {
             assert!(is_applied(&propose(&mut world, put(n, &format!("k{}", n % 20), &value, None))));
         }
 
-        let missing = world.view(leader).revision().0 - world.view(late).revision().0;
+        let missing = world.view(leader).revision().0 - world.view(lagging).revision().0;
         assert!(missing > 60, "only {missing} entries are missing");
 
         settle(&mut world);
@@ -566,13 +566,13 @@ fn a_leader_that_starts_again_is_sent_entries_by_the_next_one_and_no_snapshot() 
 fn an_observer_that_lags_is_fed_entries_and_no_state() {
     // With this seed the observer keeps its feeder. Another feeder would not have kept the entries for it.
     let mut world = grown(World::new(2, 4), &[2, 3], &[]);
-    let pieces = |world: &World| world.fed.get("piece").copied().unwrap_or(0);
+    let chunks = |world: &World| world.fed.get("chunk").copied().unwrap_or(0);
     assert!(world.run_until(5_000, |w| w.status(4).is_some_and(|status| status.fed_by.is_some())));
 
     settle(&mut world);
     let feeder = |world: &World| world.status(4).and_then(|status| status.fed_by).map(|fed| fed.feeder);
-    let before = pieces(&world);
-    let by = feeder(&world);
+    let before = chunks(&world);
+    let first_feeder = feeder(&world);
 
     // Shorter than the feeder timeout.
     world.nodes.get_mut(&4).unwrap().paused_until = world.now + 500;
@@ -580,5 +580,5 @@ fn an_observer_that_lags_is_fed_entries_and_no_state() {
     assert!(world.view(1).revision().0 - world.view(4).revision().0 > 60);
 
     settle(&mut world);
-    assert_eq!((pieces(&world), feeder(&world)), (before, by));
+    assert_eq!((chunks(&world), feeder(&world)), (before, first_feeder));
 }

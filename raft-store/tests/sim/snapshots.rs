@@ -22,8 +22,7 @@ fn fall_behind(world: &mut World, behind: u64, sequence: &mut u64) {
 
 #[test]
 fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
-    let fates =
-        ["snapshot broken on its way", "snapshot that came and counts as broken", "snapshot that came twice"];
+    let outcomes = ["snapshot lost", "snapshot delivered but reported lost", "snapshot duplicated"];
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
 
@@ -66,5 +65,5 @@ fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
         assert!(peers.iter().all(|peer| !peer.in_snapshot), "{peers:?}");
     }
 
-    assert!(fates.iter().all(|fate| world.done.contains_key(*fate)), "{:?}", world.done);
+    assert!(outcomes.iter().all(|outcome| world.done.contains_key(*outcome)), "{:?}", world.done);
 }

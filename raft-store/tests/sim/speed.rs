@@ -53,12 +53,12 @@ fn plain(virtual_ms: u64) -> String {
         world.run_for(OPERATION_MS);
     }
 
-    let times = began.times(world.now - from);
+    let speedup = began.times(world.now - from);
     world.run_for(1_000);
     assert_eq!(world.answers.len() as u64, written, "each write is answered");
     assert_eq!(world.reads.len() as u64, number - written, "and each read");
 
-    times
+    speedup
 }
 
 /// Wall-clock time and this thread's CPU time in nanoseconds. On a busy machine, only the CPU time is meaningful.
@@ -70,18 +70,18 @@ struct Cost {
 impl Cost {
     #[expect(clippy::disallowed_methods, reason = "how long the real machine took, for the report alone")]
     fn now() -> Cost {
-        let said = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
-        let core = said.split(' ').next().unwrap().parse().unwrap();
-        Cost { real: std::time::Instant::now(), core }
+        let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
+        let cpu_ns = schedstat.split(' ').next().unwrap().parse().unwrap();
+        Cost { real: std::time::Instant::now(), core: cpu_ns }
     }
 
     /// The speedup of `virtual_ms` over real time, by wall-clock time and by CPU time.
     fn times(&self, virtual_ms: u64) -> String {
         let now = Cost::now();
-        let times = |nanos: f64| virtual_ms as f64 * 1e6 / nanos;
-        let real = (now.real - self.real).as_nanos() as f64;
-        let core = (now.core - self.core) as f64;
-        format!("{:.0} by the clock, {:.0} by the core", times(real), times(core))
+        let speedup = |nanos: f64| virtual_ms as f64 * 1e6 / nanos;
+        let wall_ns = (now.real - self.real).as_nanos() as f64;
+        let cpu_ns = (now.core - self.core) as f64;
+        format!("{:.0} by the clock, {:.0} by the core", speedup(wall_ns), speedup(cpu_ns))
     }
 }
 

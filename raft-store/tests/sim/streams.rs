@@ -49,7 +49,7 @@ fn writes_that_follow_each_other_carry_the_commits_of_those_before() {
     let sent = world.appends - before;
 
     // Separate commit notifications would take 120 more messages.
-    assert!((120..180).contains(&sent), "sixty to each, and what ticks tell: {sent}");
+    assert!((120..180).contains(&sent), "sixty to each, plus commit notices on ticks: {sent}");
 
     world.run_for(50);
     assert_eq!(behind(&world), Vec::<u64>::new());

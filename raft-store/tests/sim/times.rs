@@ -27,14 +27,14 @@ pub struct Times {
     pub expired: u64,
 }
 
-pub fn key(brief: u64) -> Key {
-    Key::from(format!("brief/{brief}"))
+pub fn key(number: u64) -> Key {
+    Key::from(format!("brief/{number}"))
 }
 
 /// Writes a key with a TTL of `seconds`, or without one if that is 0. The value is the TTL, so the same value
 /// is often rewritten.
-pub fn write(brief: u64, seconds: u32) -> Op {
-    let key = key(brief);
+pub fn write(number: u64, seconds: u32) -> Op {
+    let key = key(number);
     let value = Value::from(seconds.to_string());
     match seconds {
         0 => Op::Put { key, value },
@@ -80,14 +80,18 @@ pub fn applied(world: &mut World, view: &View) {
         let before = change.before.as_ref().unwrap();
         let key = Key::from(change.key());
         let seconds = seconds(before);
-        assert!(seconds > 0, "A7: {key:?} was written to stay at {}, and went", before.mod_revision());
+        assert!(
+            seconds > 0,
+            "A7: {key:?} was written without a TTL at {}, and expired",
+            before.mod_revision()
+        );
 
         let written = before.mod_revision();
         let terms = epochs.start().0..=epochs.end().0;
-        let counted: Vec<u64> = terms.filter_map(|term| world.times.counted(world, term, written)).collect();
+        let elapsed: Vec<u64> = terms.filter_map(|term| world.times.counted(world, term, written)).collect();
         assert!(
-            counted.iter().any(|counted| *counted >= seconds * 1_000),
-            "A7: {key:?}, written at {written} for {seconds} s, went at {}, and its leader counted {counted:?} ms",
+            elapsed.iter().any(|elapsed| *elapsed >= seconds * 1_000),
+            "A7: {key:?}, written at {written} for {seconds} s, expired at {}, and its leader counted {elapsed:?} ms",
             change.revision
         );
 
@@ -111,8 +115,8 @@ fn three_and_a_key() -> (World, u64) {
     scenarios::propose(&mut world, transact(1, write(0, 1)));
     scenarios::settle(&mut world);
     world.faults.max_delay_ms = 100;
-    let held = last_index(&world);
-    (world, held)
+    let index_before = last_index(&world);
+    (world, index_before)
 }
 
 fn transact(sequence: u64, op: Op) -> Command {
@@ -126,29 +130,26 @@ fn last_index(world: &World) -> u64 {
 
 #[test]
 pub fn a_key_stays_if_it_was_written_again_and_that_had_not_applied_when_its_removal_was_proposed() {
-    let (mut world, held) = three_and_a_key();
-    assert!(world.run_until(3_000, |world| last_index(world) > held), "its removal is proposed");
+    let (mut world, index_before) = three_and_a_key();
+    assert!(world.run_until(3_000, |world| last_index(world) > index_before), "its removal is proposed");
 
     let proposed = world.now;
     // Repeat the run, up to shortly before that moment.
-    let (mut world, held) = three_and_a_key();
+    let (mut world, index_before) = three_and_a_key();
     world.run_for(proposed - 15 - world.now);
 
     let leader = world.leader().unwrap();
     let id = world.clients.fresh_proposal();
     world.input(leader, Input::Propose { id, command: transact(2, write(0, 3)) });
-    assert!(world.run_until(50, |world| last_index(world) == held + 2), "the write and the removal");
-    assert_eq!(world.status(leader).unwrap().commit, held, "neither is committed");
+    assert!(world.run_until(50, |world| last_index(world) == index_before + 2), "the write and the removal");
+    assert_eq!(world.status(leader).unwrap().commit, index_before, "neither is committed");
     assert!(scenarios::is_applied(&scenarios::answer(&mut world, id)));
 
     scenarios::settle(&mut world);
-    let is_there = |world: &World, node| world.view(node).get(&key(0).0).is_some();
-    assert!(is_there(&world, leader), "it was written again, and is removed all the same");
+    let has_key = |world: &World, node| world.view(node).get(&key(0).0).is_some();
+    assert!(has_key(&world, leader), "it was written again, and is removed all the same");
 
     world.run_for(2_500);
-    assert!(is_there(&world, leader), "it counts anew");
-    assert!(
-        world.run_until(3_000, |world| (1..=3).all(|node| !is_there(world, node))),
-        "and goes in the end"
-    );
+    assert!(has_key(&world, leader), "its TTL restarted");
+    assert!(world.run_until(3_000, |world| (1..=3).all(|node| !has_key(world, node))), "it finally expires");
 }

@@ -29,8 +29,8 @@ fn upgrade(world: &mut World, id: u64) {
     world.crash(id);
     world.binaries.remove(&id);
     world.restart(id);
-    let back = |w: &World| w.leader().is_some() && w.view(id).applied() == w.view(1).applied();
-    assert!(world.run_until(10_000, back), "{id} is back");
+    let has_caught_up = |w: &World| w.leader().is_some() && w.view(id).applied() == w.view(1).applied();
+    assert!(world.run_until(10_000, has_caught_up), "{id} is back");
 
     world.run_for(2_000);
 }
@@ -74,7 +74,7 @@ fn a_new_version_is_not_proposed_by_a_leader_whose_own_binary_is_older() {
     world.run_for(1_000);
 
     let refused = Outcome::Refused(Refusal::Version);
-    assert!(world.answers.iter().any(|(_, of, outcome)| *of == id && *outcome == refused));
+    assert!(world.answers.iter().any(|(_, answered, outcome)| *answered == id && *outcome == refused));
     assert_eq!(versions(&world), [3, 3, 3]);
 }
 
@@ -103,12 +103,12 @@ fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
     let command = Command::SetVersion { version: newer, epoch };
     world.input(leader, Input::Propose { id, command });
 
-    let said = catch_unwind(AssertUnwindSafe(|| world.run_for(3_000))).unwrap_err();
-    let said = said.downcast_ref::<String>().cloned().unwrap_or_default();
-    let wanted = format!(
+    let message = catch_unwind(AssertUnwindSafe(|| world.run_for(3_000))).unwrap_err();
+    let message = message.downcast_ref::<String>().cloned().unwrap_or_default();
+    let expected = format!(
         "requires cluster version {newer}, but this binary supports up to {old}; upgrade skein on this node"
     );
-    assert!(said.contains("node 3") && said.contains(&wanted), "{said}");
+    assert!(message.contains("node 3") && message.contains(&expected), "{message}");
 
     let config = world.config(3, 9);
     // A store that was written at the newer version is not opened at all.
@@ -122,6 +122,7 @@ fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
     drop(rescued.begin_anew(disk.clone(), ours, &Transaction::default()).unwrap());
 
     let error = Replica::open(disk, config).err().map(|error| error.to_string()).unwrap_or_default();
-    let wanted = format!("belongs to a cluster at version {newer}, but this binary supports {old} to {old}");
-    assert!(error.contains(&wanted), "{error}");
+    let expected =
+        format!("belongs to a cluster at version {newer}, but this binary supports {old} to {old}");
+    assert!(error.contains(&expected), "{error}");
 }

@@ -15,9 +15,9 @@ fn change(world: &mut World, changes: Vec<MemberChange>) -> ProposalId {
 #[test]
 pub fn a_second_change_is_refused_until_the_first_is_complete() {
     let mut world = world(5, &[2, 3], &[]);
-    let joins = |id: u64| vec![MemberChange::AddLearner(NodeId(id))];
-    let first = change(&mut world, joins(4));
-    let second = change(&mut world, joins(5));
+    let add_learner = |id: u64| vec![MemberChange::AddLearner(NodeId(id))];
+    let first = change(&mut world, add_learner(4));
+    let second = change(&mut world, add_learner(5));
     assert_eq!(answer(&mut world, second), Outcome::Refused(Refusal::ChangeInProgress));
 
     let voters: Vec<NodeId> = (1..=3).map(NodeId).collect();
@@ -27,7 +27,7 @@ pub fn a_second_change_is_refused_until_the_first_is_complete() {
     };
     assert_eq!(answer(&mut world, first), done(&[4]));
 
-    let again = change(&mut world, joins(5));
+    let again = change(&mut world, add_learner(5));
     assert_eq!(answer(&mut world, again), done(&[4, 5]));
 }
 
@@ -35,10 +35,10 @@ pub fn a_second_change_is_refused_until_the_first_is_complete() {
 fn a_change_is_refused_while_another_one_is_still_joint() {
     let mut world = world(4, &[2, 3], &[4]);
     let leader = world.leader().unwrap();
-    let out = (1..=3).find(|id| *id != leader).unwrap();
-    let other = 6 - leader - out;
-    let begun =
-        change(&mut world, vec![MemberChange::Remove(NodeId(out)), MemberChange::AddVoter(NodeId(4))]);
+    let removed = (1..=3).find(|id| *id != leader).unwrap();
+    let other = 6 - leader - removed;
+    let first =
+        change(&mut world, vec![MemberChange::Remove(NodeId(removed)), MemberChange::AddVoter(NodeId(4))]);
 
     // Poll every millisecond, because the joint configuration may last only a few.
     let is_joint = |world: &mut World| {
@@ -49,7 +49,7 @@ fn a_change_is_refused_while_another_one_is_still_joint() {
 
     let second = change(&mut world, vec![MemberChange::AddLearner(NodeId(other))]);
     assert_eq!(answer(&mut world, second), Outcome::Refused(Refusal::ChangeInProgress));
-    assert!(matches!(answer(&mut world, begun), Outcome::MembersChanged { .. }));
+    assert!(matches!(answer(&mut world, first), Outcome::MembersChanged { .. }));
 }
 
 #[test]

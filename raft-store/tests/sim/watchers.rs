@@ -66,7 +66,7 @@ impl Watcher {
             assert_eq!(
                 before,
                 change.before,
-                "A4: the old object of {:?} is not what was there",
+                "A4: the old object of {:?} differs from the watcher's",
                 change.key()
             );
         }
@@ -85,6 +85,6 @@ pub fn verify(world: &mut World, view: &View) {
     let listed = listed(view);
     for watcher in &mut world.watchers.all {
         watcher.resume(view);
-        assert_eq!(watcher.picture.entries, listed, "A5: list and watch disagree with the list of now");
+        assert_eq!(watcher.picture.entries, listed, "A5: the watcher's state differs from a new list");
     }
 }

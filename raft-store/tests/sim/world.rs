@@ -40,14 +40,14 @@ const FEED_KINDS: [&str; 12] = [
     "batch",
     "snapshot",
     "ack",
-    "refused",
+    "rejected",
     "leave",
-    "ask index",
-    "index",
-    "piece",
-    "took",
-    "hurry",
-    "lacks",
+    "read index request",
+    "read index response",
+    "chunk",
+    "chunk ack",
+    "flush",
+    "snapshot needed",
 ];
 
 #[derive(Debug)]
@@ -289,10 +289,12 @@ impl World {
         Supported { newest, ..Supported::OURS }
     }
 
-    pub fn count(&mut self, what: &str) {
-        match self.done.get_mut(what) {
-            Some(times) => *times += 1,
-            None => drop(self.done.insert(what.to_owned(), 1)),
+    pub fn count(&mut self, kind: &str) {
+        match self.done.get_mut(kind) {
+            Some(count) => *count += 1,
+            None => {
+                self.done.insert(kind.to_owned(), 1);
+            }
         }
     }
 
@@ -347,18 +349,18 @@ impl World {
 
     fn tick(&mut self, id: u64) {
         let clock = &self.nodes[&id].clock;
-        let together = self.ticks_together;
+        let ticks = self.ticks_together;
 
         // A driver's timers use the node's clock too.
         if let Some(until) = clock.stands_until(self.now) {
             return self.at(until, Event::Tick(id));
         }
 
-        let next = self.now + clock.takes(together * timing::TICK_MS) + self.lateness(id);
+        let next = self.now + clock.takes(ticks * timing::TICK_MS) + self.lateness(id);
         self.at(next, Event::Tick(id));
         self.tell_peers(id);
 
-        for _ in 0..together {
+        for _ in 0..ticks {
             self.input(id, Input::Tick);
         }
     }
@@ -369,7 +371,7 @@ impl World {
             return 0;
         }
 
-        self.count("processor that came late");
+        self.count("scheduling delay");
         self.rng.random_range(10..400)
     }
 
@@ -445,17 +447,17 @@ impl World {
     }
 
     fn fold(&mut self, id: u64, effect: &Effect) {
-        let mark = match effect {
+        let digest = match effect {
             Effect::Send { to, bytes, .. } => to.0 ^ hash(bytes),
             Effect::Applied { view } => view.applied().0 ^ hash(&view.hash()),
             other => {
-                let mut written = Written(0);
-                let _ = write!(written, "{other:?}");
-                written.0
+                let mut writer = Written(0);
+                let _ = write!(writer, "{other:?}");
+                writer.0
             }
         };
 
-        let numbers = [self.trace, self.now, id, mark];
+        let numbers = [self.trace, self.now, id, digest];
         self.trace = numbers.iter().fold(0xcbf2_9ce4_8422_2325, |sum, number| {
             (sum ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
         });

@@ -29,14 +29,15 @@ fn a_crash_at_any_point_of_creation_leaves_nothing_or_all() {
             let disk = MemDisk::new();
             disk.fail_sync(Some(syncs));
 
-            let made = Log::create(disk.clone(), OURS, SEGMENT, 5, Some(&State::first(NodeId(9)))).is_ok();
+            let is_created =
+                Log::create(disk.clone(), OURS, SEGMENT, 5, Some(&State::first(NodeId(9)))).is_ok();
             disk.fail_sync(None);
             disk.crash(seed);
 
             match reopen(&disk) {
                 Ok(found) => assert_eq!(found.last, (1, 1)),
                 Err(OpenError::Empty) => {
-                    assert!(!made, "seed {seed}: a made store is gone");
+                    assert!(!is_created, "seed {seed}: a created store is gone");
                     recover::expect_empty(&disk).unwrap();
                 }
                 Err(error) => panic!("seed {seed}, {syncs} syncs: {error}"),
@@ -95,8 +96,8 @@ fn a_crash_at_any_point_of_a_start_loses_nothing() {
             disk.crash(seed);
 
             let found = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));
-            let kept = if matches!(started, Ok(Ok(()))) { 21..=21 } else { 20..=21 };
-            assert!(kept.contains(&found.last.0), "seed {seed}, step {step}: {:?}", found.last);
+            let expected = if matches!(started, Ok(Ok(()))) { 21..=21 } else { 20..=21 };
+            assert!(expected.contains(&found.last.0), "seed {seed}, step {step}: {:?}", found.last);
         }
     }
 }
@@ -130,8 +131,8 @@ fn nor_does_one_at_any_point_of_a_start_on_a_full_disk_without_a_reserve() {
             disk.crash(seed);
 
             let found = reopen(&disk).unwrap_or_else(|error| panic!("seed {seed}, step {step}: {error}"));
-            let kept = if matches!(started, Ok(Ok(()))) { 21..=21 } else { 20..=21 };
-            assert!(kept.contains(&found.last.0), "seed {seed}, step {step}: {:?}", found.last);
+            let expected = if matches!(started, Ok(Ok(()))) { 21..=21 } else { 20..=21 };
+            assert!(expected.contains(&found.last.0), "seed {seed}, step {step}: {:?}", found.last);
             assert!(step < 19 || matches!(started, Ok(Ok(()))), "a start takes fewer steps: {started:?}");
         }
     }

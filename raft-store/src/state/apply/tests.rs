@@ -133,7 +133,7 @@ fn a_request_below_the_window_is_never_applied() {
     let mut f = fixture();
     let last = limits::SESSION_WINDOW as u64 + 10;
     for n in (1..=last).filter(|n| *n != 5) {
-        drop(f.again(n, vec![], vec![put("a", &n.to_string())]));
+        f.again(n, vec![], vec![put("a", &n.to_string())]);
     }
 
     let revision = f.state.revision;

@@ -38,16 +38,16 @@ fn check(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) 
             assert_eq!(branch.lows.len() + 1, branch.children.len());
             let lows = [low].into_iter().chain(branch.lows.iter().map(|low| &**low));
             let highs = branch.lows.iter().map(|low| Some(&**low)).chain([high]);
-            let looks: Vec<_> = branch
+            let subtrees: Vec<_> = branch
                 .children
                 .iter()
                 .zip(lows.zip(highs))
                 .map(|(child, (low, high))| check(child, low, high))
                 .collect();
-            assert!(looks.iter().all(|look| look.0 == looks[0].0), "equally deep");
+            assert!(subtrees.iter().all(|subtree| subtree.0 == subtrees[0].0), "equally deep");
 
-            let sum = |part: fn(&(usize, usize, usize)) -> usize| looks.iter().map(part).sum();
-            (looks[0].0 + 1, sum(|look| look.1), sum(|look| look.2))
+            let sum = |part: fn(&(usize, usize, usize)) -> usize| subtrees.iter().map(part).sum();
+            (subtrees[0].0 + 1, sum(|subtree| subtree.1), sum(|subtree| subtree.2))
         }
     }
 }
@@ -82,43 +82,43 @@ fn what_is_written_read_and_removed_at_random_is_what_a_map_of_the_standard_libr
         for step in 0..20_000u64 {
             // The tree alternately grows and shrinks, and only shrinks at the end.
             let grows = step % 5_000 < 2_500 && step < 15_000;
-            let one = key(rng.random_range(0..3_000));
+            let target = key(rng.random_range(0..3_000));
             if rng.random_bool(if grows { 0.9 } else { 0.1 }) {
-                let before = objects.insert(entry(&one, step));
-                assert_eq!(before.map(|entry| entry.mod_revision().0), model.insert(one, step));
+                let before = objects.insert(entry(&target, step));
+                assert_eq!(before.map(|entry| entry.mod_revision().0), model.insert(target, step));
             } else {
-                let removed = objects.remove(&one);
-                assert_eq!(removed.map(|entry| entry.mod_revision().0), model.remove(&one));
+                let removed = objects.remove(&target);
+                assert_eq!(removed.map(|entry| entry.mod_revision().0), model.remove(&target));
             }
 
-            let asked = key(rng.random_range(0..3_000));
-            assert_eq!(objects.get(&asked).map(|entry| entry.mod_revision().0), model.get(&asked).copied());
+            let probe = key(rng.random_range(0..3_000));
+            assert_eq!(objects.get(&probe).map(|entry| entry.mod_revision().0), model.get(&probe).copied());
 
             if step % 500 == 0 {
                 same(&objects, &model);
-                let from = objects.from(&asked).map(|entry| entry.key().to_vec()).take(5);
-                assert!(from.eq(model.range(asked.clone()..).map(|(key, _)| key.clone()).take(5)));
+                let from = objects.from(&probe).map(|entry| entry.key().to_vec()).take(5);
+                assert!(from.eq(model.range(probe.clone()..).map(|(key, _)| key.clone()).take(5)));
 
-                let after = objects.after(&asked).map(|entry| entry.key().to_vec()).take(5);
-                let greater = model.range(asked.clone()..).map(|(key, _)| key.clone());
-                assert!(after.eq(greater.filter(|key| *key != asked).take(5)));
+                let after = objects.after(&probe).map(|entry| entry.key().to_vec()).take(5);
+                let greater = model.range(probe.clone()..).map(|(key, _)| key.clone());
+                assert!(after.eq(greater.filter(|key| *key != probe).take(5)));
 
                 earlier.push((objects.clone(), model.clone()));
             }
         }
 
-        let mut left: Vec<Vec<u8>> = model.keys().cloned().collect();
-        left.shuffle(&mut rng);
+        let mut remaining: Vec<Vec<u8>> = model.keys().cloned().collect();
+        remaining.shuffle(&mut rng);
 
-        for one in left {
-            assert_eq!(objects.remove(&one).map(|entry| entry.mod_revision().0), model.remove(&one));
+        for target in remaining {
+            assert_eq!(objects.remove(&target).map(|entry| entry.mod_revision().0), model.remove(&target));
             leaves(&objects);
         }
 
         assert!(objects.is_empty() && objects.root.is_none());
 
         // Earlier versions are unchanged.
-        for (objects, model) in earlier.iter() {
+        for (objects, model) in &earlier {
             same(objects, model);
         }
     }
@@ -134,13 +134,13 @@ fn keys_that_ascend_or_descend_leave_full_leaves_behind_and_those_in_no_order_mo
 
     // Many writers, each with ascending keys.
     let turns = (0..MANY / 50).flat_map(|turn| (0..50).map(move |writer| writer * 10_000 + turn));
-    let by_turns = leaves(&of(turns));
-    assert!(by_turns < full * 5 / 4, "{by_turns} leaves, {full} when all are full");
+    let interleaved = leaves(&of(turns));
+    assert!(interleaved < full * 5 / 4, "{interleaved} leaves, {full} when all are full");
 
     let mut shuffled: Vec<u64> = (0..MANY).collect();
     shuffled.shuffle(&mut SmallRng::seed_from_u64(1));
-    let in_no_order = leaves(&of(shuffled));
-    assert!((full..full * 7 / 4).contains(&in_no_order), "{in_no_order} leaves, {full} when all are full");
+    let random_order = leaves(&of(shuffled));
+    assert!((full..full * 7 / 4).contains(&random_order), "{random_order} leaves, {full} when all are full");
 }
 
 #[test]
@@ -155,9 +155,9 @@ fn transactions_whose_keys_share_a_revision_leave_leaves_more_than_half_full_too
     let pairs = pairs.flat_map(|(revision, number)| [2 * number, 2 * number + 1].map(|key| (key, revision)));
     for transactions in [many.collect::<Vec<_>>(), pairs.collect()] {
         let entries = transactions.iter().map(|(number, revision)| entry(&key(*number), *revision));
-        let made = leaves(&entries.collect());
+        let count = leaves(&entries.collect());
         let full = 40_000 / ENTRIES;
-        assert!(made < full * 7 / 4, "{made} leaves, {full} when all are full");
+        assert!(count < full * 7 / 4, "{count} leaves, {full} when all are full");
     }
 }
 
@@ -192,15 +192,12 @@ fn nothing_keeps_what_was_removed_or_replaced() {
     shuffled.shuffle(&mut SmallRng::seed_from_u64(1));
 
     for objects in [of((0..5_000).rev()), of(shuffled)] {
-        assert!(objects.iter().all(|entry| entry.owners() == 1), "a border is no owner of what is beside it");
+        assert!(objects.iter().all(|entry| entry.owners() == 1), "a separator keeps no entry alive");
     }
 
     let mut objects = of(0..5_000);
     let owners = |objects: &Objects, number| objects.get(&key(number)).map(Entry::owners);
-    assert!(
-        (0..5_000).all(|number| owners(&objects, number) == Some(1)),
-        "a border is no owner of what is beside it"
-    );
+    assert!((0..5_000).all(|number| owners(&objects, number) == Some(1)), "a separator keeps no entry alive");
 
     let removed = objects.remove(&key(ENTRIES as u64)).unwrap();
     assert_eq!(removed.owners(), 1);

@@ -40,9 +40,9 @@ impl Clients {
             let unanswered = self.open.iter().chain(&self.undecided).filter(|r| r.hot() == Some(*hot));
             all.extend(unanswered.filter_map(Request::as_unknown));
 
-            let found = within(&all, STEPS);
-            undecided += u64::from(found == Err(Undecided));
-            assert_ne!(found, Ok(false), "A1: the history of hot/{hot} is not linearizable: {all:?}");
+            let verdict = within(&all, STEPS);
+            undecided += u64::from(verdict == Err(Undecided));
+            assert_ne!(verdict, Ok(false), "A1: the history of hot/{hot} is not linearizable: {all:?}");
         }
 
         self.times_are_over(view);
@@ -52,19 +52,19 @@ impl Clients {
 
     /// C3: a TTL key whose last write had no TTL still exists. L1: all others have expired.
     fn times_are_over(&self, view: &View) {
-        let left = crate::times::left(view);
-        assert!(left.is_empty(), "L1: {left:?} are past their time and still there");
+        let unexpired = crate::times::left(view);
+        assert!(unexpired.is_empty(), "L1: {unexpired:?} have not expired");
 
-        for (brief, (revision, least, seconds)) in &self.brief {
+        for (brief, (revision, min_mod_revision, seconds)) in &self.brief {
             let key = crate::times::key(*brief);
             let entry = view.get(&key.0);
 
             // Any later writes come from closed sessions, and never got a result.
-            let is_there = entry.is_some_and(|entry| entry.mod_revision() >= *least);
-            let overtaken = self.undecided.iter().any(|request| request.writes_for_a_time(*brief));
+            let exists = entry.is_some_and(|entry| entry.mod_revision() >= *min_mod_revision);
+            let may_be_overwritten = self.undecided.iter().any(|request| request.writes_for_a_time(*brief));
             assert!(
-                *seconds > 0 || is_there || overtaken,
-                "C3: {key:?} was written to stay at {revision} and is {entry:?}"
+                *seconds > 0 || exists || may_be_overwritten,
+                "C3: {key:?} was written without a TTL at {revision} and is {entry:?}"
             );
         }
     }
@@ -91,8 +91,8 @@ fn writer(key: &Key, after: Option<&Entry>) -> Option<SessionId> {
     let key = std::str::from_utf8(&key.0).ok()?;
     let number = |text: &str| text.parse::<u64>().ok();
 
-    if let Some(own) = key.strip_prefix("op/") {
-        return own.split('/').next().and_then(number).map(SessionId);
+    if let Some(suffix) = key.strip_prefix("op/") {
+        return suffix.split('/').next().and_then(number).map(SessionId);
     }
 
     key.strip_prefix("hot/")?;

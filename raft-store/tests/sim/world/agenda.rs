@@ -35,19 +35,19 @@ impl Agenda {
     /// The next event and its time, unless that is after `end`.
     pub fn next(&mut self, end: u64) -> Option<(u64, Event)> {
         loop {
-            let place = &mut self.ring[(self.now % RING_MS) as usize];
+            let slot = &mut self.ring[(self.now % RING_MS) as usize];
             // Do not advance past `end`, because more events may still be added for that time.
-            if self.now > end || (self.now == end && place.is_empty()) {
+            if self.now > end || (self.now == end && slot.is_empty()) {
                 return None;
             }
-            if let Some(event) = place.pop_front() {
+            if let Some(event) = slot.pop_front() {
                 return Some((self.now, event));
             }
 
             if let Some(first) = self.later.first_entry()
                 && *first.key() == self.now + RING_MS
             {
-                place.extend(first.remove());
+                slot.extend(first.remove());
             }
 
             self.now += 1;
@@ -63,21 +63,21 @@ fn events_come_by_time_and_those_of_one_time_in_their_order() {
     use rand::{Rng, SeedableRng};
 
     let mut rng = SmallRng::seed_from_u64(1);
-    let mut agenda = Agenda::new();
+    let mut queue = Agenda::new();
     let mut now = 0;
-    let mut made = 0;
+    let mut added = 0;
     let mut waiting = BTreeSet::new();
     for round in 0..20_000 {
         for _ in 0..rng.random_range(0..3) * u64::from(round < 15_000) {
             let ahead = if rng.random_bool(0.2) { 5_000 } else { 20 };
             let time = now + rng.random_range(0..ahead);
-            made += 1;
-            waiting.insert((time, made));
-            agenda.add(time, Event::Tick(made));
+            added += 1;
+            waiting.insert((time, added));
+            queue.add(time, Event::Tick(added));
         }
 
         let end = now + rng.random_range(0..4);
-        while let Some((time, event)) = agenda.next(end) {
+        while let Some((time, event)) = queue.next(end) {
             let (due, number) = waiting.pop_first().unwrap();
             assert!(matches!(event, Event::Tick(it) if it == number) && time == due && time <= end);
         }
@@ -85,5 +85,5 @@ fn events_come_by_time_and_those_of_one_time_in_their_order() {
         assert!(waiting.iter().all(|(time, _)| *time > end));
         now = end;
     }
-    assert!(made > 10_000 && waiting.is_empty());
+    assert!(added > 10_000 && waiting.is_empty());
 }

@@ -67,13 +67,13 @@ impl World {
 
     pub(super) fn deliver(&mut self, from: u64, to: u64, bytes: Vec<u8>, bulk: bool) {
         let node = &self.nodes[&to];
-        let sleeps_ms = node.paused_until.saturating_sub(self.now);
-        let runs = node.replica.is_some() && self.reaches(from, to);
+        let paused_ms = node.paused_until.saturating_sub(self.now);
+        let is_reachable = node.replica.is_some() && self.reaches(from, to);
 
         let input = Input::Message { from: NodeId(from), bytes };
         let sent_by = bulk.then_some(from);
-        match sleeps_ms {
-            _ if !runs => self.report(sent_by, to, false),
+        match paused_ms {
+            _ if !is_reachable => self.report(sent_by, to, false),
             0 => {
                 self.input(to, input);
                 self.report(sent_by, to, true);
@@ -93,25 +93,25 @@ impl World {
     }
 
     /// Queues an input until the process resumes. Ticks are not queued, because a driver counts a pause as one tick.
-    pub(super) fn keep_for(&mut self, id: u64, unread: Unread) {
+    pub(super) fn keep_for(&mut self, id: u64, queued: Unread) {
         let node = self.nodes.get_mut(&id).unwrap();
-        let length = |unread: &Unread| match &unread.input {
-            Input::Message { bytes, .. } if unread.sent_by.is_none() => bytes.len(),
+        let length = |queued: &Unread| match &queued.input {
+            Input::Message { bytes, .. } if queued.sent_by.is_none() => bytes.len(),
             _ => 0,
         };
-        let kept: usize = node.unread.iter().map(length).sum();
+        let buffered: usize = node.unread.iter().map(length).sum();
 
-        if kept + length(&unread) > SOCKET_BYTES {
+        if buffered + length(&queued) > SOCKET_BYTES {
             self.count("message: beyond a full buffer");
             return;
         }
 
         let node = self.nodes.get_mut(&id).unwrap();
-        node.unread.push(unread);
+        node.unread.push(queued);
 
         if node.unread.len() == 1 {
-            let wakes = node.paused_until;
-            self.at(wakes, Event::Woken(id));
+            let resumes_at = node.paused_until;
+            self.at(resumes_at, Event::Woken(id));
         }
     }
 
@@ -130,14 +130,14 @@ impl World {
 
         if node.paused_until > self.now {
             // The pause was extended.
-            let wakes = node.paused_until;
-            return self.at(wakes, Event::Woken(id));
+            let resumes_at = node.paused_until;
+            return self.at(resumes_at, Event::Woken(id));
         }
 
-        let unread = std::mem::take(&mut node.unread);
+        let queued = std::mem::take(&mut node.unread);
         self.end_stall(id);
 
-        for Unread { input, sent_by } in unread {
+        for Unread { input, sent_by } in queued {
             self.input(id, input);
             self.report(sent_by, id, true);
         }

@@ -25,9 +25,9 @@ impl Clock {
         Millis(self.shown + now.saturating_sub(self.since) * self.rate / TRUE)
     }
 
-    /// A true time by which the clock will certainly have reached `shown`.
-    pub fn when(&self, shown: Millis) -> u64 {
-        self.since + shown.0.saturating_sub(self.shown) * TRUE / self.rate + 1
+    /// A true time by which the clock will certainly have reached `reading`.
+    pub fn when(&self, reading: Millis) -> u64 {
+        self.since + reading.0.saturating_sub(self.shown) * TRUE / self.rate + 1
     }
 
     /// How much true time `ms` milliseconds on this clock take.
@@ -83,14 +83,14 @@ fn a_clock_never_goes_back_and_is_waited_for_as_long_as_it_takes() {
             _ => {}
         }
 
-        let shown = clock.shows(now);
-        assert!(shown >= last, "at {now}");
+        let reading = clock.shows(now);
+        assert!(reading >= last, "at {now}");
 
-        let later = Millis(shown.0 + 250);
+        let later = Millis(reading.0 + 250);
         let when = clock.when(later);
         assert!(clock.shows(when) >= later && clock.shows(when - 3) < later, "at {now}");
 
-        last = shown;
+        last = reading;
     }
 
     assert_eq!(clock.stands_until(20_000), None);

@@ -32,12 +32,12 @@ impl World {
             }
         }
 
-        let between = self.faults_of([id, id]).between;
-        if between > 0.0 && self.rng.random_bool(between / 2.0) {
+        let crash_rate = self.faults_of([id, id]).between;
+        if crash_rate > 0.0 && self.rng.random_bool(crash_rate / 2.0) {
             self.crash(id);
             self.count("death between messages and disk");
-            let back = self.now + self.rng.random_range(1..60);
-            return self.at(back, Event::Restart(id));
+            let restart_at = self.now + self.rng.random_range(1..60);
+            return self.at(restart_at, Event::Restart(id));
         }
 
         match self.replica(id).poll(now) {

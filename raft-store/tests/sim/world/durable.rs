@@ -13,11 +13,11 @@ const ASKER: u64 = u64::MAX / 2;
 
 impl World {
     /// C5: checks that everything a node acknowledges would survive the worst power loss at this moment.
-    pub(super) fn promises(&self, from: u64, message: &Message, acks_too: bool) {
+    pub(super) fn promises(&self, from: u64, message: &Message, checks_acks: bool) {
         match MessageType::from_i32(message.msg_type) {
             _ if message.reject => {}
             Some(MessageType::MsgRequestVoteResponse) => self.is_durable(from, message.term, 0),
-            Some(MessageType::MsgAppendResponse) if acks_too => {
+            Some(MessageType::MsgAppendResponse) if checks_acks => {
                 self.is_durable(from, message.term, message.index);
             }
             _ => {}
@@ -25,22 +25,25 @@ impl World {
     }
 
     fn is_durable(&self, id: u64, term: u64, index: u64) {
-        let left = match self.after_a_power_cut(id) {
+        let survivor = match self.after_a_power_cut(id) {
             Ok(replica) => replica,
             Err(error) => {
                 panic!("C5: node {id} promises term {term} and entry {index}, and its disk: {error}")
             }
         };
 
-        let has_term = left.status().term;
-        let has_index = left.status().last_index;
-        assert!(has_term >= term, "C5: node {id} promises term {term}, and its disk has {has_term}");
-        assert!(has_index >= index, "C5: node {id} promises entry {index}, and its disk ends at {has_index}");
+        let disk_term = survivor.status().term;
+        let disk_index = survivor.status().last_index;
+        assert!(disk_term >= term, "C5: node {id} promises term {term}, and its disk has {disk_term}");
+        assert!(
+            disk_index >= index,
+            "C5: node {id} promises entry {index}, and its disk ends at {disk_index}"
+        );
 
         // An outdated log tail may have the same length, so check the entry's term too.
-        let says = self.status(id).filter(|status| status.last_index == index && index > 0);
-        if let Some(entry_term) = says.map(|status| status.last_term) {
-            let held = holds(left, index, entry_term);
+        let status_at_index = self.status(id).filter(|status| status.last_index == index && index > 0);
+        if let Some(entry_term) = status_at_index.map(|status| status.last_term) {
+            let held = holds(survivor, index, entry_term);
             assert!(
                 held,
                 "C5: node {id} promises entry {index} of term {entry_term}, and its disk has another"
@@ -64,24 +67,24 @@ impl World {
 
         let (index, term) = view.applied();
         // A disk that has been lost since may have had the entry, so it counts.
-        let has = |id: &&NodeId| {
+        let stores_entry = |id: &&NodeId| {
             self.nodes.get(&id.0).is_none_or(|node| node.broken)
                 || self.after_a_power_cut(id.0).is_ok_and(|replica| holds(replica, index, term))
         };
 
         for set in [&view.members().voters, &view.members().voters_outgoing] {
-            let having = set.iter().filter(has).count();
+            let copies = set.iter().filter(stores_entry).count();
             assert!(
-                set.is_empty() || having * 2 > set.len(),
-                "C3: {leader} answers {proposal:?}, and of {set:?} only {having} have entry {index} of term {term} on disk"
+                set.is_empty() || copies * 2 > set.len(),
+                "C3: {leader} answers {proposal:?}, and of {set:?} only {copies} have entry {index} of term {term} on disk"
             );
         }
     }
 
     fn after_a_power_cut(&self, id: u64) -> Result<Replica<MemDisk>, OpenError> {
-        let left = self.nodes[&id].disk.image();
-        left.lose_unsynced();
-        Replica::open(left, self.config(id, 9_997))
+        let image = self.nodes[&id].disk.image();
+        image.lose_unsynced();
+        Replica::open(image, self.config(id, 9_997))
     }
 }
 
@@ -94,19 +97,26 @@ fn holds(mut replica: Replica<MemDisk>, index: u64, term: u64) -> bool {
     }
 
     let kind = MessageType::MsgAppend as i32;
-    let (from, to, term, log_term) = (ASKER, id.0, newest.max(term) + 1, term);
-    let question = Message { msg_type: kind, from, to, term, index, log_term, ..Message::default() };
+    let probe = Message {
+        msg_type: kind,
+        from: ASKER,
+        to: id.0,
+        term: newest.max(term) + 1,
+        index,
+        log_term: term,
+        ..Message::default()
+    };
     let mut bytes = [&[1], CLUSTER.0.as_slice()].concat();
-    question.encode(&mut bytes).unwrap();
+    probe.encode(&mut bytes).unwrap();
     replica.handle(Millis(0), Input::Message { from: NodeId(ASKER), bytes });
 
     let effects = replica.advance(Millis(0)).unwrap();
     effects.iter().any(|effect| match effect {
         Effect::Send { to: NodeId(ASKER), bytes, .. } => {
-            let answer = Message::decode(&bytes[ENVELOPE..]).unwrap();
-            answer.msg_type == MessageType::MsgAppendResponse as i32
-                && !answer.reject
-                && answer.index >= index
+            let response = Message::decode(&bytes[ENVELOPE..]).unwrap();
+            response.msg_type == MessageType::MsgAppendResponse as i32
+                && !response.reject
+                && response.index >= index
         }
         _ => false,
     })

@@ -9,23 +9,24 @@ const LOOK_MS: u64 = 200;
 const WRONG_MS: u64 = 5_000;
 
 impl World {
-    /// Whether node `id` responds to gossip from `asker`. A node that is blocked on its disk still responds.
-    pub fn answers(&self, asker: u64, id: u64) -> bool {
+    /// Whether node `id` responds to gossip from `prober`. A node that is blocked on its disk still responds.
+    pub fn answers(&self, prober: u64, id: u64) -> bool {
         let Some(node) = self.nodes.get(&id).filter(|node| node.replica.is_some()) else { return false };
         let runs = node.paused_until <= self.now || node.stall.is_some();
-        runs && (id == asker || (self.reaches(asker, id) && self.reaches(id, asker)))
+        runs && (id == prober || (self.reaches(prober, id) && self.reaches(id, prober)))
     }
 
     /// Whether the leader considers a node dead: neither it nor any voter that it can reach gets a response
     /// from that node.
     pub fn seems_dead(&self, leader: u64, voters: &[NodeId], id: u64) -> bool {
-        let mut side = voters.iter().map(|voter| voter.0).filter(|voter| self.answers(leader, *voter));
-        !self.answers(leader, id) && !side.any(|voter| self.answers(voter, id))
+        let mut reachable_voters =
+            voters.iter().map(|voter| voter.0).filter(|voter| self.answers(leader, *voter));
+        !self.answers(leader, id) && !reachable_voters.any(|voter| self.answers(voter, id))
     }
 
     pub(super) fn tell_peers(&mut self, id: u64) {
-        let told = self.nodes[&id].told.as_ref();
-        if !self.is_awake(id) || told.is_some_and(|(since, _)| self.now < since + LOOK_MS) {
+        let last_report = self.nodes[&id].told.as_ref();
+        if !self.is_awake(id) || last_report.is_some_and(|(since, _)| self.now < since + LOOK_MS) {
             return;
         }
 
@@ -33,18 +34,18 @@ impl World {
         let (answering, suspected): (Vec<u64>, Vec<u64>) =
             others.partition(|other| self.answers(id, *other) && !self.is_wrong_about(id, *other));
         let lists = [answering, suspected].map(|ids| ids.into_iter().map(NodeId).collect::<Vec<_>>());
-        let is_news = told.is_none_or(|(_, before)| *before != lists);
+        let has_changed = last_report.is_none_or(|(_, before)| *before != lists);
         self.nodes.get_mut(&id).unwrap().told = Some((self.now, lists.clone()));
 
-        if is_news {
+        if has_changed {
             let [answering, suspected] = lists;
             self.input(id, Input::Peers { answering, suspected });
         }
     }
 
     fn is_wrong_about(&self, id: u64, other: u64) -> bool {
-        let slander = self.faults_of([id, other]).slander;
+        let rate = self.faults_of([id, other]).slander;
         let numbers = [self.seed, id, other, self.now / WRONG_MS].map(u64::to_le_bytes).concat();
-        slander > 0.0 && (hash(&numbers) as u32) < (slander * f64::from(u32::MAX)) as u32
+        rate > 0.0 && (hash(&numbers) as u32) < (rate * f64::from(u32::MAX)) as u32
     }
 }

@@ -37,6 +37,6 @@ impl World {
             self.run_for(100);
         }
 
-        panic!("the members never became what was asked: {changes:?}");
+        panic!("the membership change never completed: {changes:?}");
     }
 }

@@ -22,7 +22,7 @@ impl World {
 
     pub(super) fn delay(&mut self, faults: &Faults) -> u64 {
         if faults.clog > 0.0 && self.rng.random_bool(faults.clog) {
-            self.count("message: clogged for up to 5 s");
+            self.count("message: delayed for up to 5 s");
             return self.rng.random_range(1..=5_000);
         }
         self.rng.random_range(1..=faults.max_delay_ms.max(1))
@@ -42,8 +42,8 @@ impl World {
             *self.fed.entry(kind).or_default() += 1;
         }
 
-        if let Some(how) = self.is_lost(&faults, from, to, is_feed, bulk) {
-            self.count(how);
+        if let Some(reason) = self.is_lost(&faults, from, to, is_feed, bulk) {
+            self.count(reason);
             let peer = NodeId(to);
             let report =
                 if bulk { Input::SnapshotSent { peer, ok: false } } else { Input::Unreachable { peer } };
@@ -63,7 +63,7 @@ impl World {
         }
 
         if self.rng.random_bool(faults.duplicate) {
-            self.count("message: doubled");
+            self.count("message: duplicated");
             let time = self.now + self.delay(&faults) * 3;
             self.at(time, Event::Deliver { from, to, bytes: bytes.clone(), bulk });
         }
@@ -104,19 +104,19 @@ impl World {
         let fate = if breaks { self.rng.random_range(0..3) } else { 3 };
         match fate {
             0 => {
-                self.count("snapshot broken on its way");
+                self.count("snapshot lost");
                 self.at(time, Event::Reported { peer, to: from, ok: false });
             }
             1 => {
-                self.count("snapshot that came and counts as broken");
+                self.count("snapshot delivered but reported lost");
                 self.at(time, Event::Deliver { from, to, bytes, bulk: false });
-                let told = time + self.delay(faults);
-                self.at(told, Event::Reported { peer, to: from, ok: false });
+                let reported_at = time + self.delay(faults);
+                self.at(reported_at, Event::Reported { peer, to: from, ok: false });
             }
             2 => {
-                self.count("snapshot that came twice");
-                let again = time + self.delay(faults) * 3;
-                self.at(again, Event::Deliver { from, to, bytes: bytes.clone(), bulk: false });
+                self.count("snapshot duplicated");
+                let duplicate_at = time + self.delay(faults) * 3;
+                self.at(duplicate_at, Event::Deliver { from, to, bytes: bytes.clone(), bulk: false });
                 self.at(time, Event::Deliver { from, to, bytes, bulk: true });
             }
             _ => self.at(time, Event::Deliver { from, to, bytes, bulk: true }),
@@ -141,11 +141,11 @@ impl World {
     }
 
     /// C4: a node sends only one vote per term. C5: the vote is durable when it is sent, as are acknowledged entries.
-    fn look_at_promises(&mut self, from: u64, to: u64, message: &Message, acks_too: bool) {
+    fn look_at_promises(&mut self, from: u64, to: u64, message: &Message, checks_acks: bool) {
         if message.msg_type == MessageType::MsgRequestVoteResponse as i32 && !message.reject {
             self.checks.voted(NodeId(from), message.term, NodeId(to));
         }
-        self.promises(from, message, acks_too);
+        self.promises(from, message, checks_acks);
     }
 
     /// Sends a corrupted or forged copy in addition to the real message.

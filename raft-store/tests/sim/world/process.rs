@@ -1,4 +1,4 @@
-//! Crashes and restarts of processes and machines, and what their disks retain. `harm` chooses when they
+//! Crashes and restarts of processes and machines, and what their disks retain. `faults` chooses when they
 //! happen.
 
 use super::*;
@@ -17,8 +17,8 @@ impl World {
             self.kill(id);
         }
 
-        let back = self.now + self.rng.random_range(1..800);
-        self.at(back, Event::Restart(id));
+        let restart_at = self.now + self.rng.random_range(1..800);
+        self.at(restart_at, Event::Restart(id));
     }
 
     /// Sends the early messages, then cuts the power before `advance`.

@@ -21,21 +21,21 @@ impl World {
 
     fn blocking_round(&mut self, id: u64) {
         let now = self.clock(id);
-        let between = self.faults_of([id, id]).between;
+        let crash_rate = self.faults_of([id, id]).between;
         let node = self.nodes.get_mut(&id).unwrap();
         node.advance_due = false;
 
         let Some(replica) = &mut node.replica else { return };
         let is_slow = node.slow_until > self.now;
-        let begins = is_slow || self.rng.random_bool(0.5);
-        let effects = if begins { replica.outbox(now) } else { Vec::new() };
+        let uses_outbox = is_slow || self.rng.random_bool(0.5);
+        let effects = if uses_outbox { replica.outbox(now) } else { Vec::new() };
         self.leaves_early(id, &effects);
 
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(replica) = &mut node.replica else { return };
 
-        if begins {
-            if between > 0.0 && self.rng.random_bool(between) {
+        if uses_outbox {
+            if crash_rate > 0.0 && self.rng.random_bool(crash_rate) {
                 for effect in effects {
                     self.effect(id, effect);
                 }
@@ -43,8 +43,8 @@ impl World {
                 self.crash(id);
                 self.count("death between messages and disk");
 
-                let back = self.now + self.rng.random_range(1..60);
-                return self.at(back, Event::Restart(id));
+                let restart_at = self.now + self.rng.random_range(1..60);
+                return self.at(restart_at, Event::Restart(id));
             }
 
             if self.rng.random_bool(0.3) {
@@ -56,11 +56,11 @@ impl World {
         let before = is_slow.then(|| node.disk.image());
 
         let persisted =
-            if begins && self.rng.random_bool(0.5) { replica.persist(now) } else { Ok(Vec::new()) };
-        if let Ok(said) = &persisted
-            && !said.is_empty()
+            if uses_outbox && self.rng.random_bool(0.5) { replica.persist(now) } else { Ok(Vec::new()) };
+        if let Ok(early) = &persisted
+            && !early.is_empty()
         {
-            if between > 0.0 && self.rng.random_bool(between) {
+            if crash_rate > 0.0 && self.rng.random_bool(crash_rate) {
                 let effects = joined(effects, persisted.unwrap_or_default());
                 for effect in effects {
                     self.effect(id, effect);
@@ -69,8 +69,8 @@ impl World {
                 self.crash(id);
                 self.count("death between a promise and what is applied");
 
-                let back = self.now + self.rng.random_range(1..60);
-                return self.at(back, Event::Restart(id));
+                let restart_at = self.now + self.rng.random_range(1..60);
+                return self.at(restart_at, Event::Restart(id));
             }
 
             if self.rng.random_bool(0.3) {
@@ -78,7 +78,7 @@ impl World {
             }
         }
 
-        let advanced = persisted.and_then(|said| Ok(joined(said, replica.advance(now)?)));
+        let advanced = persisted.and_then(|early| Ok(joined(early, replica.advance(now)?)));
         let late = match advanced {
             Ok(late) => late,
             Err(Fatal::Log(error)) if has_failed(&node.disk, &error) => {

@@ -22,7 +22,7 @@ use raft_store::{
     Replica, SessionId, Transaction,
 };
 
-const EACH: u64 = 500;
+const OBJECTS_PER_WRITE: u64 = 500;
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -86,10 +86,10 @@ fn fill(directory: &Path, objects: u64) -> (Replica<FileDisk>, Clock) {
     clock.advance(&mut replica);
     propose(&mut replica, &mut clock, 1, Command::OpenSession { session: SessionId(1) });
 
-    for first in (0..objects).step_by(EACH as usize) {
-        let ops = (first..(first + EACH).min(objects)).map(put).collect();
+    for first in (0..objects).step_by(OBJECTS_PER_WRITE as usize) {
+        let ops = (first..(first + OBJECTS_PER_WRITE).min(objects)).map(put).collect();
         let transaction = Transaction { compares: Vec::new(), ops };
-        let sequence = first / EACH + 1;
+        let sequence = first / OBJECTS_PER_WRITE + 1;
         let command = Command::Transact { session: SessionId(1), sequence, epoch: None, transaction };
         propose(&mut replica, &mut clock, sequence + 1, command);
     }
@@ -113,12 +113,12 @@ fn settle(directory: &Path, objects: u64, (mut replica, mut clock): (Replica<Fil
     println!("the longest advance took {} ms", clock.longest_ms);
     let (now, peak) = memory();
     println!("resident memory afterwards {now} MB, peak {peak} MB");
-    bound(objects, peak);
+    check_memory_limit(objects, peak);
 }
 
 /// Checks that memory use is at most twice the objects' size, plus an allowance for the log and the history,
 /// which have their own limits.
-fn bound(objects: u64, peak_mb: u64) {
+fn check_memory_limit(objects: u64, peak_mb: u64) {
     let allowed = 2 * objects / 1_000 + 50;
     assert!(peak_mb <= allowed, "{peak_mb} MB for {objects} objects of 1 KB; the limit is {allowed} MB");
 }
@@ -156,12 +156,12 @@ fn reopen(directory: &Path, objects: u64) {
 
     println!("opened after {opened} ms, serving all objects after {} ms", started.elapsed().as_millis());
     let (now, peak) = memory();
-    println!("resident memory after startup {now} MB, peak {peak} MB; {} ms of CPU time", processor_ms());
-    bound(objects, peak);
+    println!("resident memory after startup {now} MB, peak {peak} MB; {} ms of CPU time", cpu_ms());
+    check_memory_limit(objects, peak);
 }
 
 /// This process's user and system CPU time in milliseconds, from clock ticks of 10 ms.
-fn processor_ms() -> u64 {
+fn cpu_ms() -> u64 {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields = text.rsplit(')').next().unwrap().split_whitespace();
     fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap() * 10).sum()

@@ -59,27 +59,27 @@ pub fn wanted_voters(members: usize, pinned: Option<usize>) -> usize {
 pub struct Autopilot {
     dead_since: BTreeMap<NodeId, Millis>,
     /// When each voter last responded to Raft. A node whose replica hangs still responds to pings.
-    heard: BTreeMap<NodeId, Millis>,
-    learns_since: BTreeMap<NodeId, Millis>,
+    last_contact: BTreeMap<NodeId, Millis>,
+    learner_since: BTreeMap<NodeId, Millis>,
     /// Learners that failed to catch up, and when they may be tried again.
     backoff_until: BTreeMap<NodeId, Millis>,
     /// Learners that never responded during their first attempt.
-    late: BTreeSet<NodeId>,
+    late_learners: BTreeSet<NodeId>,
     /// The commit index at an evaluation at least `timing::CAUGHT_UP_MS` ago, and the sample that will
     /// replace it.
-    held: Option<(Millis, u64)>,
-    next_held: Option<(Millis, u64)>,
+    commit_sample: Option<(Millis, u64)>,
+    next_commit_sample: Option<(Millis, u64)>,
 }
 
 /// The inputs of one decision.
 struct Inputs<'a> {
     status: &'a Status,
-    listed: BTreeMap<NodeId, &'a Candidate>,
+    candidates: BTreeMap<NodeId, &'a Candidate>,
     /// Voters to replace: confirmed dead for long enough, or unresponsive for longer.
     lost: BTreeSet<NodeId>,
     /// Nodes that recently failed to catch up as learners.
     backing_off: &'a BTreeMap<NodeId, Millis>,
-    held: Option<u64>,
+    catch_up_index: Option<u64>,
 }
 
 impl Autopilot {
@@ -97,7 +97,7 @@ impl Autopilot {
         pinned: Option<usize>,
         status: &Status,
     ) -> Next {
-        self.remember(now, members, status);
+        self.record_status(now, members, status);
         if !status.established || status.joint || members.is_empty() {
             return Next::Nothing;
         }
@@ -105,20 +105,20 @@ impl Autopilot {
         self.time_out_learners(now, status);
         let is_lost = |id: &NodeId| {
             self.dead_since.get(id).is_some_and(|since| now.since(*since) >= timing::REPLACE_VOTER_MS)
-                || self.heard.get(id).is_some_and(|at| now.since(*at) >= timing::MUTE_VOTER_MS)
+                || self.last_contact.get(id).is_some_and(|at| now.since(*at) >= timing::UNRESPONSIVE_VOTER_MS)
         };
         let inputs = Inputs {
             status,
-            listed: members.iter().map(|member| (member.id, member)).collect(),
+            candidates: members.iter().map(|member| (member.id, member)).collect(),
             lost: members.iter().map(|member| member.id).filter(is_lost).collect(),
             backing_off: &self.backoff_until,
-            held: self.held.map(|(_, index)| index),
+            catch_up_index: self.commit_sample.map(|(_, index)| index),
         };
 
-        let wanted = inputs.choose(pinned);
+        let wanted = inputs.choose_voters(pinned);
         let step = inputs
-            .voters(&wanted)
-            .or_else(|| inputs.learners(&wanted))
+            .voter_step(&wanted)
+            .or_else(|| inputs.learner_step(&wanted))
             .or_else(|| inputs.relieve_avoided_leader());
 
         step.unwrap_or(Next::Nothing)
@@ -132,31 +132,32 @@ impl Autopilot {
     /// Times out learners that do not catch up. They become observers again, and another node is tried.
     fn time_out_learners(&mut self, now: Millis, status: &Status) {
         self.backoff_until.retain(|_, until| *until > now);
-        self.learns_since.retain(|id, _| status.learners.contains(id));
+        self.learner_since.retain(|id, _| status.learners.contains(id));
 
         for id in &status.learners {
-            let since = *self.learns_since.entry(*id).or_insert(now);
+            let since = *self.learner_since.entry(*id).or_insert(now);
             let peer = status.peers.iter().find(|peer| peer.id == *id);
             let limit_ms = match peer {
                 Some(peer) if peer.in_snapshot => timing::PROMOTION_BY_SNAPSHOT_MS,
                 _ => timing::PROMOTION_MS,
             };
-            let is_caught_up = peer.is_some_and(|peer| holds(peer, self.held.map(|(_, index)| index)));
+            let is_caught_up =
+                peer.is_some_and(|peer| has_caught_up(peer, self.commit_sample.map(|(_, index)| index)));
 
             if is_caught_up {
                 // On slow disks it falls behind with every write, while its promotion may wait for one.
-                self.learns_since.insert(*id, now);
+                self.learner_since.insert(*id, now);
             } else if now.since(since) >= limit_ms && !self.backoff_until.contains_key(id) {
                 // An unresponsive node may only be starting, or joining this cluster epoch, so it gets a
                 // second chance soon.
-                let is_late = peer.is_none_or(|peer| !peer.recent_active) && self.late.insert(*id);
-                let backoff_ms = if is_late { timing::PROMOTION_MS } else { timing::PROMOTION_REST_MS };
+                let is_late = peer.is_none_or(|peer| !peer.recent_active) && self.late_learners.insert(*id);
+                let backoff_ms = if is_late { timing::PROMOTION_MS } else { timing::PROMOTION_BACKOFF_MS };
                 self.backoff_until.insert(*id, Millis(now.0 + backoff_ms));
             }
         }
     }
 
-    fn remember(&mut self, now: Millis, members: &[Candidate], status: &Status) {
+    fn record_status(&mut self, now: Millis, members: &[Candidate], status: &Status) {
         let dead: BTreeSet<NodeId> = members.iter().filter(|m| m.dead).map(|m| m.id).collect();
         self.dead_since.retain(|id, _| dead.contains(id));
 
@@ -165,15 +166,15 @@ impl Autopilot {
         }
 
         // A single inactive sample means little, because Raft clears the flag at each quorum check.
-        for (id, at) in &self.heard {
-            if !status.voters.contains(id) && now.since(*at) >= timing::MUTE_VOTER_MS {
-                self.backoff_until.insert(*id, Millis(now.0 + timing::PROMOTION_REST_MS));
+        for (id, at) in &self.last_contact {
+            if !status.voters.contains(id) && now.since(*at) >= timing::UNRESPONSIVE_VOTER_MS {
+                self.backoff_until.insert(*id, Millis(now.0 + timing::PROMOTION_BACKOFF_MS));
             }
         }
 
-        self.heard.retain(|id, _| status.voters.contains(id));
+        self.last_contact.retain(|id, _| status.voters.contains(id));
         for peer in status.peers.iter().filter(|peer| status.voters.contains(&peer.id)) {
-            let last_contact = self.heard.entry(peer.id).or_insert(now);
+            let last_contact = self.last_contact.entry(peer.id).or_insert(now);
             if peer.recent_active {
                 *last_contact = now;
             }
@@ -182,40 +183,40 @@ impl Autopilot {
         let sample = (now, status.commit);
         let is_due =
             |at: &Option<(Millis, u64)>| at.is_some_and(|(at, _)| now.since(at) >= timing::CAUGHT_UP_MS);
-        if is_due(&self.next_held) {
-            self.held = self.next_held.replace(sample);
+        if is_due(&self.next_commit_sample) {
+            self.commit_sample = self.next_commit_sample.replace(sample);
         }
 
-        self.next_held.get_or_insert(sample);
+        self.next_commit_sample.get_or_insert(sample);
     }
 }
 
 impl Inputs<'_> {
     /// The step towards the wanted voters, if they differ from the current ones.
-    fn voters(&self, wanted: &BTreeSet<NodeId>) -> Option<Next> {
+    fn voter_step(&self, wanted: &BTreeSet<NodeId>) -> Option<Next> {
         let current: BTreeSet<NodeId> = self.status.voters.iter().copied().collect();
         if *wanted == current || wanted.is_empty() {
             return None;
         }
         if wanted.contains(&self.status.id) {
-            return self.change(&current, wanted);
+            return self.change_voters(&current, wanted);
         }
 
         // A leader that is losing its vote transfers leadership to a wanted voter. If none is a voter yet,
         // they are promoted first.
         let successors =
-            wanted.intersection(&current).filter(|id| self.acknowledges(**id) && !self.lost.contains(id));
-        match successors.max_by_key(|id| self.rank_as_heir(**id)) {
+            wanted.intersection(&current).filter(|id| self.is_responsive(**id) && !self.lost.contains(id));
+        match successors.max_by_key(|id| self.successor_rank(**id)) {
             Some(successor) => Some(Next::HandOver(*successor)),
-            None => self.change(&current, &current.union(wanted).copied().collect()),
+            None => self.change_voters(&current, &current.union(wanted).copied().collect()),
         }
     }
 
     /// Moves from one set of voters to another, if a majority of both is responding. New voters first become
     /// learners, one at a time. Removed voters become observers.
-    fn change(&self, current: &BTreeSet<NodeId>, wanted: &BTreeSet<NodeId>) -> Option<Next> {
+    fn change_voters(&self, current: &BTreeSet<NodeId>, wanted: &BTreeSet<NodeId>) -> Option<Next> {
         let has_quorum =
-            |set: &BTreeSet<NodeId>| set.iter().filter(|id| self.acknowledges(**id)).count() * 2 > set.len();
+            |set: &BTreeSet<NodeId>| set.iter().filter(|id| self.is_responsive(**id)).count() * 2 > set.len();
         if !has_quorum(current) {
             return None;
         }
@@ -224,7 +225,7 @@ impl Inputs<'_> {
         if let Some(first) = new_voters.iter().find(|id| !self.status.learners.contains(id)) {
             return Some(Next::Change(vec![MemberChange::AddLearner(*first)]));
         }
-        if new_voters.iter().any(|id| !self.could_vote(*id)) || !has_quorum(wanted) {
+        if new_voters.iter().any(|id| !self.is_ready_to_vote(*id)) || !has_quorum(wanted) {
             return None;
         }
 
@@ -236,28 +237,28 @@ impl Inputs<'_> {
     }
 
     /// Only nodes that are about to become voters are learners. All other non-voters are observers.
-    fn learners(&self, wanted: &BTreeSet<NodeId>) -> Option<Next> {
+    fn learner_step(&self, wanted: &BTreeSet<NodeId>) -> Option<Next> {
         let idle = self.status.learners.iter().find(|id| !wanted.contains(id))?;
         Some(Next::Change(vec![MemberChange::Remove(*idle)]))
     }
 
     /// Chooses the wanted voters. A live voter keeps its vote unless that would worsen the spread across
     /// zones.
-    fn choose(&self, pinned: Option<usize>) -> BTreeSet<NodeId> {
-        let may_vote = |id: &NodeId| self.listed.get(id).is_some_and(|candidate| candidate.may_vote);
+    fn choose_voters(&self, pinned: Option<usize>) -> BTreeSet<NodeId> {
+        let may_vote = |id: &NodeId| self.candidates.get(id).is_some_and(|candidate| candidate.may_vote);
         let avoid_as_voter = |id: &NodeId| self.is_avoided(*id);
-        let eligible = self.listed.keys().filter(|id| may_vote(id)).count();
+        let eligible = self.candidates.keys().filter(|id| may_vote(id)).count();
 
         let is_voter = |id: &NodeId| self.status.voters.contains(id);
         let usable: Vec<NodeId> = self
-            .listed
+            .candidates
             .keys()
             .copied()
             .filter(|id| may_vote(id) && !avoid_as_voter(id))
             .filter(|id| if is_voter(id) { !self.lost.contains(id) } else { self.is_promotable(*id) })
             .collect();
 
-        let size = self.size(wanted_voters(eligible, pinned), usable.len());
+        let size = self.voter_count(wanted_voters(eligible, pinned), usable.len());
         let is_lost = |id: &NodeId| self.lost.contains(id);
         let voters = || self.status.voters.iter().copied().filter(may_vote);
         let unfit_voters =
@@ -266,8 +267,8 @@ impl Inputs<'_> {
         // Removed or re-identified nodes do not shrink the set either: they stay until a replacement is
         // available.
         let removed_voters =
-            self.status.voters.iter().copied().filter(|id| !self.listed.contains_key(id) && size >= 3);
-        let mut chosen = self.spread(usable, size);
+            self.status.voters.iter().copied().filter(|id| !self.candidates.contains_key(id) && size >= 3);
+        let mut chosen = self.spread_across_zones(usable, size);
 
         // Failures and drains never shrink three voters to fewer: these keep their votes until they can be
         // replaced.
@@ -281,7 +282,7 @@ impl Inputs<'_> {
     }
 
     fn is_avoided(&self, id: NodeId) -> bool {
-        self.listed.get(&id).is_some_and(|candidate| candidate.avoid_as_voter)
+        self.candidates.get(&id).is_some_and(|candidate| candidate.avoid_as_voter)
     }
 
     /// Transfers leadership away from an `avoid_as_voter` node that keeps its vote only because it has no
@@ -293,26 +294,26 @@ impl Inputs<'_> {
 
         let others = self.status.voters.iter().copied().filter(|id| *id != self.status.id);
         let eligible =
-            others.filter(|id| !self.is_avoided(*id) && self.acknowledges(*id) && !self.lost.contains(id));
-        eligible.max_by_key(|id| self.rank_as_heir(*id)).map(Next::HandOver)
+            others.filter(|id| !self.is_avoided(*id) && self.is_responsive(*id) && !self.lost.contains(id));
+        eligible.max_by_key(|id| self.successor_rank(*id)).map(Next::HandOver)
     }
 
     /// A voter that only keeps its vote for lack of a replacement ranks last. Among equals, the longest log wins.
-    fn rank_as_heir(&self, id: NodeId) -> (bool, u64) {
-        let is_fit = self.listed.get(&id).is_some_and(|voter| !voter.dead && !voter.avoid_as_voter);
+    fn successor_rank(&self, id: NodeId) -> (bool, u64) {
+        let is_fit = self.candidates.get(&id).is_some_and(|voter| !voter.dead && !voter.avoid_as_voter);
         let matched = self.peer(id).map_or(0, |peer| peer.matched);
 
         (is_fit, matched)
     }
 
     /// The largest odd number of voters that the live nodes can provide. Three never shrinks to one.
-    fn size(&self, wanted: usize, living: usize) -> usize {
+    fn voter_count(&self, wanted: usize, living: usize) -> usize {
         let stays = |size: usize| size == 3 && self.status.voters.len() >= 3 && !planted!(SingleVoterShrink);
         [7, 5, 3].into_iter().find(|size| *size <= wanted && (living >= *size || stays(*size))).unwrap_or(1)
     }
 
-    /// Picks `size` of these nodes: the leader first, then always one from the zone with the fewest voters.
-    fn spread(&self, mut usable: Vec<NodeId>, size: usize) -> BTreeSet<NodeId> {
+    /// Picks `voter_count` of these nodes: the leader first, then always one from the zone with the fewest voters.
+    fn spread_across_zones(&self, mut usable: Vec<NodeId>, size: usize) -> BTreeSet<NodeId> {
         let mut chosen = BTreeSet::new();
         let mut voters_per_zone: BTreeMap<&str, usize> = BTreeMap::new();
         while chosen.len() < size {
@@ -323,7 +324,7 @@ impl Inputs<'_> {
                     *id != self.status.id,
                     zone_voters,
                     !is_voter,
-                    !self.could_vote(*id),
+                    !self.is_ready_to_vote(*id),
                     !self.is_learner(*id),
                     *id,
                 )
@@ -339,14 +340,14 @@ impl Inputs<'_> {
     }
 
     fn zone(&self, id: NodeId) -> &str {
-        self.listed.get(&id).map_or("", |candidate| candidate.zone.as_str())
+        self.candidates.get(&id).map_or("", |candidate| candidate.zone.as_str())
     }
 
     fn peer(&self, id: NodeId) -> Option<&crate::effect::PeerStatus> {
         self.status.peers.iter().find(|peer| peer.id == id)
     }
 
-    fn acknowledges(&self, id: NodeId) -> bool {
+    fn is_responsive(&self, id: NodeId) -> bool {
         id == self.status.id || self.peer(id).is_some_and(|peer| peer.recent_active)
     }
 
@@ -356,20 +357,20 @@ impl Inputs<'_> {
 
     /// Whether a non-voter can be promoted: it has caught up, or may try to.
     fn is_promotable(&self, id: NodeId) -> bool {
-        let dead = self.listed.get(&id).is_none_or(|candidate| candidate.dead);
-        self.could_vote(id) || (!dead && !self.backing_off.contains_key(&id))
+        let dead = self.candidates.get(&id).is_none_or(|candidate| candidate.dead);
+        self.is_ready_to_vote(id) || (!dead && !self.backing_off.contains_key(&id))
     }
 
     /// Whether a learner is alive and has caught up with a recent log index. raft-rs marks a new peer active
     /// before it has responded, so only its match index proves that it is reachable.
-    fn could_vote(&self, id: NodeId) -> bool {
-        let dead = self.listed.get(&id).is_none_or(|candidate| candidate.dead);
-        let ready = self.peer(id).is_some_and(|peer| holds(peer, self.held));
-        !dead && self.is_learner(id) && self.acknowledges(id) && ready
+    fn is_ready_to_vote(&self, id: NodeId) -> bool {
+        let dead = self.candidates.get(&id).is_none_or(|candidate| candidate.dead);
+        let ready = self.peer(id).is_some_and(|peer| has_caught_up(peer, self.catch_up_index));
+        !dead && self.is_learner(id) && self.is_responsive(id) && ready
     }
 }
 
-fn holds(peer: &crate::effect::PeerStatus, catch_up_index: Option<u64>) -> bool {
+fn has_caught_up(peer: &crate::effect::PeerStatus, catch_up_index: Option<u64>) -> bool {
     peer.matched > 0
         && catch_up_index.is_some_and(|catch_up_index| peer.matched >= catch_up_index)
         && !peer.in_snapshot

@@ -57,7 +57,7 @@ pub(crate) fn decode_command_for(bytes: &[u8], newest: Version) -> Result<Comman
         return Err(CodecError::ClusterVersion { needed, newest });
     }
 
-    let command = decode::<Command, { limits::COMMAND_CLAIM }>(rest)?;
+    let command = decode::<Command, { limits::COMMAND_DECODE_BYTES }>(rest)?;
     if command.needs() == needed {
         Ok(command)
     } else {
@@ -72,36 +72,36 @@ pub(crate) fn encode_into<T: Encode>(value: &T, bytes: &mut Vec<u8>) {
 }
 
 /// The result of decoding a value from input that may be incomplete.
-pub(crate) enum Part<T> {
+pub(crate) enum Decoded<T> {
     /// The value and its encoded length.
-    Whole(T, usize),
+    Complete(T, usize),
     /// At least this many bytes are missing.
-    Short(usize),
+    Incomplete(usize),
 }
 
-impl<T> Part<T> {
-    pub(crate) fn map<U>(self, make: impl FnOnce(T) -> U) -> Part<U> {
+impl<T> Decoded<T> {
+    pub(crate) fn map<U>(self, make: impl FnOnce(T) -> U) -> Decoded<U> {
         match self {
-            Part::Whole(value, used) => Part::Whole(make(value), used),
-            Part::Short(missing) => Part::Short(missing),
+            Decoded::Complete(value, used) => Decoded::Complete(make(value), used),
+            Decoded::Incomplete(missing) => Decoded::Incomplete(missing),
         }
     }
 
-    pub(crate) fn try_map<U, E>(self, make: impl FnOnce(T) -> Result<U, E>) -> Result<Part<U>, E> {
+    pub(crate) fn try_map<U, E>(self, make: impl FnOnce(T) -> Result<U, E>) -> Result<Decoded<U>, E> {
         Ok(match self {
-            Part::Whole(value, used) => Part::Whole(make(value)?, used),
-            Part::Short(missing) => Part::Short(missing),
+            Decoded::Complete(value, used) => Decoded::Complete(make(value)?, used),
+            Decoded::Incomplete(missing) => Decoded::Incomplete(missing),
         })
     }
 }
 
 /// Decodes one item of a snapshot from the start of `bytes`. No item is larger than the parts of a command,
 /// except a change, which holds two entries.
-pub(crate) fn part<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<Part<T>, CodecError> {
-    let config = bincode::config::standard().with_limit::<{ limits::COMMAND_CLAIM }>();
+pub(crate) fn next_item<'a, T: BorrowDecode<'a, ()>>(bytes: &'a [u8]) -> Result<Decoded<T>, CodecError> {
+    let config = bincode::config::standard().with_limit::<{ limits::COMMAND_DECODE_BYTES }>();
     match bincode::borrow_decode_from_slice(bytes, config) {
-        Ok((value, used)) => Ok(Part::Whole(value, used)),
-        Err(DecodeError::UnexpectedEnd { additional }) => Ok(Part::Short(additional.max(1))),
+        Ok((value, used)) => Ok(Decoded::Complete(value, used)),
+        Err(DecodeError::UnexpectedEnd { additional }) => Ok(Decoded::Incomplete(additional.max(1))),
         Err(error) => Err(CodecError::Malformed(error.to_string())),
     }
 }

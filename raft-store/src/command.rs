@@ -290,7 +290,7 @@ impl Command {
 
     /// Whether this command is allowed at the `current` cluster version. `SetVersion` precedes the version
     /// that it sets, so it only has to be supported by this binary.
-    pub(crate) fn fits(&self, current: Version, supported: &Supported) -> bool {
+    pub(crate) fn is_allowed_at(&self, current: Version, supported: &Supported) -> bool {
         match self {
             Command::SetVersion { version, .. } => supported.holds(*version),
             command => command.needs() <= current,
@@ -301,7 +301,7 @@ impl Command {
     /// increase their size always fits. At the limit no key can be added, but existing keys may grow by
     /// another twelfth of it, because deleting an object takes a few updates. A leader's decisions get a
     /// further twelfth, so that it can mark a node dead and replace its pods.
-    pub(crate) fn has_room(&self, objects: &Objects, limit: u64) -> bool {
+    pub(crate) fn fits_state_limit(&self, objects: &Objects, limit: u64) -> bool {
         let Command::Transact { epoch, transaction, .. } = self else { return true };
         let used = objects.bytes();
 

@@ -32,7 +32,7 @@ pub struct Difference {
 
 impl Marks {
     /// Records the state hash after an entry is applied.
-    pub(crate) fn applied(&mut self, index: u64, hash: [u8; 32]) {
+    pub(crate) fn record(&mut self, index: u64, hash: [u8; 32]) {
         self.newest = (index, hash);
         if !index.is_multiple_of(MARK_EVERY) {
             return;
@@ -82,7 +82,7 @@ mod tests {
             let mut hash = [0; 32];
             hash[..8].copy_from_slice(&index.to_le_bytes());
             hash[31] = u8::from(index >= differs_from);
-            marks.applied(index, hash);
+            marks.record(index, hash);
         }
 
         marks
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn sixteen_marks_and_the_newest_are_kept() {
+    fn marks_are_limited_to_sixteen_and_the_newest() {
         let marks = marks(20 * MARK_EVERY + 7, u64::MAX);
         assert_eq!(marks.every.len(), MARKS_KEPT);
         assert_eq!(marks.every[0].0, 5 * MARK_EVERY);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_at_different_places_that_agree_are_the_same() {
+    fn equal_replicas_agree_at_different_indexes() {
         let never = u64::MAX;
         assert_eq!(compared(&[marks(5_000, never), marks(4_097, never), marks(3, never)]), []);
         assert_eq!(compared(&[]), []);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_odd_one_is_named_with_the_first_place_and_of_two_both_are() {
+    fn divergence_reports_the_minority_or_all_in_a_tie() {
         let never = u64::MAX;
         let odd = Difference { node: NodeId(2), index: 2_048 };
         assert_eq!(compared(&[marks(9_000, never), marks(8_500, 1_500), marks(9_100, never)]), [odd]);

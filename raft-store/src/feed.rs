@@ -22,7 +22,7 @@ use crate::ids::NodeId;
 use crate::limits;
 
 /// The pseudo node ID of a feed. Appends built from feed batches come from it, and Raft's responses go to it.
-pub(crate) const FEED: u64 = u64::MAX;
+pub(crate) const FEED_NODE_ID: u64 = u64::MAX;
 /// Larger terms and indexes are invalid and could overflow.
 const TERM_INDEX_LIMIT: u64 = u64::MAX / 4;
 
@@ -37,7 +37,7 @@ pub(crate) enum Scope {
 
 /// A position in the applied log, with the state hash at that position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Place {
+pub(crate) struct LogPosition {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) hash: [u8; 32],
@@ -45,7 +45,7 @@ pub(crate) struct Place {
 
 /// The feeder's view of the cluster, included in everything it sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct News {
+pub(crate) struct FeederStatus {
     /// The feeder's term.
     pub(crate) term: u64,
     /// The leader's ID, or 0 if it is unknown.
@@ -58,7 +58,7 @@ pub(crate) struct News {
 
 /// One entry of a batch. Its position in the batch determines its index.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct FedEntry {
+pub(crate) struct FeedEntry {
     pub(crate) kind: u8,
     pub(crate) term: u64,
     pub(crate) data: Vec<u8>,
@@ -68,10 +68,10 @@ pub(crate) struct FedEntry {
 /// Consecutive entries. A batch with no entries that follows index 0 carries only the feeder's status.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Batch {
-    pub(crate) news: News,
+    pub(crate) status: FeederStatus,
     /// The index and term of the preceding entry.
     pub(crate) after: (u64, u64),
-    pub(crate) entries: Vec<FedEntry>,
+    pub(crate) entries: Vec<FeedEntry>,
     /// The state hash after the last entry, if the feeder still has it.
     pub(crate) hash: Option<[u8; 32]>,
 }
@@ -79,19 +79,19 @@ pub(crate) struct Batch {
 /// A snapshot (`crate::snapshot`) in a single message. No current version sends it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct WholeSnapshot {
-    pub(crate) news: News,
+    pub(crate) status: FeederStatus,
     pub(crate) data: Vec<u8>,
 }
 
 /// A chunk of a snapshot (`crate::snapshot`), for a node that is too far behind.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Piece {
-    pub(crate) news: News,
+pub(crate) struct SnapshotChunk {
+    pub(crate) status: FeederStatus,
     /// The index and term of the snapshot's last entry.
-    pub(crate) place: (u64, u64),
+    pub(crate) last_entry: (u64, u64),
     /// The chunk's number, starting at 0.
     pub(crate) number: u64,
-    pub(crate) last: bool,
+    pub(crate) is_last: bool,
     /// CRC32C of the data.
     pub(crate) checksum: u32,
     pub(crate) data: Vec<u8>,
@@ -99,18 +99,18 @@ pub(crate) struct Piece {
 
 /// The receiver's response to a snapshot chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Want {
+pub(crate) enum ChunkResponse {
     /// Send the next chunks.
     More,
     /// Resend the chunks that are missing before the one just received.
     Missing,
     /// Stop: the disk has no space for the snapshot.
-    Room,
+    DiskFull,
 }
 
 /// Why a subscription was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Reason {
+pub(crate) enum RejectReason {
     /// The feeder has reached its subscriber limit.
     Full,
     /// The feeder is behind the subscriber, or has no contact with a leader.
@@ -124,9 +124,9 @@ pub(crate) enum Reason {
 /// The messages of a feed. This is a wire format: add variants only at the end, and never change existing
 /// ones.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) enum Feed {
+pub(crate) enum FeedMessage {
     /// Requests a feed from this position.
-    Subscribe { scope: Scope, from: Place },
+    Subscribe { scope: Scope, from: LogPosition },
     /// Entries, or only the feeder's status.
     Batch(Batch),
     /// Obsolete: never sent, and rejected if received.
@@ -134,46 +134,46 @@ pub(crate) enum Feed {
     /// The subscriber's durable index. `fits` is false if a batch did not continue from it.
     Ack { index: u64, fits: bool },
     /// Rejects a subscription and suggests other feeders.
-    Refused { reason: Reason, others: Vec<NodeId> },
+    Rejected { reason: RejectReason, others: Vec<NodeId> },
     /// Ends the feed. Either side can send it.
     Leave,
     /// Requests a read index, which the leader must confirm.
-    AskIndex { boot: u64, counter: u64 },
+    ReadIndexRequest { boot: u64, counter: u64 },
     /// The read index. Once it is applied, every write acknowledged before the request is visible.
-    Index { boot: u64, counter: u64, index: u64 },
+    ReadIndexResponse { boot: u64, counter: u64, index: u64 },
     /// A chunk of the snapshot that starts the feed.
-    Piece(Piece),
+    Chunk(SnapshotChunk),
     /// The number of chunks received of the snapshot at this index.
-    Took { index: u64, pieces: u64, want: Want },
+    ChunkAck { index: u64, chunks: u64, response: ChunkResponse },
     /// A read is waiting for this index: send entries up to it without batching.
-    Hurry { index: u64 },
+    Flush { index: u64 },
     /// Tells a voter or learner that the leader's log starts after `base`, so it needs a snapshot. `term` is
     /// the leader's term.
-    Lacks { term: u64, base: u64 },
+    SnapshotNeeded { term: u64, base: u64 },
 }
 
 /// Encodes a feed message.
-pub(crate) fn encode(message: &Feed) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(message.room());
+pub(crate) fn encode(message: &FeedMessage) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(message.max_encoded_len());
     codec::encode_into(message, &mut bytes);
     bytes
 }
 
 /// Decodes a feed message. It never panics, and allocations are bounded by the input's length.
-pub(crate) fn decode(bytes: &[u8]) -> Result<Feed, CodecError> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<FeedMessage, CodecError> {
     match bytes.len() {
-        ..=0x8000 => codec::decode::<Feed, { 1 << 20 }>(bytes),
-        _ => codec::decode::<Feed, { 2 * limits::MESSAGE_BYTES }>(bytes),
+        ..=0x8000 => codec::decode::<FeedMessage, { 1 << 20 }>(bytes),
+        _ => codec::decode::<FeedMessage, { 2 * limits::MESSAGE_BYTES }>(bytes),
     }
 }
 
-impl Feed {
+impl FeedMessage {
     /// An upper bound on the encoded size.
-    fn room(&self) -> usize {
-        let entry = |entry: &FedEntry| 24 + entry.data.len() + entry.context.len();
+    fn max_encoded_len(&self) -> usize {
+        let entry = |entry: &FeedEntry| 24 + entry.data.len() + entry.context.len();
         let data = match self {
-            Feed::Batch(batch) => batch.entries.iter().map(entry).sum(),
-            Feed::Piece(chunk) => chunk.data.len(),
+            FeedMessage::Batch(batch) => batch.entries.iter().map(entry).sum(),
+            FeedMessage::Chunk(chunk) => chunk.data.len(),
             _ => 0,
         };
 
@@ -181,10 +181,10 @@ impl Feed {
     }
 }
 
-impl FedEntry {
-    pub(crate) fn of(entry: Entry) -> FedEntry {
+impl FeedEntry {
+    pub(crate) fn from_raft(entry: Entry) -> FeedEntry {
         let kind = u8::try_from(entry.entry_type).unwrap_or(u8::MAX);
-        FedEntry { kind, term: entry.term, data: entry.data, context: entry.context }
+        FeedEntry { kind, term: entry.term, data: entry.data, context: entry.context }
     }
 
     fn into_entry(self, index: u64) -> Entry {
@@ -199,18 +199,18 @@ impl FedEntry {
     }
 }
 
-impl News {
-    fn is_sane(&self) -> bool {
+impl FeederStatus {
+    fn is_valid(&self) -> bool {
         self.term > 0 && self.term < TERM_INDEX_LIMIT && self.commit < TERM_INDEX_LIMIT
     }
 }
 
-impl Piece {
+impl SnapshotChunk {
     /// Whether the fields are consistent and the checksum matches.
-    pub(crate) fn is_sound(&self) -> bool {
-        let (index, term) = self.place;
-        let is_in_range = index > 0 && index <= self.news.commit && term > 0 && term <= self.news.term;
-        self.news.is_sane()
+    pub(crate) fn is_valid(&self) -> bool {
+        let (index, term) = self.last_entry;
+        let is_in_range = index > 0 && index <= self.status.commit && term > 0 && term <= self.status.term;
+        self.status.is_valid()
             && is_in_range
             && self.number < TERM_INDEX_LIMIT
             && crc32c::crc32c(&self.data) == self.checksum
@@ -219,7 +219,7 @@ impl Piece {
 
 impl Batch {
     /// Whether the batch carries only the feeder's status.
-    pub(crate) fn is_news(&self) -> bool {
+    pub(crate) fn is_status_only(&self) -> bool {
         self.entries.is_empty() && self.after.0 == 0
     }
 
@@ -229,9 +229,9 @@ impl Batch {
     }
 
     /// Whether the indexes and terms are consistent, which Raft would not check.
-    pub(crate) fn is_sound(&self) -> bool {
-        if !self.news.is_sane() || self.is_news() {
-            return self.news.is_sane();
+    pub(crate) fn is_valid(&self) -> bool {
+        if !self.status.is_valid() || self.is_status_only() {
+            return self.status.is_valid();
         }
 
         let (index, term) = self.after;
@@ -242,6 +242,6 @@ impl Batch {
             is_ascending && EntryType::from_i32(i32::from(entry.kind)).is_some()
         });
 
-        anchored && in_order && previous_term <= self.news.term && self.end() <= self.news.commit
+        anchored && in_order && previous_term <= self.status.term && self.end() <= self.status.commit
     }
 }

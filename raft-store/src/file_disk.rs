@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rustix::fs::Advice;
 
 use crate::disk::{Disk, DiskError};
-use through::Writes;
+use through::DurableWriter;
 
 const LOCK: &str = "lock";
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
@@ -23,7 +23,7 @@ static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
 pub struct FileDisk {
     directory: PathBuf,
     open: BTreeMap<String, Arc<File>>,
-    writes: Writes,
+    writes: DurableWriter,
     lock: File,
 }
 
@@ -59,7 +59,7 @@ impl FileDisk {
             Ok(()) => Ok(FileDisk {
                 directory: directory.to_owned(),
                 open: BTreeMap::new(),
-                writes: Writes::default(),
+                writes: DurableWriter::default(),
                 lock,
             }),
             Err(TryLockError::WouldBlock) => Err(FileDiskError::InUse { directory: directory.to_owned() }),
@@ -82,13 +82,13 @@ impl FileDisk {
     /// Closes the cached descriptors, because the name is about to stop referring to this file.
     fn close(&mut self, name: &str) {
         self.open.remove(name);
-        self.writes.forget(name);
+        self.writes.close(name);
     }
 
-    fn turn_to(&mut self, name: &str) -> Result<(), DiskError> {
-        if !self.writes.writes(name) {
+    fn select_write_target(&mut self, name: &str) -> Result<(), DiskError> {
+        if !self.writes.is_target(name) {
             let file = self.file("writing", name)?.clone();
-            self.writes.turn_to(name, &self.path(name), file);
+            self.writes.set_target(name, &self.path(name), file);
         }
         Ok(())
     }
@@ -193,8 +193,8 @@ impl Disk for FileDisk {
     }
 
     fn write_through(&mut self, name: &str, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
-        self.turn_to(name)?;
-        self.writes.perform(offset, sectors)
+        self.select_write_target(name)?;
+        self.writes.write(offset, sectors)
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {

@@ -10,10 +10,11 @@ use raft::eraftpb::{Entry as LogEntry, EntryType, HardState, Message, MessageTyp
 use crate::codec;
 use crate::command::{Command, Compare, Expect, Op, Transaction};
 use crate::disk::Disk;
-use crate::feed::follow::{self, Fit};
-use crate::feed::growing::Growing;
+use crate::feed::follow::{self, BatchCheck};
+use crate::feed::growing::PartialSnapshot;
 use crate::feed::{
-    self, Batch as FedBatch, FedEntry, Feed, News, Piece, Place, Reason, Scope, Want, WholeSnapshot,
+    self, Batch as FedBatch, ChunkResponse, FeedEntry, FeedMessage, FeederStatus, LogPosition, RejectReason,
+    Scope, SnapshotChunk, WholeSnapshot,
 };
 use crate::ids::{ClusterId, Epoch, NodeId, Revision, SessionId};
 use crate::log::batch::{self, Batch, Chain};
@@ -26,9 +27,9 @@ use crate::rescue::{self, Rescued};
 use crate::sim_disk::MemDisk;
 use crate::snapshot;
 use crate::state::State;
-use crate::storage::Memory;
+use crate::storage::MemoryStorage;
 use crate::view::View;
-use crate::wire::{self, Said};
+use crate::wire::{self, Payload};
 
 /// A name, the seed inputs, and the check, which returns whether the input was accepted or describes a failure.
 pub type Target = (&'static str, fn() -> Vec<Vec<u8>>, fn(&[u8]) -> Result<bool, String>);
@@ -48,7 +49,7 @@ pub const TARGETS: &[Target] = &[
 const OWNER: Identity = Identity { cluster: ClusterId([7; 16]), node: NodeId(3) };
 const SALT: u32 = 0x5a17_0001;
 
-fn some_commands() -> Vec<Command> {
+fn sample_commands() -> Vec<Command> {
     let session = SessionId(5);
     let ops = vec![
         Op::Put { key: "o/a".into(), value: "1".repeat(40).into() },
@@ -71,30 +72,30 @@ fn some_commands() -> Vec<Command> {
 }
 
 fn commands() -> Vec<Vec<u8>> {
-    some_commands().iter().map(codec::encode_command).collect()
+    sample_commands().iter().map(codec::encode_command).collect()
 }
 
 fn check_command(bytes: &[u8]) -> Result<bool, String> {
     let Ok(command) = codec::decode_command(bytes) else { return Ok(false) };
     let again = codec::decode_command(&codec::encode_command(&command));
-    same(again.as_ref() == Ok(&command), "a command")
+    check_round_trip(again.as_ref() == Ok(&command), "a command")
 }
 
 fn contexts() -> Vec<Vec<u8>> {
-    vec![ReadContext { asker: NodeId(2), boot: 7, counter: 70_000 }.encode()]
+    vec![ReadContext { requester: NodeId(2), boot: 7, counter: 70_000 }.encode()]
 }
 
 fn check_context(bytes: &[u8]) -> Result<bool, String> {
     let Some(context) = ReadContext::decode(bytes) else { return Ok(false) };
-    same(context.encode() == bytes, "a read's context")
+    check_round_trip(context.encode() == bytes, "a read's context")
 }
 
-fn same(is_equal: bool, what: &str) -> Result<bool, String> {
+fn check_round_trip(is_equal: bool, what: &str) -> Result<bool, String> {
     if is_equal { Ok(true) } else { Err(format!("{what} changed in an encode/decode round trip")) }
 }
 
 fn log_entries() -> Vec<LogEntry> {
-    let commands = some_commands();
+    let commands = sample_commands();
     let data = commands.iter().map(codec::encode_command);
     let entry = |(n, data): (usize, Vec<u8>)| LogEntry {
         entry_type: EntryType::EntryNormal as i32,
@@ -107,7 +108,7 @@ fn log_entries() -> Vec<LogEntry> {
     data.enumerate().map(entry).collect()
 }
 
-fn some_batches() -> Vec<Batch> {
+fn sample_batches() -> Vec<Batch> {
     let entries = log_entries();
     let hard_state = |commit| HardState { term: 2, vote: 3, commit };
     vec![
@@ -119,11 +120,11 @@ fn some_batches() -> Vec<Batch> {
 }
 
 fn batches() -> Vec<Vec<u8>> {
-    some_batches().iter().map(|batch| batch.encode(1, &Chain::default(), SALT).0).collect()
+    sample_batches().iter().map(|batch| batch.encode(1, &Chain::default(), SALT).0).collect()
 }
 
 fn check_batch(bytes: &[u8]) -> Result<bool, String> {
-    let sealed = batch::sealed(bytes, SALT);
+    let sealed = batch::with_valid_checksums(bytes, SALT);
     Ok(check_whole_batch(bytes)? | check_whole_batch(&sealed)?)
 }
 
@@ -138,7 +139,7 @@ fn check_whole_batch(bytes: &[u8]) -> Result<bool, String> {
     // must give the same chain.
     let is_ours = again == bytes;
 
-    same(read == Some((found, chain_again)) && (!is_ours || chain == chain_again), "a batch")
+    check_round_trip(read == Some((found, chain_again)) && (!is_ours || chain == chain_again), "a batch")
 }
 
 /// A whole log file.
@@ -155,7 +156,7 @@ fn segments() -> Vec<Vec<u8>> {
 
     let mut file = header((1, 1)).encode_header(&OWNER);
     let mut chain = Chain::default();
-    for (sequence, batch) in (1..).zip(some_batches()) {
+    for (sequence, batch) in (1..).zip(sample_batches()) {
         let (bytes, after) = batch.encode(sequence, &chain, SALT);
         file.extend_from_slice(&bytes);
         chain = after;
@@ -168,7 +169,7 @@ fn segments() -> Vec<Vec<u8>> {
 
 fn check_segment(bytes: &[u8]) -> Result<bool, String> {
     let mut sealed = bytes.to_vec();
-    segment::seal(&mut sealed);
+    segment::fix_checksum(&mut sealed);
 
     let header = Segment::decode_header(&sealed);
     let salt = header.map_or(SALT, |header| header.salt);
@@ -177,7 +178,7 @@ fn check_segment(bytes: &[u8]) -> Result<bool, String> {
     let mut chain = Chain::default();
     let mut sequence = 1;
     while at + batch::HEADER_BYTES <= sealed.len() {
-        let batch = batch::resealed(&sealed[at..], sequence, &chain, salt);
+        let batch = batch::with_valid_chain(&sealed[at..], sequence, &chain, salt);
         let Some(header) = batch::decode_header(&batch, salt) else { break };
 
         let span = header.span().min(sealed.len() - at);
@@ -208,16 +209,16 @@ fn check_log(bytes: &[u8]) -> Result<bool, String> {
     let Ok(first) = recover::recover(&mut disk, &OWNER) else { return Ok(false) };
     let second =
         recover::recover(&mut disk, &OWNER).map_err(|error| format!("cannot be reopened: {error}"))?;
-    let summary = |log: &recover::Found| (log.last, log.base, log.next_sequence, log.chain);
+    let summary = |log: &recover::RecoveredLog| (log.last, log.base, log.next_sequence, log.chain);
 
-    same(summary(&first) == summary(&second) && first.entries == second.entries, "a log")
+    check_round_trip(summary(&first) == summary(&second) && first.entries == second.entries, "a log")
 }
 
 fn states() -> Vec<State> {
     let mut state = State::first(NodeId(3));
     let first = state.clone();
 
-    for (index, command) in (2..).zip(some_commands()) {
+    for (index, command) in (2..).zip(sample_commands()) {
         state.apply(index, 2, command, b"x");
     }
     vec![State::default(), first, state]
@@ -237,7 +238,7 @@ fn check_snapshot(bytes: &[u8]) -> Result<bool, String> {
     let Ok(state) = snapshot::decode(&with_checksum(bytes)) else { return Ok(accepted) };
     let again = snapshot::encode(&state);
     let read = snapshot::decode(&again).map_err(|error| error.to_string())?;
-    same(snapshot::encode(&read) == again, "a snapshot")
+    check_round_trip(snapshot::encode(&read) == again, "a snapshot")
 }
 
 fn backups() -> Vec<Vec<u8>> {
@@ -246,14 +247,15 @@ fn backups() -> Vec<Vec<u8>> {
 
 fn check_backup(bytes: &[u8]) -> Result<bool, String> {
     let mut sealed = bytes.to_vec();
-    rescue::seal(&mut sealed);
+    rescue::fix_checksums(&mut sealed);
 
     let mut accepted = false;
     for bytes in [bytes, &sealed] {
         let Ok((rescued, cluster)) = Rescued::from_backup(bytes) else { continue };
         let again = rescue::backup(&rescued.view(), cluster);
         let (read, owner) = Rescued::from_backup(&again).map_err(|error| error.to_string())?;
-        accepted = same(owner == cluster && rescue::backup(&read.view(), owner) == again, "a backup")?;
+        accepted =
+            check_round_trip(owner == cluster && rescue::backup(&read.view(), owner) == again, "a backup")?;
     }
 
     Ok(accepted)
@@ -288,77 +290,88 @@ fn envelope(message: &Message) -> Vec<u8> {
 }
 
 fn check_message(bytes: &[u8]) -> Result<bool, String> {
-    let Ok(Said::Raft(message)) = wire::decode(&OWNER.cluster, bytes) else { return Ok(false) };
+    let Ok(Payload::Raft(message)) = wire::decode(&OWNER.cluster, bytes) else { return Ok(false) };
     let again = wire::decode(&OWNER.cluster, &envelope(&message));
     let bounded = message.encoded_len() <= 2 * bytes.len() + 64;
-    same(again.as_ref() == Ok(&Said::Raft(message)) && bounded, "a message")
+    check_round_trip(again.as_ref() == Ok(&Payload::Raft(message)) && bounded, "a message")
 }
 
 fn feeds() -> Vec<Vec<u8>> {
-    let status = News { term: 9, leader: 3, commit: 900, hops: 1 };
-    let position = Place { index: 7, term: 2, hash: [5; 32] };
-    let entries: Vec<FedEntry> = log_entries().into_iter().map(FedEntry::of).collect();
+    let status = FeederStatus { term: 9, leader: 3, commit: 900, hops: 1 };
+    let position = LogPosition { index: 7, term: 2, hash: [5; 32] };
+    let entries: Vec<FeedEntry> = log_entries().into_iter().map(FeedEntry::from_raft).collect();
 
     let state = snapshot::encode(&State::first(NodeId(3)));
     let checksum = crc32c::crc32c(&state);
     let all = [
-        Feed::Subscribe { scope: Scope::Full, from: position },
-        Feed::Subscribe { scope: Scope::Node, from: Place::default() },
-        Feed::Batch(FedBatch { news: status, after: (1, 1), entries, hash: Some([9; 32]) }),
-        Feed::Batch(FedBatch { news: status, after: (0, 0), entries: vec![], hash: None }),
-        Feed::Snapshot(WholeSnapshot { news: status, data: state.clone() }),
-        Feed::Ack { index: 300, fits: true },
-        Feed::Refused { reason: Reason::Full, others: vec![NodeId(4), NodeId(u64::MAX / 3)] },
-        Feed::Leave,
-        Feed::AskIndex { boot: 2, counter: 70_000 },
-        Feed::Index { boot: 2, counter: 70_000, index: 12 },
-        Feed::Piece(Piece { news: status, place: (1, 1), number: 0, last: true, checksum, data: state }),
-        Feed::Took { index: 1, pieces: 1, want: Want::More },
-        Feed::Took { index: 70_000, pieces: 300, want: Want::Missing },
-        Feed::Took { index: 1, pieces: 0, want: Want::Room },
-        Feed::Hurry { index: 70_000 },
-        Feed::Lacks { term: 3, base: 70_000 },
+        FeedMessage::Subscribe { scope: Scope::Full, from: position },
+        FeedMessage::Subscribe { scope: Scope::Node, from: LogPosition::default() },
+        FeedMessage::Batch(FedBatch { status, after: (1, 1), entries, hash: Some([9; 32]) }),
+        FeedMessage::Batch(FedBatch { status, after: (0, 0), entries: vec![], hash: None }),
+        FeedMessage::Snapshot(WholeSnapshot { status, data: state.clone() }),
+        FeedMessage::Ack { index: 300, fits: true },
+        FeedMessage::Rejected { reason: RejectReason::Full, others: vec![NodeId(4), NodeId(u64::MAX / 3)] },
+        FeedMessage::Leave,
+        FeedMessage::ReadIndexRequest { boot: 2, counter: 70_000 },
+        FeedMessage::ReadIndexResponse { boot: 2, counter: 70_000, index: 12 },
+        FeedMessage::Chunk(SnapshotChunk {
+            status,
+            last_entry: (1, 1),
+            number: 0,
+            is_last: true,
+            checksum,
+            data: state,
+        }),
+        FeedMessage::ChunkAck { index: 1, chunks: 1, response: ChunkResponse::More },
+        FeedMessage::ChunkAck { index: 70_000, chunks: 300, response: ChunkResponse::Missing },
+        FeedMessage::ChunkAck { index: 1, chunks: 0, response: ChunkResponse::DiskFull },
+        FeedMessage::Flush { index: 70_000 },
+        FeedMessage::SnapshotNeeded { term: 3, base: 70_000 },
     ];
 
     all.iter().map(|feed| wire::feed_envelope(&OWNER.cluster, 77, &feed::encode(feed))).collect()
 }
 
 fn check_feed(bytes: &[u8]) -> Result<bool, String> {
-    let Ok(Said::Feed(stream, feed)) = wire::decode(&OWNER.cluster, bytes) else { return Ok(false) };
-    if let Feed::Batch(batch) = &feed {
+    let Ok(Payload::Feed(stream, feed)) = wire::decode(&OWNER.cluster, bytes) else { return Ok(false) };
+    if let FeedMessage::Batch(batch) = &feed {
         let first = State::first(OWNER.node);
-        let memory = Memory::new((1, 1), Default::default(), HardState::default(), first);
+        let memory = MemoryStorage::new((1, 1), Default::default(), HardState::default(), first);
         let log = raft::RaftLog::new(memory, crate::raft_log_drain::logger());
-        if let Fit::Step(message) = follow::fit(batch.clone(), OWNER.node.0, 1, &log) {
+        if let BatchCheck::Step(message) = follow::check_batch(batch.clone(), OWNER.node.0, 1, &log) {
             let follows = message.index == 1 && message.log_term == 1 && message.term > 0;
-            same(follows && batch.is_sound(), "an append")?;
+            check_round_trip(follows && batch.is_valid(), "an append")?;
         }
     }
 
-    if let Feed::Piece(chunk) = &feed {
-        check_piece(chunk)?;
+    if let FeedMessage::Chunk(chunk) = &feed {
+        check_chunk(chunk)?;
     }
 
     let again = wire::feed_envelope(&OWNER.cluster, stream, &feed::encode(&feed));
     let read = wire::decode(&OWNER.cluster, &again);
-    same(read == Ok(Said::Feed(stream, feed)) && again.len() <= bytes.len(), "a feed's message")
+    check_round_trip(
+        read == Ok(Payload::Feed(stream, feed)) && again.len() <= bytes.len(),
+        "a feed's message",
+    )
 }
 
 /// Checks a single chunk. It must yield a state if it is both the first and the last chunk, and is a valid snapshot.
-fn check_piece(chunk: &Piece) -> Result<(), String> {
-    let mut partial = Growing::new(OWNER.node, 1, chunk.place, Default::default());
-    if !chunk.is_sound() || partial.offer(chunk.clone()).is_some() {
-        return same(chunk.number > 0 || !chunk.is_sound(), "a chunk").map(drop);
+fn check_chunk(chunk: &SnapshotChunk) -> Result<(), String> {
+    let mut partial = PartialSnapshot::new(OWNER.node, 1, chunk.last_entry, Default::default());
+    if !chunk.is_valid() || partial.receive(chunk.clone()).is_some() {
+        return check_round_trip(chunk.number > 0 || !chunk.is_valid(), "a chunk").map(drop);
     }
 
-    let data = partial.next().unwrap_or_default();
-    partial.take(&data);
+    let data = partial.next_pending().unwrap_or_default();
+    partial.push_written(&data);
 
-    let is_complete = partial.is_whole();
+    let is_complete = partial.is_complete();
     let decoded = snapshot::decode(&data).map(|state| snapshot::encode(&state));
     let reassembled = partial.finish().map(|state| snapshot::encode(&state));
 
-    same(is_complete == chunk.last && decoded == reassembled, "a single-chunk snapshot").map(drop)
+    check_round_trip(is_complete == chunk.is_last && decoded == reassembled, "a single-chunk snapshot")
+        .map(drop)
 }
 
 #[cfg(test)]
@@ -366,13 +379,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_of_earlier_builds_are_taken_as_they_are() {
+    fn logs_of_earlier_builds_are_accepted() {
         let log = include_bytes!("../../crates/fuzz/corpus/segment/seed-3-01");
         assert_eq!((log[8], check_log(log)), (3, Ok(true)));
     }
 
     #[test]
-    fn what_was_encoded_is_taken() {
+    fn seeds_are_accepted() {
         for (name, seeds, check) in TARGETS {
             for (n, seed) in seeds().iter().enumerate() {
                 let is_default_state = n == 0 && matches!(*name, "snapshot" | "backup");

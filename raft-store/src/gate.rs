@@ -10,7 +10,7 @@ use crate::members::Members;
 use crate::replica::reads::ReadContext;
 use crate::snapshot;
 use crate::state::State;
-use crate::storage::Memory;
+use crate::storage::MemoryStorage;
 
 /// The context that raft-rs sets on the vote request of a leadership transfer.
 const TRANSFER: &[u8] = b"CampaignTransfer";
@@ -24,7 +24,7 @@ pub(crate) enum Verdict {
     /// Pass the message to Raft. This is the decoded state from its snapshot.
     StepSnapshot(Box<State>),
     /// Drop the message, for this reason.
-    Refuse(&'static str),
+    Reject(&'static str),
     /// The leader relies on entries that this node no longer has.
     RolledBack {
         /// The index that the leader relies on.
@@ -33,29 +33,29 @@ pub(crate) enum Verdict {
 }
 
 /// Validates a message from the authenticated peer `from`.
-pub(crate) fn validate(node: &RawNode<Memory>, from: NodeId, message: &Message) -> Verdict {
-    let gate = Gate { node, message, last: node.raft.raft_log.last_index() };
-    if gate.addressed(from) && gate.numbers() {
-        gate.by_kind()
+pub(crate) fn validate(node: &RawNode<MemoryStorage>, from: NodeId, message: &Message) -> Verdict {
+    let gate = Gate { node, message, last_index: node.raft.raft_log.last_index() };
+    if gate.is_addressed_correctly(from) && gate.has_valid_numbers() {
+        gate.check_by_type()
     } else {
-        Verdict::Refuse("wrong sender or recipient, or invalid numeric fields")
+        Verdict::Reject("wrong sender or recipient, or invalid numeric fields")
     }
 }
 
 struct Gate<'a> {
-    node: &'a RawNode<Memory>,
+    node: &'a RawNode<MemoryStorage>,
     message: &'a Message,
-    last: u64,
+    last_index: u64,
 }
 
 impl Gate<'_> {
-    fn addressed(&self, from: NodeId) -> bool {
+    fn is_addressed_correctly(&self, from: NodeId) -> bool {
         let message = self.message;
         let own_id = self.node.raft.id;
         message.from == from.0 && message.to == own_id && message.from != own_id && message.from != INVALID_ID
     }
 
-    fn numbers(&self) -> bool {
+    fn has_valid_numbers(&self) -> bool {
         let message = self.message;
         let numbers = [
             message.term,
@@ -71,24 +71,28 @@ impl Gate<'_> {
         are_in_range && are_unused_fields_zero
     }
 
-    fn by_kind(&self) -> Verdict {
+    fn check_by_type(&self) -> Verdict {
         let message = self.message;
         let Some(kind) = MessageType::from_i32(message.msg_type) else {
-            return Verdict::Refuse("unknown message type");
+            return Verdict::Reject("unknown message type");
         };
 
         let has_term = message.term > 0;
         match kind {
             MessageType::MsgPropose if planted!(ForeignProposals) => Verdict::Step,
-            MessageType::MsgReadIndex => allow(self.read_index(), "read index request not allowed"),
-            _ if !has_term => Verdict::Refuse("missing term"),
-            MessageType::MsgHeartbeat => self.heartbeat(),
-            MessageType::MsgAppend => allow(self.append(), "inconsistent append"),
-            MessageType::MsgSnapshot => self.snapshot(),
-            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                allow(self.vote(), "vote request from a non-member")
+            MessageType::MsgReadIndex => {
+                allow(self.is_read_index_allowed(), "read index request not allowed")
             }
-            MessageType::MsgAppendResponse => allow(self.append_response(), "invalid append response"),
+            _ if !has_term => Verdict::Reject("missing term"),
+            MessageType::MsgHeartbeat => self.check_heartbeat(),
+            MessageType::MsgAppend => allow(self.is_valid_append(), "inconsistent append"),
+            MessageType::MsgSnapshot => self.check_snapshot(),
+            MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
+                allow(self.is_vote_allowed(), "vote request from a non-member")
+            }
+            MessageType::MsgAppendResponse => {
+                allow(self.is_valid_append_response(), "invalid append response")
+            }
             MessageType::MsgHeartbeatResponse
             | MessageType::MsgRequestVoteResponse
             | MessageType::MsgRequestPreVoteResponse => {
@@ -98,7 +102,7 @@ impl Gate<'_> {
                 allow(self.is_from_leader(), "leadership transfer not sent by the leader")
             }
             MessageType::MsgReadIndexResp => {
-                allow(self.read_index_response(), "unsolicited read index response")
+                allow(self.is_read_index_expected(), "unsolicited read index response")
             }
             MessageType::MsgHup
             | MessageType::MsgBeat
@@ -106,7 +110,7 @@ impl Gate<'_> {
             | MessageType::MsgUnreachable
             | MessageType::MsgSnapStatus
             | MessageType::MsgCheckQuorum
-            | MessageType::MsgTransferLeader => Verdict::Refuse("local-only message type"),
+            | MessageType::MsgTransferLeader => Verdict::Reject("local-only message type"),
         }
     }
 
@@ -121,23 +125,23 @@ impl Gate<'_> {
     /// A leader's heartbeat never has a commit index beyond what this node acknowledged in that term, and
     /// raft-rs would panic on one. If it comes from a voter, or no voters are known yet, it proves that the
     /// local disk was rolled back or replaced.
-    fn heartbeat(&self) -> Verdict {
+    fn check_heartbeat(&self) -> Verdict {
         let message = self.message;
-        if message.commit <= self.last || message.term < self.node.raft.term {
+        if message.commit <= self.last_index || message.term < self.node.raft.term {
             return Verdict::Step;
         }
 
         let voters = self.node.raft.prs().conf().voters();
         match voters.contains(message.from) || voters.ids().is_empty() {
-            true if planted!(RollbackUnnoticed) => Verdict::Refuse("commit index beyond the local log"),
+            true if planted!(RollbackUnnoticed) => Verdict::Reject("commit index beyond the local log"),
             true => Verdict::RolledBack { promised: message.commit },
-            false => Verdict::Refuse("heartbeat from a non-voter with a commit index beyond the local log"),
+            false => Verdict::Reject("heartbeat from a non-voter with a commit index beyond the local log"),
         }
     }
 
     /// raft-rs treats log term 0 at an index beyond its log as a match, and does not check the entries'
     /// indexes and terms.
-    fn append(&self) -> bool {
+    fn is_valid_append(&self) -> bool {
         let message = self.message;
         let anchored = (message.index == 0) == (message.log_term == 0) && message.log_term <= message.term;
         let mut before = (message.index, message.log_term);
@@ -151,53 +155,53 @@ impl Gate<'_> {
         anchored && message.entries.iter().all(follows)
     }
 
-    fn append_response(&self) -> bool {
+    fn is_valid_append_response(&self) -> bool {
         let message = self.message;
-        let within =
-            message.index <= self.last && message.reject_hint <= self.last && message.commit <= self.last;
+        let within = message.index <= self.last_index
+            && message.reject_hint <= self.last_index
+            && message.commit <= self.last_index;
         // A message from an older leader gets an empty response with the newer term.
         self.is_member() && (within || message.term != self.node.raft.term)
     }
 
     /// Any node may campaign, because the local membership may be outdated. But a non-member may not
     /// challenge a leader, or use the transfer context, which overrides the leader's lease.
-    fn vote(&self) -> bool {
+    fn is_vote_allowed(&self) -> bool {
         let message = self.message;
         let is_disruptive = self.node.raft.state == StateRole::Leader || message.context == TRANSFER;
         message.entries.is_empty() && (self.is_member() || !is_disruptive)
     }
 
-    fn read_index(&self) -> bool {
+    fn is_read_index_allowed(&self) -> bool {
         let message = self.message;
         let has_capacity = self.node.raft.pending_read_count() < crate::limits::PENDING_READS;
 
         let is_from_requester = match message.entries.as_slice() {
-            [entry] => {
-                ReadContext::decode(&entry.data).is_some_and(|context| context.asker == NodeId(message.from))
-            }
+            [entry] => ReadContext::decode(&entry.data)
+                .is_some_and(|context| context.requester == NodeId(message.from)),
             _ => false,
         };
 
         message.term == 0 && self.is_member() && has_capacity && is_from_requester
     }
 
-    fn read_index_response(&self) -> bool {
+    fn is_read_index_expected(&self) -> bool {
         let own_id = NodeId(self.node.raft.id);
         let ours = match self.message.entries.as_slice() {
-            [entry] => ReadContext::decode(&entry.data).is_some_and(|context| context.asker == own_id),
+            [entry] => ReadContext::decode(&entry.data).is_some_and(|context| context.requester == own_id),
             _ => false,
         };
         ours && self.is_from_leader()
     }
 
-    fn snapshot(&self) -> Verdict {
+    fn check_snapshot(&self) -> Verdict {
         let message = self.message;
         let Some((metadata, data)) = message
             .snapshot
             .as_ref()
             .and_then(|snapshot| snapshot.metadata.as_ref().map(|md| (md, &snapshot.data)))
         else {
-            return Verdict::Refuse("snapshot without metadata");
+            return Verdict::Reject("snapshot without metadata");
         };
 
         let is_in_range = metadata.index > 0
@@ -205,7 +209,7 @@ impl Gate<'_> {
             && metadata.term > 0
             && metadata.term <= message.term;
         if !is_in_range || !message.entries.is_empty() {
-            return Verdict::Refuse("invalid snapshot metadata");
+            return Verdict::Reject("invalid snapshot metadata");
         }
 
         let log = &self.node.raft.raft_log;
@@ -216,36 +220,36 @@ impl Gate<'_> {
             return if self.conf_is_valid() {
                 Verdict::Step
             } else {
-                Verdict::Refuse("invalid snapshot membership")
+                Verdict::Reject("invalid snapshot membership")
             };
         }
 
         match snapshot::decode(data) {
-            Ok(state) if self.describes(&state) => Verdict::StepSnapshot(Box::new(state)),
-            _ => Verdict::Refuse("invalid snapshot"),
+            Ok(state) if self.matches_metadata(&state) => Verdict::StepSnapshot(Box::new(state)),
+            _ => Verdict::Reject("invalid snapshot"),
         }
     }
 
     fn conf_is_valid(&self) -> bool {
         let metadata = self.message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let conf = metadata.and_then(|metadata| metadata.conf_state.as_ref());
-        conf.is_some_and(|conf| Members::from_raft(conf).is_sound())
+        conf.is_some_and(|conf| Members::from_raft(conf).is_valid())
     }
 
-    fn describes(&self, state: &State) -> bool {
+    fn matches_metadata(&self, state: &State) -> bool {
         let metadata = self.message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         metadata.is_some_and(|metadata| {
             let members = metadata.conf_state.as_ref().map(Members::from_raft);
             metadata.index == state.applied_index
                 && metadata.term == state.applied_term
                 && members.as_ref() == Some(state.members.as_ref())
-                && state.members.is_sound()
+                && state.members.is_valid()
         })
     }
 }
 
 fn allow(allowed: bool, refusal: &'static str) -> Verdict {
-    if allowed { Verdict::Step } else { Verdict::Refuse(refusal) }
+    if allowed { Verdict::Step } else { Verdict::Reject(refusal) }
 }
 
 #[cfg(test)]

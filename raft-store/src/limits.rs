@@ -18,7 +18,7 @@ pub const TRANSACTION_PARTS: usize = 4_096;
 /// The maximum size of an encoded command, and therefore of a log entry.
 pub const COMMAND_BYTES: usize = 4 << 20;
 /// The memory that decoding one command may allocate: its bytes plus the overhead of its parts.
-pub const COMMAND_CLAIM: usize = 2 * COMMAND_BYTES;
+pub const COMMAND_DECODE_BYTES: usize = 2 * COMMAND_BYTES;
 /// The maximum total size of uncommitted proposals.
 pub const UNCOMMITTED_BYTES: u64 = 32 << 20;
 /// A log batch takes no more inputs once it has this many bytes, so that it fits in the reserve for a full disk.
@@ -39,10 +39,10 @@ pub const SNAPSHOT_BYTES: u64 = 2 << 30;
 /// added. It leaves space for the rest of a snapshot.
 pub const STATE_BYTES: u64 = 3 << 29;
 /// The maximum size of the keys and their revisions in one `Expire` command.
-pub const EXPIRED_AT_ONCE: usize = 256 << 10;
+pub const EXPIRE_KEY_BYTES: usize = 256 << 10;
 /// The maximum size of the values that one `Expire` command deletes. They share one revision, which the
 /// history keeps entirely or not at all.
-pub const EXPIRED_VALUES: usize = 8 << 20;
+pub const EXPIRE_VALUE_BYTES: usize = 8 << 20;
 /// The maximum number of read index requests that a leader holds at once.
 pub const PENDING_READS: usize = 4_096;
 
@@ -53,7 +53,7 @@ pub const VOTER_FEEDS: usize = 1;
 /// The subscriber limit of the leader, which is used only while no other feeder is available.
 pub const LEADER_FEEDS: usize = 2;
 /// The subscriber limit of a sole voter.
-pub const LONE_VOTER_FEEDS: usize = 4;
+pub const SOLE_VOTER_FEEDS: usize = 4;
 /// An observer this many feeds away from a voter looks for a closer feeder, and accepts no subscribers.
 pub const FEED_HOPS: u32 = 4;
 /// The maximum bytes in flight to one subscriber.
@@ -61,16 +61,16 @@ pub const FEED_CREDIT_BYTES: u64 = 4 << 20;
 /// Bytes of entries in one batch of a feed.
 pub const FEED_BATCH_BYTES: u64 = 1 << 20;
 /// The maximum number of concurrent snapshot transfers from one feeder.
-pub const FEED_STATES: usize = 2;
+pub const SNAPSHOT_TRANSFERS: usize = 2;
 /// The maximum number of chunks in flight per transfer. Raft messages to the same node queue behind them.
-pub const FEED_PIECES: usize = 4;
+pub const INFLIGHT_CHUNKS: usize = 4;
 /// The largest snapshot chunk that is accepted.
-pub const FEED_PIECE_BYTES: usize = 1 << 20;
+pub const CHUNK_BYTES: usize = 1 << 20;
 /// The maximum bytes of applied entries kept in memory for lagging voters, learners and subscribers.
-pub const LOG_KEPT_BYTES: u64 = 128 << 20;
+pub const LOG_RETENTION_BYTES: u64 = 128 << 20;
 /// The number of rejections after which a node pauses before it tries more feeders.
-pub const FEED_REFUSALS: u64 = 8;
+pub const REJECTIONS_BEFORE_PAUSE: u64 = 8;
 /// How many entries a subscriber may be behind and still be suggested as a feeder.
-pub const FEED_LACKS: u64 = 4_096;
+pub const SUBSCRIBER_LAG_ENTRIES: u64 = 4_096;
 /// The maximum number of suggested feeders that are taken from a rejection.
-pub const FEED_HINTS: usize = 16;
+pub const SUGGESTED_FEEDERS: usize = 16;

@@ -58,10 +58,10 @@ pub(crate) struct Log<D> {
     /// The size of the latest snapshot on disk.
     snapshot_bytes: u64,
     bytes_since_snapshot: u64,
-    writing: Option<snapfile::Writing>,
+    snapshot_writer: Option<snapfile::SnapshotWriter>,
     /// Obsolete snapshots, which are deleted incrementally.
     obsolete_files: Vec<String>,
-    fed: Option<fedfile::FedFile>,
+    feed_snapshot: Option<fedfile::FeedSnapshotFile>,
     /// The size that the last snapshot from a feed had reached when the disk filled up.
     failed_transfer_bytes: u64,
     /// After a snapshot failed for lack of space, the next attempt waits for this many bytes of log.
@@ -81,7 +81,7 @@ impl<D: Disk> Log<D> {
         identity: Identity,
         segment_bytes: u64,
         seed: u64,
-        recovered: recover::Found,
+        recovered: recover::RecoveredLog,
     ) -> Result<Log<D>, LogError> {
         let mut log = Log {
             disk,
@@ -97,9 +97,9 @@ impl<D: Disk> Log<D> {
             snapshot_index: recovered.snapshot_index,
             snapshot_bytes: recovered.snapshot_bytes,
             bytes_since_snapshot: recovered.log_bytes,
-            writing: None,
+            snapshot_writer: None,
             obsolete_files: recovered.obsolete_files,
-            fed: None,
+            feed_snapshot: None,
             failed_transfer_bytes: 0,
             snapshot_after: 0,
             segments: recovered.segments,
@@ -235,9 +235,9 @@ impl<D: Disk> Log<D> {
         seed: u64,
         first: Option<&State>,
     ) -> Result<Log<D>, LogError> {
-        let mut recovered = recover::Found::nothing();
+        let mut recovered = recover::RecoveredLog::empty();
         if let Some(state) = first {
-            write_whole(&mut disk, &identity, state, 0)?;
+            write_snapshot(&mut disk, &identity, state, 0)?;
             recovered.begin_at(state);
         }
 
@@ -267,7 +267,7 @@ impl<D: Disk> Log<D> {
     pub(crate) fn wants_snapshot(&self, every_bytes: u64, applied: u64) -> bool {
         let due = every_bytes.max(self.snapshot_bytes / 8).max(self.snapshot_after);
         // A node that has received no entries has only terms and votes, and nothing to snapshot.
-        self.writing.is_none() && applied > self.snapshot_index && self.bytes_since_snapshot >= due
+        self.snapshot_writer.is_none() && applied > self.snapshot_index && self.bytes_since_snapshot >= due
     }
 
     /// The size of the latest snapshot on disk.
@@ -278,12 +278,12 @@ impl<D: Disk> Log<D> {
     /// Whether a snapshot is being written.
     #[cfg(test)]
     pub(crate) fn is_writing_snapshot(&self) -> bool {
-        self.writing.is_some()
+        self.snapshot_writer.is_some()
     }
 
     /// Whether [`Log::continue_snapshot`] has anything to write or delete.
     pub(crate) fn has_snapshot_work(&self) -> bool {
-        self.writing.is_some() || !self.obsolete_files.is_empty() || self.has_covered_segment()
+        self.snapshot_writer.is_some() || !self.obsolete_files.is_empty() || self.has_covered_segment()
     }
 
     /// Makes the hard state and the entries durable, as one batch.
@@ -297,7 +297,7 @@ impl<D: Disk> Log<D> {
 
     /// Persists the commit index if the one on disk is older.
     pub(crate) fn persist_commit(&mut self, commit: u64) -> Result<(), LogError> {
-        if planted!(CommitForgotten) {
+        if planted!(CommitNotPersisted) {
             self.hard_state.commit = self.hard_state.commit.max(commit);
         }
         if commit <= self.hard_state.commit {
@@ -318,9 +318,9 @@ impl<D: Disk> Log<D> {
 
         let sequence = self.next_sequence - 1;
         let log_bytes = self.bytes_since_snapshot;
-        match snapfile::Writing::begin(&mut self.disk, &self.identity, state, sequence, log_bytes) {
+        match snapfile::SnapshotWriter::begin(&mut self.disk, &self.identity, state, sequence, log_bytes) {
             Ok(writer) => {
-                self.writing = Some(writer);
+                self.snapshot_writer = Some(writer);
                 Ok(())
             }
             Err(error) => self.abandon_snapshot(error.into()),
@@ -334,7 +334,7 @@ impl<D: Disk> Log<D> {
             return Ok(());
         }
 
-        let Some(mut writer) = self.writing.take() else {
+        let Some(mut writer) = self.snapshot_writer.take() else {
             // One per call, because each costs a sync.
             self.drop_oldest_covered()?;
             return Ok(());
@@ -344,7 +344,7 @@ impl<D: Disk> Log<D> {
         let bytes = if long_steps { paced } else { bytes };
         match writer.step(&mut self.disk, bytes) {
             Ok(None) => {
-                self.writing = Some(writer);
+                self.snapshot_writer = Some(writer);
                 Ok(())
             }
             Ok(Some(length)) => {
@@ -359,7 +359,7 @@ impl<D: Disk> Log<D> {
 
     /// Whether the disk has space for a leader's snapshot of this size. Check this before accepting the
     /// snapshot, which cannot be undone.
-    pub(crate) fn has_room(&self, bytes: u64) -> bool {
+    pub(crate) fn has_free_space(&self, bytes: u64) -> bool {
         // If the query fails, the disk error surfaces in a later operation that reports it.
         self.disk.room().is_ok_and(|free_bytes| free_bytes >= bytes + segment::HEADER_BYTES as u64)
     }
@@ -393,7 +393,9 @@ impl<D: Disk> Log<D> {
     fn delete_obsolete_step(&mut self) -> Result<bool, LogError> {
         let Some(name) = self.obsolete_files.last() else { return Ok(false) };
         match self.disk.length(name)? {
-            length if length > snapfile::AT_ONCE => self.disk.truncate(name, length - snapfile::AT_ONCE)?,
+            length if length > snapfile::DELETE_STEP_BYTES => {
+                self.disk.truncate(name, length - snapfile::DELETE_STEP_BYTES)?
+            }
             _ => {
                 self.disk.remove(name)?;
                 self.obsolete_files.pop();
@@ -413,10 +415,10 @@ impl<D: Disk> Log<D> {
         hard_state: HardState,
         entries: Vec<Entry>,
     ) -> Result<(), LogError> {
-        self.writing = None;
-        let length = match self.fed.take_if(|file| file.is_whole(state.applied_index)) {
-            Some(file) => file.put(&mut self.disk)?,
-            None => write_whole(&mut self.disk, &self.identity, state, self.next_sequence - 1)?,
+        self.snapshot_writer = None;
+        let length = match self.feed_snapshot.take_if(|file| file.is_complete_at(state.applied_index)) {
+            Some(file) => file.rename_into_place(&mut self.disk)?,
+            None => write_snapshot(&mut self.disk, &self.identity, state, self.next_sequence - 1)?,
         };
 
         self.replace_snapshot(state.applied_index, length);
@@ -544,13 +546,13 @@ impl<D: Disk> Log<D> {
 }
 
 /// Writes a whole snapshot in one call, and returns its size.
-fn write_whole<D: Disk>(
+fn write_snapshot<D: Disk>(
     disk: &mut D,
     identity: &Identity,
     state: &State,
     sequence: u64,
 ) -> Result<u64, LogError> {
-    let mut writer = snapfile::Writing::begin(disk, identity, state, sequence, 0)?;
+    let mut writer = snapfile::SnapshotWriter::begin(disk, identity, state, sequence, 0)?;
     loop {
         if let Some(length) = writer.step(disk, 4 << 20)? {
             return Ok(length);

@@ -49,7 +49,7 @@ impl Members {
 
     /// Whether Raft accepts this membership without panicking: there are voters, no ID is zero or listed
     /// twice, and the joint fields are set only in a joint configuration.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let lists = [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next];
         let distinct = lists.iter().all(|list| list.windows(2).all(|pair| pair[0] < pair[1]));
         let no_zero = lists.iter().all(|list| list.first() != Some(&NodeId(0)));
@@ -64,7 +64,7 @@ impl Members {
         !self.voters.is_empty() && distinct && no_zero && learners_disjoint && next_outgoing && joint_only
     }
 
-    /// Converts from Raft's `ConfState`. Duplicates are kept, so that `is_sound` detects them.
+    /// Converts from Raft's `ConfState`. Duplicates are kept, so that `is_valid` detects them.
     pub(crate) fn from_raft(conf: &ConfState) -> Members {
         Members {
             voters: sorted(&conf.voters),
@@ -109,13 +109,13 @@ mod tests {
     }
 
     #[test]
-    fn sound_sets_are_told_from_unsound_ones() {
-        assert!(members(&[1, 2, 3], &[4], &[], &[]).is_sound());
-        assert!(members(&[1, 2], &[], &[2, 3], &[3]).is_sound());
-        assert!(!members(&[], &[4], &[], &[]).is_sound(), "no voter");
-        assert!(!members(&[1, 1], &[], &[], &[]).is_sound(), "twice");
-        assert!(!members(&[0, 1], &[], &[], &[]).is_sound(), "zero");
-        assert!(!members(&[1], &[1], &[], &[]).is_sound(), "voter and learner");
-        assert!(!members(&[1], &[], &[], &[2]).is_sound(), "next without outgoing");
+    fn invalid_memberships_are_detected() {
+        assert!(members(&[1, 2, 3], &[4], &[], &[]).is_valid());
+        assert!(members(&[1, 2], &[], &[2, 3], &[3]).is_valid());
+        assert!(!members(&[], &[4], &[], &[]).is_valid(), "no voter");
+        assert!(!members(&[1, 1], &[], &[], &[]).is_valid(), "twice");
+        assert!(!members(&[0, 1], &[], &[], &[]).is_valid(), "zero");
+        assert!(!members(&[1], &[1], &[], &[]).is_valid(), "voter and learner");
+        assert!(!members(&[1], &[], &[], &[2]).is_valid(), "next without outgoing");
     }
 }

@@ -27,31 +27,31 @@ pub enum Bug {
     /// Log segments are deleted before the snapshot that covers them exists.
     SegmentsDroppedEarly,
     /// A corrupted batch is treated as a torn write, and discarded with everything after it.
-    DamageTakenForTear,
+    CorruptionTreatedAsTornWrite,
     /// A leader's proof that this disk was rolled back is ignored.
     RollbackUnnoticed,
     /// The commit index is not persisted before a membership change is applied.
-    CommitForgotten,
+    CommitNotPersisted,
     /// An empty membership entry is skipped like any empty entry.
     EmptyMembersSkipped,
     /// A joint configuration is never ended, even one that an earlier leader started.
     JointNeverLeft,
     /// A membership change is accepted while another one is uncommitted.
-    SecondChange,
+    ConcurrentMemberChange,
     /// The autopilot lets failures shrink three voters to one.
     SingleVoterShrink,
     /// A leader can remove itself and remain the leader.
-    LeaderLeaves,
+    LeaderRemovesItself,
     /// Entries that a new leader replaced stay in memory.
     ReplacedTailKept,
     /// A repeated request is applied again.
     AppliedTwice,
     /// A session drops a result too early, and treats the retry as a new request.
-    AnswerForgotten,
+    ResultDroppedEarly,
     /// A command's epoch is not checked.
     EpochUnchecked,
     /// Compares always hold.
-    ComparesHold,
+    ComparesIgnored,
     /// Each write of a transaction gets its own revision.
     TransactionSplit,
     /// The leader sometimes increments its revision without a change, so replicas differ.
@@ -65,11 +65,11 @@ pub enum Bug {
     /// A key expires even though it was rewritten after its expiry was proposed.
     ExpireUnchecked,
     /// Rewriting a key does not restart its TTL.
-    TimeNotCountedAnew,
+    TtlNotRestarted,
     /// A new leader tracks only the TTLs of keys written during its own term.
-    OldTimesUncounted,
+    InheritedTtlsIgnored,
     /// A session stays open after it is closed.
-    ClosedSessionLives,
+    ClosedSessionStaysOpen,
     /// A read's context is used again for the next attempt.
     ReadContextReused,
     /// A leader serves reads without confirming its leadership with a quorum.
@@ -81,7 +81,7 @@ pub enum Bug {
     /// A snapshot carries no sessions.
     SnapshotWithoutSessions,
     /// A snapshot carries no times to live.
-    SnapshotWithoutTimes,
+    SnapshotWithoutTtls,
     /// A snapshot carries no history.
     SnapshotWithoutHistory,
     /// The old membership is kept after a snapshot is installed.
@@ -91,9 +91,9 @@ pub enum Bug {
     /// The result of a snapshot transfer is never reported to Raft.
     SnapshotNeverReported,
     /// Results are matched to proposals by index only, ignoring the term.
-    AnswerByIndex,
+    ResultMatchedByIndex,
     /// Proposals that were pending when leadership was lost are reported as successful.
-    LostAnsweredAsDone,
+    LostReportedAsApplied,
     /// Proposals are accepted from any peer that sends a message.
     ForeignProposals,
     /// A feeder sends uncommitted entries.
@@ -120,40 +120,40 @@ impl Bug {
         Bug::SegmentNameNotSynced,
         Bug::SnapshotNotSynced,
         Bug::SegmentsDroppedEarly,
-        Bug::DamageTakenForTear,
+        Bug::CorruptionTreatedAsTornWrite,
         Bug::RollbackUnnoticed,
-        Bug::CommitForgotten,
+        Bug::CommitNotPersisted,
         Bug::EmptyMembersSkipped,
         Bug::JointNeverLeft,
-        Bug::SecondChange,
+        Bug::ConcurrentMemberChange,
         Bug::SingleVoterShrink,
-        Bug::LeaderLeaves,
+        Bug::LeaderRemovesItself,
         Bug::ReplacedTailKept,
         Bug::AppliedTwice,
-        Bug::AnswerForgotten,
+        Bug::ResultDroppedEarly,
         Bug::EpochUnchecked,
-        Bug::ComparesHold,
+        Bug::ComparesIgnored,
         Bug::TransactionSplit,
         Bug::RevisionByRole,
         Bug::HistoryByLocalClock,
         Bug::DeleteNotWatched,
         Bug::CreateRevisionKept,
         Bug::ExpireUnchecked,
-        Bug::TimeNotCountedAnew,
-        Bug::OldTimesUncounted,
-        Bug::ClosedSessionLives,
+        Bug::TtlNotRestarted,
+        Bug::InheritedTtlsIgnored,
+        Bug::ClosedSessionStaysOpen,
         Bug::ReadContextReused,
         Bug::ReadByLease,
         Bug::ReadBeforeApply,
         Bug::ServedBeforeCaughtUp,
         Bug::SnapshotWithoutSessions,
-        Bug::SnapshotWithoutTimes,
+        Bug::SnapshotWithoutTtls,
         Bug::SnapshotWithoutHistory,
         Bug::SnapshotKeepsMembers,
         Bug::SnapshotFromOldBytes,
         Bug::SnapshotNeverReported,
-        Bug::AnswerByIndex,
-        Bug::LostAnsweredAsDone,
+        Bug::ResultMatchedByIndex,
+        Bug::LostReportedAsApplied,
         Bug::ForeignProposals,
         Bug::StaleFeedUncommitted,
         Bug::StaleFeedWithGap,

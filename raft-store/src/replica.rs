@@ -29,10 +29,10 @@ use crate::config::Config;
 use crate::consistency::Marks;
 use crate::disk::Disk;
 use crate::effect::{Effect, Fatal, Input, Role, Status};
-use crate::feed::FEED;
+use crate::feed::FEED_NODE_ID;
 use crate::feed::follow::Follower;
-use crate::feed::growing::Growing;
-use crate::feed::recent::Recent;
+use crate::feed::growing::PartialSnapshot;
+use crate::feed::recent::RecentHashes;
 use crate::feed::serve::Feeder;
 use crate::gate::{self, Verdict};
 use crate::ids::{Millis, NodeId, Revision};
@@ -40,7 +40,7 @@ use crate::log::Log;
 use crate::log::job::LogSlot;
 use crate::log::outbound::{Cleared, Outbound};
 use crate::state::State;
-use crate::storage::Memory;
+use crate::storage::MemoryStorage;
 use crate::view::View;
 use crate::{limits, timing, wire};
 
@@ -49,7 +49,7 @@ use deferred::{Deferred, Request};
 use elections::Elections;
 use expiry::Expiry;
 use housekeeping::Housekeeping;
-use installing::Installing;
+use installing::ReceivedSnapshot;
 use membership::Membership;
 use proposals::Proposals;
 use reads::Reads;
@@ -61,10 +61,10 @@ pub struct Replica<D: Disk> {
     config: Config,
     timeout_factor: u64,
     log: LogSlot<D>,
-    node: RawNode<Memory>,
+    node: RawNode<MemoryStorage>,
     state: State,
     /// The last index reported in an `Effect::Applied`, or the applied index at startup.
-    shown: u64,
+    reported_index: u64,
     proposals: Proposals,
     reads: Reads,
     membership: Membership,
@@ -73,15 +73,15 @@ pub struct Replica<D: Disk> {
     slow_disk: SlowDisk,
     commit_notice: CommitNotice,
     marks: Marks,
-    recent: Recent,
+    recent_hashes: RecentHashes,
     follower: Follower,
     feeder: Feeder,
-    growing: Option<Growing>,
-    installing: Option<Installing>,
+    partial_snapshot: Option<PartialSnapshot>,
+    received_snapshot: Option<ReceivedSnapshot>,
     /// When Raft last heard from a leader.
-    heard: Option<Millis>,
+    last_leader_contact: Option<Millis>,
     /// The time of the first tick.
-    begun: Option<Millis>,
+    first_tick: Option<Millis>,
     now: Millis,
     effects: Vec<Effect>,
     deferred: Deferred,
@@ -89,10 +89,10 @@ pub struct Replica<D: Disk> {
     outbound: Outbound,
     /// Committed and durable entries that have not been applied yet.
     unapplied: Vec<Entry>,
-    incoming: Option<Box<State>>,
-    reported: (u64, Role, Option<NodeId>),
+    incoming_state: Option<Box<State>>,
+    reported_role: (u64, Role, Option<NodeId>),
     elections: Elections,
-    refused: u64,
+    rejected_messages: u64,
     /// Whether the log was written between the last two calls of `advance`.
     wrote: bool,
     /// The log's batch count after the last call of `advance`.
@@ -107,7 +107,7 @@ impl<D: Disk> Replica<D> {
     pub fn handle(&mut self, now: Millis, input: Input) {
         self.now = self.now.max(now);
         if !self.stopped {
-            self.take(input);
+            self.dispatch(input);
         }
     }
 
@@ -117,7 +117,7 @@ impl<D: Disk> Replica<D> {
     pub fn outbox(&mut self, now: Millis) -> Vec<Effect> {
         self.now = self.now.max(now);
         if self.may_continue() {
-            self.take_deferred();
+            self.process_deferred();
         }
         if !self.may_continue() {
             return Vec::new();
@@ -201,22 +201,22 @@ impl<D: Disk> Replica<D> {
 
     /// The current term, if this replica is the leader and its epoch has been applied. A cheap form of
     /// `Status::established`.
-    pub fn leads_since(&self) -> Option<u64> {
+    pub fn established_term(&self) -> Option<u64> {
         self.is_established().then_some(self.node.raft.term)
     }
 
-    fn take(&mut self, input: Input) {
+    fn dispatch(&mut self, input: Input) {
         match input {
             Input::Tick => self.tick(),
             Input::Message { from, bytes } => self.receive(from, &bytes),
             Input::Propose { id, command } => self.request(id, Request::Propose(command)),
-            Input::Read { id } => self.reads.ask(id, self.now),
+            Input::Read { id } => self.reads.enqueue(id, self.now),
             Input::ChangeMembers { id, changes } => self.request(id, Request::ChangeMembers(changes)),
             Input::Unreachable { peer } => self.node.report_unreachable(peer.0),
             Input::SnapshotSent { peer, ok } => self.report_snapshot(peer, ok),
             Input::TransferLeadership { to } => self.transfer_leadership(to),
             Input::Peers { answering, suspected } => self.follower.set_peers(&answering, &suspected),
-            Input::Synced { took_ms } if self.wrote => self.slow_disk.synced(took_ms),
+            Input::Synced { took_ms } if self.wrote => self.slow_disk.record_sync(took_ms),
             Input::Synced { .. } => {}
         }
 
@@ -224,7 +224,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn tick(&mut self) {
-        self.see_who_answers();
+        self.track_responsive_peers();
         self.tick_raft();
         self.drop_appends_of_lost_leader();
         self.reads.tick(self.now, self.timeout_factor, &mut self.effects);
@@ -240,15 +240,15 @@ impl<D: Disk> Replica<D> {
         if planted!(HistoryByLocalClock) && self.now.0 % 1_000 < timing::TICK_MS {
             self.state.history.compact(Revision(self.state.revision.0.saturating_sub(20)));
         }
-        if planted!(RevisionByRole) && self.leads() && self.now.0 % 5_000 < timing::TICK_MS {
+        if planted!(RevisionByRole) && self.is_leader() && self.now.0 % 5_000 < timing::TICK_MS {
             self.state.revision.0 += 1;
         }
 
         self.sample_history();
         self.expire();
-        self.tell_commit();
-        self.begun.get_or_insert(self.now);
-        self.look_for_a_feed();
+        self.broadcast_commit();
+        self.first_tick.get_or_insert(self.now);
+        self.update_subscription();
     }
 
     /// Validates a peer's message and passes it to Raft.
@@ -259,23 +259,23 @@ impl<D: Disk> Replica<D> {
         let kind = MessageType::from_i32(message.msg_type);
         if self.log.is_disk_full() {
             let fits_on_disk = match kind {
-                Some(MessageType::MsgAppend) => self.bears(&mut message.entries),
+                Some(MessageType::MsgAppend) => self.trim_for_full_disk(&mut message.entries),
                 kind => kind != Some(MessageType::MsgSnapshot),
             };
             if !fits_on_disk {
-                return self.refuse(from, "the disk is full");
+                return self.reject(from, "the disk is full");
             }
         }
 
         match gate::validate(&self.node, from, &message) {
             Verdict::Step => {}
             Verdict::StepSnapshot(_)
-                if !self.log.blocking().has_room(prost::Message::encoded_len(&message) as u64) =>
+                if !self.log.blocking().has_free_space(prost::Message::encoded_len(&message) as u64) =>
             {
-                return self.refuse(from, "not enough disk space for the snapshot");
+                return self.reject(from, "not enough disk space for the snapshot");
             }
-            Verdict::StepSnapshot(state) => self.incoming = Some(state),
-            Verdict::Refuse(reason) => return self.refuse(from, reason),
+            Verdict::StepSnapshot(state) => self.incoming_state = Some(state),
+            Verdict::Reject(reason) => return self.reject(from, reason),
             Verdict::RolledBack { promised } => {
                 self.rolled_back = Some(promised);
                 return;
@@ -288,13 +288,13 @@ impl<D: Disk> Replica<D> {
 
         let term = message.term;
         match self.node.step(message) {
-            Ok(()) => self.heard_leader(kind, term),
-            Err(error) => self.refuse(from, &error.to_string()),
+            Ok(()) => self.record_leader_contact(kind, term),
+            Err(error) => self.reject(from, &error.to_string()),
         }
     }
 
-    fn refuse(&mut self, from: NodeId, reason: &str) {
-        self.refused += 1;
+    fn reject(&mut self, from: NodeId, reason: &str) {
+        self.rejected_messages += 1;
         tracing::debug!(peer = %from, reason, "Raft message rejected");
     }
 
@@ -320,9 +320,9 @@ impl<D: Disk> Replica<D> {
         while !self.is_disk_idle() && self.run_job()? {}
         self.send_cleared();
 
-        if self.leads() {
+        if self.is_leader() {
             self.run_raft()?;
-            self.report();
+            self.report_changes();
         }
         Ok(())
     }
@@ -342,7 +342,7 @@ impl<D: Disk> Replica<D> {
 
         self.housekeeping.begin_round();
         self.check_disk();
-        self.tell_commit_if_late();
+        self.broadcast_commit_if_due();
         self.run_raft()?;
 
         if !self.started && self.is_disk_idle() {
@@ -355,16 +355,16 @@ impl<D: Disk> Replica<D> {
 
     fn end_round(&mut self) -> Result<(), Fatal> {
         if self.is_disk_idle() {
-            self.take_in_fed()?;
-            self.install_fed()?;
+            self.process_chunks()?;
+            self.install_feed_snapshot()?;
         }
         self.run_raft()?;
 
         self.housekeeping.log_ends_at(self.node.raft.raft_log.last_index());
-        self.tell_who_lacks();
-        self.feed();
-        self.forget_entries();
-        self.report();
+        self.send_snapshot_notices();
+        self.serve_subscribers();
+        self.compact_memory_log();
+        self.report_changes();
         Ok(())
     }
 
@@ -392,7 +392,7 @@ impl<D: Disk> Replica<D> {
             }
 
             self.deferred.end_batch();
-            if !self.take_deferred() {
+            if !self.process_deferred() {
                 return Ok(());
             }
         }
@@ -414,9 +414,9 @@ impl<D: Disk> Replica<D> {
         self.flush_proposals();
         self.leave_joint_state();
 
-        let through_raft = self.leads() || self.is_member();
+        let through_raft = self.is_leader() || self.is_member();
         if let Some(context) = self.reads.begin_rounds(&mut self.node, self.now, through_raft) {
-            self.ask_for_index(context);
+            self.request_read_index(context);
         }
 
         self.set_election_timeout();
@@ -435,7 +435,7 @@ impl<D: Disk> Replica<D> {
     }
 
     fn send_one(&mut self, message: Cleared) {
-        if message.as_message().to == FEED {
+        if message.as_message().to == FEED_NODE_ID {
             return self.acknowledge_feed(message.as_message());
         }
 
@@ -447,32 +447,32 @@ impl<D: Disk> Replica<D> {
         self.effects.push(effect);
     }
 
-    fn report(&mut self) {
+    fn report_changes(&mut self) {
         let current = (self.log.hard_state().term, self.role(), self.leader());
-        if current != self.reported {
-            self.reported = current;
+        if current != self.reported_role {
+            self.reported_role = current;
             self.reads.leader_changed();
             let (term, role, leader) = current;
             self.effects.push(Effect::RoleChanged { term, role, leader });
         }
 
-        self.lose_what_is_lost();
+        self.fail_lost_requests();
         self.reads.release(self.state.applied_index, self.state.revision, &mut self.effects);
 
-        if self.shown != self.state.applied_index {
-            self.shown = self.state.applied_index;
+        if self.reported_index != self.state.applied_index {
+            self.reported_index = self.state.applied_index;
             self.effects.push(Effect::Applied { view: self.view() });
         }
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
     /// Whether this replica is the leader and its epoch has been applied, so that it has all earlier
     /// committed entries.
     fn is_established(&self) -> bool {
-        self.leads() && self.state.epoch.0 == self.node.raft.term
+        self.is_leader() && self.state.epoch.0 == self.node.raft.term
     }
 
     fn role(&self) -> Role {

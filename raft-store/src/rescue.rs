@@ -36,7 +36,7 @@ const MAGIC: &[u8; 8] = b"SKNBAK01";
 const HEADER_BYTES: usize = 8 + 16 + 8;
 const CHECKSUM_BYTES: usize = 4;
 /// The approximate size of a backup chunk.
-const PIECE: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Why a store cannot be recovered. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +71,7 @@ pub enum RescueError {
 /// A state read from a surviving node's disk or from a backup.
 pub struct Rescued {
     state: State,
-    confirmed: u64,
+    committed: u64,
 }
 
 impl Rescued {
@@ -92,7 +92,7 @@ impl Rescued {
             }
         }
 
-        Ok(Rescued { state, confirmed: recovered.hard_state.commit })
+        Ok(Rescued { state, committed: recovered.hard_state.commit })
     }
 
     /// Decodes a backup, and returns it with its cluster's ID.
@@ -103,7 +103,7 @@ impl Rescued {
     /// Like `from_backup`, but streams `length` bytes from a reader, so the file is never fully in memory.
     pub fn read_backup(from: impl Read + Send, length: u64) -> Result<(Rescued, ClusterId), RescueError> {
         let damaged = |what: &str| RescueError::Damaged(what.to_owned());
-        let mut from = Summed { from, checksum: 0 };
+        let mut from = ChecksumReader { from, checksum: 0 };
         let mut header = [0; HEADER_BYTES];
         let (magic, rest) = header.split_at_mut(MAGIC.len());
         from.read_exact(magic).map_err(|_| RescueError::NotABackup)?;
@@ -128,7 +128,7 @@ impl Rescued {
         }
 
         let committed = state.applied_index;
-        Ok((Rescued { state, confirmed: committed }, ClusterId(array(&header[8..24]))))
+        Ok((Rescued { state, committed }, ClusterId(array(&header[8..24]))))
     }
 
     /// A view of the state.
@@ -138,7 +138,7 @@ impl Rescued {
 
     /// The last index known to be committed, and the index and term of the last entry included.
     pub fn extent(&self) -> (u64, (u64, u64)) {
-        (self.confirmed, (self.state.applied_index, self.state.applied_term))
+        (self.committed, (self.state.applied_index, self.state.applied_term))
     }
 
     /// Creates a store from this state, with one voter, no sessions, no history and a much higher revision. `changes`
@@ -159,14 +159,14 @@ impl Rescued {
         state.members = Arc::new(Members::only(config.id));
         state.sessions = imbl::OrdMap::new();
         state.revision = Revision(state.revision.0.saturating_add(REVISION_JUMP));
-        state.history.forget(state.revision);
+        state.history.reset_to(state.revision);
 
         let outcome = state.transact(changes);
         if !matches!(outcome, Outcome::Applied { .. }) {
             return Err(RescueError::Changes(format!("{outcome:?}")));
         }
 
-        state.history.forget(state.revision);
+        state.history.reset_to(state.revision);
         state.applied_term = state.applied_term.max(1);
         state.applied_index += 1;
 
@@ -202,11 +202,12 @@ impl Backup {
     pub fn new(view: &View, cluster: ClusterId) -> Backup {
         // The history holds deleted and overwritten values, and a restore discards it.
         let mut state = view.state().clone();
-        state.history.forget(state.revision);
+        state.history.reset_to(state.revision);
 
         let mut counted = Encoder::new(state.clone());
-        let chunk_lengths =
-            std::iter::from_fn(|| Some(counted.next(PIECE).len() as u64).filter(|length| *length > 0));
+        let chunk_lengths = std::iter::from_fn(|| {
+            Some(counted.next_chunk(CHUNK_BYTES).len() as u64).filter(|length| *length > 0)
+        });
         let snapshot_bytes: u64 = chunk_lengths.sum();
         let header = [&MAGIC[..], &cluster.0, &snapshot_bytes.to_le_bytes()].concat();
         let length = snapshot_bytes + (HEADER_BYTES + CHECKSUM_BYTES) as u64;
@@ -230,7 +231,7 @@ impl Iterator for Backup {
                 std::mem::take(&mut self.header)
             }
             Part::State => {
-                let chunk = self.encoder.next(PIECE);
+                let chunk = self.encoder.next_chunk(CHUNK_BYTES);
                 if chunk.is_empty() {
                     self.next = Part::Checksum;
                     return self.next();
@@ -255,12 +256,12 @@ pub fn backup(view: &View, cluster: ClusterId) -> Vec<u8> {
 }
 
 /// A reader that computes the checksum of the data read.
-struct Summed<R> {
+struct ChecksumReader<R> {
     from: R,
     checksum: u32,
 }
 
-impl<R: Read> Read for Summed<R> {
+impl<R: Read> Read for ChecksumReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let count = self.from.read(into)?;
         self.checksum = crc32c::crc32c_append(self.checksum, &into[..count]);
@@ -269,7 +270,7 @@ impl<R: Read> Read for Summed<R> {
 }
 
 /// Corrects the length and checksums in a backup, for `crate::fuzzing`.
-pub(crate) fn seal(bytes: &mut [u8]) {
+pub(crate) fn fix_checksums(bytes: &mut [u8]) {
     let Some(length) = bytes.len().checked_sub(HEADER_BYTES + CHECKSUM_BYTES) else { return };
     bytes[24..HEADER_BYTES].copy_from_slice(&(length as u64).to_le_bytes());
 

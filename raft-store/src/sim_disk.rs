@@ -20,10 +20,10 @@ const SECTOR: usize = 512;
 
 /// A disk in memory. Clones are handles to the same disk, so a test keeps one while a replica uses another.
 #[derive(Clone, Default)]
-pub struct MemDisk(Arc<Mutex<Platter>>);
+pub struct MemDisk(Arc<Mutex<DiskState>>);
 
 #[derive(Default)]
-struct Platter {
+struct DiskState {
     files: BTreeMap<u64, Inode>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
@@ -59,58 +59,58 @@ impl MemDisk {
     /// Simulates a power loss. Each unsynced sector may or may not survive, and a random prefix of the
     /// unsynced file name changes survives.
     pub fn crash(&self, seed: u64) {
-        self.platter().crash(&mut SmallRng::seed_from_u64(seed));
+        self.state().crash(&mut SmallRng::seed_from_u64(seed));
     }
 
     /// Simulates the worst power loss: nothing unsynced survives.
     pub fn lose_unsynced(&self) {
-        let mut state = self.platter();
+        let mut state = self.state();
         state.names = state.durable_names.clone();
         state.name_changes.clear();
         state.forget_unnamed();
         for inode in state.files.values_mut() {
-            inode.lose();
+            inode.lose_unsynced_writes();
         }
     }
 
     /// Fails all syncs after the next `after`. `None` clears the fault.
     pub fn fail_sync(&self, after: Option<u64>) {
-        self.platter().syncs_until_failure = after;
+        self.state().syncs_until_failure = after;
     }
 
     /// Fails all modifications (writes, syncs and name changes) after the next `after`. `None` clears the
     /// fault. Followed by `crash`, this simulates a crash just before that step.
     pub fn fail_step(&self, after: Option<u64>) {
-        let mut state = self.platter();
+        let mut state = self.state();
         state.steps_until_failure = after;
         state.failed_at = None;
     }
 
     /// Fails all reads after the next `after`. `None` clears the fault.
     pub fn fail_read(&self, after: Option<u64>) {
-        let mut state = self.platter();
+        let mut state = self.state();
         state.reads_until_failure = after;
         state.failed_at = None;
     }
 
     /// The operation and file type at which `fail_step` or `fail_read` first took effect.
     pub fn failed_at(&self) -> Option<String> {
-        self.platter().failed_at.clone()
+        self.state().failed_at.clone()
     }
 
     /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.platter().capacity = bytes;
+        self.state().capacity = bytes;
     }
 
     /// The limit on the total size of all files.
     pub fn capacity(&self) -> Option<u64> {
-        self.platter().capacity
+        self.state().capacity
     }
 
     /// The sum of all files' lengths.
     pub fn used(&self) -> u64 {
-        self.platter().used()
+        self.state().used()
     }
 
     /// Flips bits of one byte at rest. False if there is no such byte.
@@ -121,7 +121,7 @@ impl MemDisk {
     /// Overwrites one stored sector with zeros (a lost write), or with the contents of sector `from` (a
     /// misdirected write). Returns false if nothing changed.
     pub fn misplace(&self, name: &str, sector: usize, from: Option<usize>) -> bool {
-        let Ok(bytes) = self.platter().inode("reading", name).map(|inode| inode.current.clone()) else {
+        let Ok(bytes) = self.state().inode("reading", name).map(|inode| inode.current.clone()) else {
             return false;
         };
         let source = |at: usize| from.and_then(|from| bytes.get(from * SECTOR + at)).copied().unwrap_or(0);
@@ -130,7 +130,7 @@ impl MemDisk {
 
     /// Modifies stored bytes, and returns whether any of them changed.
     fn change(&self, name: &str, offset: usize, count: usize, to: impl Fn(usize, u8) -> u8) -> bool {
-        let mut state = self.platter();
+        let mut state = self.state();
         let Ok(inode) = state.inode("changing", name) else { return false };
 
         let mut changed = false;
@@ -150,30 +150,30 @@ impl MemDisk {
 
     /// How many syncs succeeded so far.
     pub fn syncs(&self) -> u64 {
-        self.platter().syncs
+        self.state().syncs
     }
 
     /// An independent copy: another machine with the same disk, or an old image to roll back to.
     pub fn image(&self) -> MemDisk {
-        let state = self.platter();
-        let image = Platter {
+        let state = self.state();
+        let image = DiskState {
             files: state.files.clone(),
             names: state.names.clone(),
             durable_names: state.durable_names.clone(),
             name_changes: state.name_changes.clone(),
             next_file: state.next_file,
-            ..Platter::default()
+            ..DiskState::default()
         };
 
         MemDisk(Arc::new(Mutex::new(image)))
     }
 
-    fn platter(&self) -> MutexGuard<'_, Platter> {
+    fn state(&self) -> MutexGuard<'_, DiskState> {
         self.0.lock()
     }
 }
 
-impl Platter {
+impl DiskState {
     fn crash(&mut self, rng: &mut SmallRng) {
         for inode in self.files.values_mut() {
             inode.crash(rng);
@@ -189,7 +189,7 @@ impl Platter {
         self.forget_unnamed();
     }
 
-    fn settle_names(&mut self) {
+    fn sync_names(&mut self) {
         self.durable_names = self.names.clone();
         self.name_changes.clear();
         self.forget_unnamed();
@@ -210,20 +210,20 @@ impl Platter {
         self.names.values().filter_map(|id| self.files.get(id)).map(|i| i.current.len() as u64).sum()
     }
 
-    fn room_for(&self, more: u64) -> bool {
+    fn has_space_for(&self, more: u64) -> bool {
         self.capacity.is_none_or(|capacity| self.used() + more <= capacity)
     }
 
     fn step(&mut self, operation: &'static str, name: &str) -> Result<(), DiskError> {
         match &mut self.steps_until_failure {
-            Some(0) => return Err(self.fails(operation, name)),
+            Some(0) => return Err(self.fail(operation, name)),
             Some(remaining) => *remaining -= 1,
             None => {}
         }
         Ok(())
     }
 
-    fn fails(&mut self, operation: &'static str, name: &str) -> DiskError {
+    fn fail(&mut self, operation: &'static str, name: &str) -> DiskError {
         let kind: String = name.chars().take_while(|c| !c.is_ascii_digit()).collect();
         self.failed_at.get_or_insert(format!("{operation} {}", kind.trim_end_matches('-')));
         DiskError::new(operation, name, io::Error::other("input/output error"))
@@ -232,7 +232,7 @@ impl Platter {
     /// The file's contents as a read sees them, unless a read fault is due.
     fn readable(&mut self, name: &str) -> Result<&[u8], DiskError> {
         match &mut self.reads_until_failure {
-            Some(0) => return Err(self.fails("reading", name)),
+            Some(0) => return Err(self.fail("reading", name)),
             Some(remaining) => *remaining -= 1,
             None => {}
         }
@@ -257,13 +257,13 @@ impl Inode {
         self.pending.clear();
     }
 
-    fn settle(&mut self) {
+    fn sync(&mut self) {
         for pending in std::mem::take(&mut self.pending) {
-            pending.perform(&mut self.durable, |_| true);
+            pending.apply(&mut self.durable, |_| true);
         }
     }
 
-    fn lose(&mut self) {
+    fn lose_unsynced_writes(&mut self) {
         self.pending.clear();
         self.current = self.durable.clone();
     }
@@ -272,7 +272,7 @@ impl Inode {
         for pending in std::mem::take(&mut self.pending) {
             let mode = rng.random_range(0..4);
             let pending = if mode == 3 { pending.torn(rng) } else { pending };
-            pending.perform(&mut self.durable, |_| match mode {
+            pending.apply(&mut self.durable, |_| match mode {
                 0 => false,
                 1 | 3 => true,
                 _ => rng.random_bool(0.5),
@@ -300,7 +300,7 @@ impl Pending {
     }
 
     /// Applies the change to `target`, in the sectors for which `keep` returns true.
-    fn perform(&self, target: &mut Vec<u8>, mut keep: impl FnMut(usize) -> bool) {
+    fn apply(&self, target: &mut Vec<u8>, mut keep: impl FnMut(usize) -> bool) {
         match self {
             Pending::Length(length) if keep(0) => target.resize(*length, 0),
             Pending::Length(_) => {}
@@ -328,17 +328,17 @@ fn put(target: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 
 impl Disk for MemDisk {
     fn list(&self) -> Result<Vec<String>, DiskError> {
-        Ok(self.platter().names.keys().cloned().collect())
+        Ok(self.state().names.keys().cloned().collect())
     }
 
     fn create(&mut self, name: &str, zeros: u64) -> Result<(), DiskError> {
-        let mut state = self.platter();
+        let mut state = self.state();
         state.step("creation", name)?;
 
         if state.names.contains_key(name) {
             return Err(DiskError::new("creation", name, io::ErrorKind::AlreadyExists.into()));
         }
-        if !state.room_for(zeros) {
+        if !state.has_space_for(zeros) {
             return Err(DiskError::new("creation", name, io::ErrorKind::StorageFull.into()));
         }
 
@@ -360,21 +360,21 @@ impl Disk for MemDisk {
     }
 
     fn read(&self, name: &str) -> Result<Vec<u8>, DiskError> {
-        self.platter().readable(name).map(<[u8]>::to_vec)
+        self.state().readable(name).map(<[u8]>::to_vec)
     }
 
     fn read_back(&self, name: &str) -> Result<Vec<u8>, DiskError> {
-        let mut state = self.platter();
+        let mut state = self.state();
         state.readable(name)?;
         state.inode("reading back", name).map(|inode| inode.durable.clone())
     }
 
     fn length(&self, name: &str) -> Result<u64, DiskError> {
-        self.platter().inode("reading", name).map(|inode| inode.current.len() as u64)
+        self.state().inode("reading", name).map(|inode| inode.current.len() as u64)
     }
 
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
-        let mut state = self.platter();
+        let mut state = self.state();
         let bytes = state.readable(name)?;
         let from = usize::try_from(offset).map_or(bytes.len(), |offset| offset.min(bytes.len()));
         let count = into.len().min(bytes.len() - from);
@@ -383,12 +383,12 @@ impl Disk for MemDisk {
     }
 
     fn write_at(&mut self, name: &str, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let mut state = self.platter();
+        let mut state = self.state();
         state.step("writing", name)?;
 
         if state.capacity.is_some() {
             let length = state.inode("writing", name)?.current.len() as u64;
-            if !state.room_for((offset + bytes.len() as u64).saturating_sub(length)) {
+            if !state.has_space_for((offset + bytes.len() as u64).saturating_sub(length)) {
                 return Err(DiskError::new("writing", name, io::ErrorKind::StorageFull.into()));
             }
         }
@@ -401,12 +401,12 @@ impl Disk for MemDisk {
     }
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
-        let mut state = self.platter();
+        let mut state = self.state();
         let synced = state.step("sync", name).and_then(|()| state.count_sync(name));
 
         let inode = state.inode("sync", name)?;
         match &synced {
-            Ok(()) => inode.settle(),
+            Ok(()) => inode.sync(),
             Err(_) => inode.forget_pending(),
         }
 
@@ -414,7 +414,7 @@ impl Disk for MemDisk {
     }
 
     fn truncate(&mut self, name: &str, length: u64) -> Result<(), DiskError> {
-        let mut state = self.platter();
+        let mut state = self.state();
         state.step("truncation", name)?;
         let inode = state.inode("truncation", name)?;
         inode.current.resize(length as usize, 0);
@@ -423,7 +423,7 @@ impl Disk for MemDisk {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut state = self.platter();
+        let mut state = self.state();
         state.step("renaming", from)?;
 
         let missing = || DiskError::new("renaming", from, io::ErrorKind::NotFound.into());
@@ -436,7 +436,7 @@ impl Disk for MemDisk {
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        let mut state = self.platter();
+        let mut state = self.state();
         state.step("removal", name)?;
 
         let missing = || DiskError::new("removal", name, io::ErrorKind::NotFound.into());
@@ -448,15 +448,15 @@ impl Disk for MemDisk {
     }
 
     fn room(&self) -> Result<u64, DiskError> {
-        let state = self.platter();
+        let state = self.state();
         Ok(state.capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(state.used())))
     }
 
     fn sync_dir(&mut self) -> Result<(), DiskError> {
-        let mut state = self.platter();
+        let mut state = self.state();
         state.step("sync", "directory")?;
         state.count_sync("the directory")?;
-        state.settle_names();
+        state.sync_names();
         Ok(())
     }
 }

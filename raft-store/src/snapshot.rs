@@ -19,18 +19,18 @@ use crate::state::sessions::SessionRecord;
 use crate::state::{Entry, State};
 
 pub(crate) use decoder::Decoder;
-use decoder::{Seal, Summed};
+use decoder::{ObjectsBuilder, TrailingChecksum};
 
 /// The snapshot format version.
-const FORM: u8 = 3;
+const FORMAT_VERSION: u8 = 3;
 const CHECKSUM_BYTES: usize = 4;
 /// Bytes that are read at once.
-const READ: usize = 256 << 10;
+const READ_BYTES: usize = 256 << 10;
 /// A snapshot of at least this size uses three threads: one reads, the caller's decodes (so that the objects
 /// are allocated on its heap), and one builds the tree.
-pub(crate) const APART: u64 = if cfg!(test) { 1 << 10 } else { 16 << 20 };
+pub(crate) const PARALLEL_READ_BYTES: u64 = if cfg!(test) { 1 << 10 } else { 16 << 20 };
 /// The number of chunks that can be queued between two of these threads.
-const WAITING: usize = 4;
+const QUEUE_DEPTH: usize = 4;
 
 /// A snapshot that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,7 +62,7 @@ struct Head {
 }
 
 /// The encoder's position.
-enum Place {
+enum Position {
     Head,
     /// After this entry.
     Objects(Option<Entry>),
@@ -72,34 +72,34 @@ enum Place {
     Sessions(Option<SessionId>),
     /// After this key.
     Ttls(Option<Key>),
-    Over,
+    End,
 }
 
 /// Encodes a state incrementally: version, body, and a CRC32C of both.
 pub(crate) struct Encoder {
     state: State,
-    place: Place,
+    position: Position,
     ended: bool,
     checksum: u32,
 }
 
 impl Encoder {
     pub(crate) fn new(state: State) -> Encoder {
-        Encoder { state, place: Place::Head, ended: false, checksum: 0 }
+        Encoder { state, position: Position::Head, ended: false, checksum: 0 }
     }
 
     /// The next chunk, of roughly `target_bytes` bytes. An empty chunk marks the end.
-    pub(crate) fn next(&mut self, target_bytes: usize) -> Vec<u8> {
+    pub(crate) fn next_chunk(&mut self, target_bytes: usize) -> Vec<u8> {
         let mut bytes = Vec::new();
         while bytes.len() < target_bytes {
-            self.place = match std::mem::replace(&mut self.place, Place::Over) {
-                Place::Head => self.head(&mut bytes),
-                Place::Objects(after) => self.objects(after, target_bytes, &mut bytes),
-                Place::History(after) => self.history(after, target_bytes, &mut bytes),
-                Place::Sessions(after) => self.sessions(after, target_bytes, &mut bytes),
-                Place::Ttls(after) => self.ttls(after, target_bytes, &mut bytes),
-                Place::Over if self.ended => return bytes,
-                Place::Over => {
+            self.position = match std::mem::replace(&mut self.position, Position::End) {
+                Position::Head => self.head(&mut bytes),
+                Position::Objects(after) => self.objects(after, target_bytes, &mut bytes),
+                Position::History(after) => self.history(after, target_bytes, &mut bytes),
+                Position::Sessions(after) => self.sessions(after, target_bytes, &mut bytes),
+                Position::Ttls(after) => self.ttls(after, target_bytes, &mut bytes),
+                Position::End if self.ended => return bytes,
+                Position::End => {
                     self.ended = true;
                     self.checksum = crc32c::crc32c_append(self.checksum, &bytes);
                     bytes.extend_from_slice(&self.checksum.to_le_bytes());
@@ -112,9 +112,9 @@ impl Encoder {
         bytes
     }
 
-    fn head(&self, bytes: &mut Vec<u8>) -> Place {
+    fn head(&self, bytes: &mut Vec<u8>) -> Position {
         let state = &self.state;
-        bytes.push(FORM);
+        bytes.push(FORMAT_VERSION);
         codec::encode_into(&state.version, bytes);
 
         let head = Head {
@@ -129,75 +129,75 @@ impl Encoder {
 
         codec::encode_into(&head, bytes);
         codec::encode_into(&state.objects.len(), bytes);
-        Place::Objects(None)
+        Position::Objects(None)
     }
 
-    fn objects(&self, after: Option<Entry>, target_bytes: usize, bytes: &mut Vec<u8>) -> Place {
+    fn objects(&self, after: Option<Entry>, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
         let objects = &self.state.objects;
         let remaining = after.as_ref().map_or(objects.iter(), |entry| objects.after(entry.key()));
         for entry in remaining {
             codec::encode_into(entry, bytes);
             if bytes.len() >= target_bytes {
-                return Place::Objects(Some(entry.clone()));
+                return Position::Objects(Some(entry.clone()));
             }
         }
 
-        codec::encode_into(&self.changes(), bytes);
-        Place::History(0)
+        codec::encode_into(&self.change_count(), bytes);
+        Position::History(0)
     }
 
-    fn changes(&self) -> usize {
+    fn change_count(&self) -> usize {
         if planted!(SnapshotWithoutHistory) { 0 } else { self.state.history.len() }
     }
 
-    fn history(&self, after: usize, target_bytes: usize, bytes: &mut Vec<u8>) -> Place {
-        let remaining = self.state.history.all_from(after).take(self.changes() - after);
+    fn history(&self, after: usize, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
+        let remaining = self.state.history.all_from(after).take(self.change_count() - after);
         for (at, change) in (after + 1..).zip(remaining) {
             codec::encode_into(change, bytes);
             if bytes.len() >= target_bytes {
-                return Place::History(at);
+                return Position::History(at);
             }
         }
 
-        codec::encode_into(&self.open_sessions(), bytes);
-        Place::Sessions(None)
+        codec::encode_into(&self.session_count(), bytes);
+        Position::Sessions(None)
     }
 
-    fn open_sessions(&self) -> usize {
+    fn session_count(&self) -> usize {
         if planted!(SnapshotWithoutSessions) { 0 } else { self.state.sessions.len() }
     }
 
-    fn sessions(&self, after: Option<SessionId>, target_bytes: usize, bytes: &mut Vec<u8>) -> Place {
+    fn sessions(&self, after: Option<SessionId>, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
         let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let remaining = self.state.sessions.range::<_, SessionId>((start, Bound::Unbounded));
-        for (id, session) in remaining.take(self.open_sessions()) {
+        for (id, session) in remaining.take(self.session_count()) {
             let record: (SessionId, SessionRecord) = (*id, session.to_record());
             codec::encode_into(&record, bytes);
             if bytes.len() >= target_bytes {
-                return Place::Sessions(Some(*id));
+                return Position::Sessions(Some(*id));
             }
         }
 
-        codec::encode_into(&self.times(), bytes);
-        Place::Ttls(None)
+        codec::encode_into(&self.ttl_count(), bytes);
+        Position::Ttls(None)
     }
 
-    fn times(&self) -> usize {
-        if planted!(SnapshotWithoutTimes) { 0 } else { self.state.ttls.len() }
+    fn ttl_count(&self) -> usize {
+        if planted!(SnapshotWithoutTtls) { 0 } else { self.state.ttls.len() }
     }
 
-    fn ttls(&self, after: Option<Key>, target_bytes: usize, bytes: &mut Vec<u8>) -> Place {
+    fn ttls(&self, after: Option<Key>, target_bytes: usize, bytes: &mut Vec<u8>) -> Position {
         let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let remaining = self.state.ttls.range::<_, Key>((start, Bound::Unbounded));
-        for (key, seconds) in remaining.take(self.times()) {
+        for (key, seconds) in remaining.take(self.ttl_count()) {
             codec::encode_into(key, bytes);
             codec::encode_into(seconds, bytes);
             if bytes.len() >= target_bytes {
-                return Place::Ttls(Some(key.clone()));
+                return Position::Ttls(Some(key.clone()));
             }
         }
 
-        Place::Over
+        Position::End
     }
 }
 
@@ -206,7 +206,7 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     let mut encoder = Encoder::new(state.clone());
     let mut bytes = Vec::new();
     loop {
-        let chunk = encoder.next(4 << 20);
+        let chunk = encoder.next_chunk(4 << 20);
         if chunk.is_empty() {
             return bytes;
         }
@@ -221,42 +221,42 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
 
 /// Reads a state whose bytes, checksum included, are `length` long.
 pub(crate) fn read(from: impl Read + Send, length: u64) -> Result<State, SnapshotError> {
-    if length >= APART {
-        return read_apart(Pieces { from, left: length });
+    if length >= PARALLEL_READ_BYTES {
+        return read_parallel(ChunkReader { from, remaining: length });
     }
 
     let mut decoder = Decoder::new();
-    let mut chunks = Pieces { from, left: length };
+    let mut chunks = ChunkReader { from, remaining: length };
     let mut chunk = Vec::new();
     while chunks.read(&mut chunk)? {
-        decoder.take(&chunk);
+        decoder.push(&chunk);
     }
 
     decoder.finish()
 }
 
 /// Like `read`, with the same result, but on three threads.
-fn read_apart(mut chunks: Pieces<impl Read + Send>) -> Result<State, SnapshotError> {
-    let (full, to_decode) = sync_channel(WAITING);
-    let (empty, to_fill) = sync_channel(WAITING);
-    let (decoded, to_order) = sync_channel::<Vec<Entry>>(WAITING);
+fn read_parallel(mut chunks: ChunkReader<impl Read + Send>) -> Result<State, SnapshotError> {
+    let (full, to_decode) = sync_channel(QUEUE_DEPTH);
+    let (empty, to_fill) = sync_channel(QUEUE_DEPTH);
+    let (decoded, to_order) = sync_channel::<Vec<Entry>>(QUEUE_DEPTH);
     #[expect(clippy::disallowed_methods, reason = "runs only at startup; the thread is joined here")]
     thread::scope(|scope| {
         let reading = thread::Builder::new().name("read".into()).spawn_scoped(scope, move || {
-            let mut checksum = Seal::default();
+            let mut checksum = TrailingChecksum::default();
             loop {
                 let mut chunk = to_fill.try_recv().unwrap_or_default();
                 let is_last = !chunks.read(&mut chunk)?;
                 checksum.add(&chunk);
 
                 if is_last || full.send(chunk).is_err() {
-                    return Ok::<Seal, SnapshotError>(checksum);
+                    return Ok::<TrailingChecksum, SnapshotError>(checksum);
                 }
             }
         });
 
         let ordering = thread::Builder::new().name("order".into()).spawn_scoped(scope, move || {
-            let mut objects = Summed::default();
+            let mut objects = ObjectsBuilder::default();
             for entries in to_order {
                 objects.add(entries);
             }
@@ -271,7 +271,7 @@ fn read_apart(mut chunks: Pieces<impl Read + Send>) -> Result<State, SnapshotErr
         let mut decoder = Decoder::new();
         for chunk in to_decode {
             // If the thread has exited, joining it reports why.
-            let _ = decoded.send(decoder.take_apart(&chunk));
+            let _ = decoded.send(decoder.push_for_entries(&chunk));
             let _ = empty.try_send(chunk);
         }
 
@@ -284,18 +284,18 @@ fn read_apart(mut chunks: Pieces<impl Read + Send>) -> Result<State, SnapshotErr
 }
 
 /// Reads the remaining bytes of a snapshot in chunks.
-struct Pieces<R> {
+struct ChunkReader<R> {
     from: R,
-    left: u64,
+    remaining: u64,
 }
 
-impl<R: Read> Pieces<R> {
+impl<R: Read> ChunkReader<R> {
     /// Reads the next chunk. Returns false at the end.
     fn read(&mut self, chunk: &mut Vec<u8>) -> Result<bool, SnapshotError> {
-        let count = usize::try_from(self.left).map_or(READ, |remaining| remaining.min(READ));
+        let count = usize::try_from(self.remaining).map_or(READ_BYTES, |remaining| remaining.min(READ_BYTES));
         chunk.resize(count, 0);
         self.from.read_exact(chunk).map_err(|error| SnapshotError::Read(error.to_string()))?;
-        self.left -= count as u64;
+        self.remaining -= count as u64;
         Ok(count > 0)
     }
 }
@@ -305,7 +305,7 @@ mod tests {
     use super::*;
     use crate::command::{Command, Op, Transaction};
     use crate::ids::NodeId;
-    use crate::state::content::Content;
+    use crate::state::content::ContentChecksum;
 
     fn state() -> State {
         let mut state = State::first(NodeId(3));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_survives_its_encoding() {
+    fn state_round_trips() {
         let state = state();
         let again = decode(&encode(&state)).unwrap();
         assert_eq!(encode(&again), encode(&state));
@@ -332,32 +332,33 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_any_size_are_the_same_bytes_and_the_sum_of_contents_is_made_anew() {
+    fn chunk_size_does_not_affect_the_encoding() {
         let state = state();
         let whole = encode(&state);
 
         for target_bytes in [1, 7, 100, 1 << 20] {
             let mut encoder = Encoder::new(state.clone());
-            let chunks =
-                std::iter::from_fn(|| Some(encoder.next(target_bytes)).filter(|chunk| !chunk.is_empty()));
+            let chunks = std::iter::from_fn(|| {
+                Some(encoder.next_chunk(target_bytes)).filter(|chunk| !chunk.is_empty())
+            });
             assert_eq!(chunks.collect::<Vec<_>>().concat(), whole, "chunks of {target_bytes}");
         }
 
         let again = decode(&whole).unwrap();
         assert_eq!(again.content, state.content);
-        assert_eq!(again.content, Content::of(state.objects.iter()));
+        assert_eq!(again.content, ContentChecksum::of(state.objects.iter()));
     }
 
     #[test]
-    fn what_is_the_same_in_another_state_lies_in_memory_once() {
+    fn equal_entries_share_memory() {
         let (state, bytes) = (state(), encode(&state()));
         let mut other = state.objects.clone();
         let changed = Entry::new(b"k0", b"another", Revision(1), Revision(2));
         other.insert(changed);
 
-        let mut decoder = Decoder::beside(other);
+        let mut decoder = Decoder::sharing_with(other);
         for chunk in bytes.chunks(50) {
-            decoder.take(chunk);
+            decoder.push(chunk);
         }
 
         let again = decoder.finish().unwrap();
@@ -372,7 +373,7 @@ mod tests {
 
     /// Checks the encoding against docs/formats/raft-store.md, byte for byte.
     #[test]
-    fn objects_and_changes_lie_in_the_bytes_as_documented() {
+    fn encoding_matches_the_documented_format() {
         let mut state = State::first(NodeId(3));
         for op in [Op::Put { key: "k".into(), value: "v".into() }, Op::Delete { key: "k".into() }] {
             state.transact(&Transaction { compares: vec![], ops: vec![op] });
@@ -396,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_snapshot_that_announces_millions_of_keys_claims_no_memory_for_them() {
+    fn declared_length_allocates_no_memory() {
         let bytes = encode(&State::first(NodeId(3)));
         // Before the checksum: no objects, no history, no sessions, no times to live.
         let (fields, rest) = bytes.split_at(bytes.len() - CHECKSUM_BYTES - 4);
@@ -409,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_state_that_is_read_on_three_threads_is_the_same_one() {
+    fn parallel_read_gives_the_same_state() {
         let mut state = state();
         for n in 0..40u64 {
             let ops = (0..500)
@@ -422,12 +423,12 @@ mod tests {
 
         let mut bytes = encode(&state);
         let length = bytes.len() as u64;
-        assert!(length > APART);
+        assert!(length > PARALLEL_READ_BYTES);
 
         let parallel = decode(&bytes).unwrap();
         let mut decoder = Decoder::new();
         for chunk in bytes.chunks(100_000) {
-            decoder.take(chunk);
+            decoder.push(chunk);
         }
 
         let sequential = decoder.finish().unwrap();
@@ -443,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_and_every_flip_is_refused() {
+    fn truncations_and_bit_flips_are_rejected() {
         let bytes = encode(&state());
         for length in 0..bytes.len() {
             assert!(decode(&bytes[..length]).is_err(), "truncated to {length}");

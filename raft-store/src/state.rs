@@ -21,7 +21,7 @@ use crate::ids::{Epoch, NodeId, Revision, SessionId};
 use crate::members::Members;
 use crate::sum;
 use crate::version::{Supported, Version};
-use content::Content;
+use content::ContentChecksum;
 pub use entry::{Change, Entry};
 use history::History;
 use objects::Objects;
@@ -39,12 +39,12 @@ pub(crate) struct State {
     /// The cluster version, which determines the features that may be used.
     pub(crate) version: Version,
     /// The checksum of `objects`.
-    pub(crate) content: Content,
+    pub(crate) content: ContentChecksum,
     pub(crate) revision: Revision,
     pub(crate) epoch: Epoch,
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
-    pub(crate) hash: sum::Bytes,
+    pub(crate) hash: sum::Checksum,
 }
 
 impl State {
@@ -99,7 +99,7 @@ impl State {
 
         fields.extend_from_slice(&self.version.0.to_le_bytes());
         fields.extend_from_slice(&self.content.to_bytes());
-        self.hash = sum::over(fields, data);
+        self.hash = sum::compute(fields, data);
     }
 }
 
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_running_hash_is_what_all_binaries_make_of_an_entry() {
+    fn running_hash_is_stable() {
         let mut state = State { version: Version(3), ..State::first(NodeId(1)) };
         state.mark_applied(2, 2, b"data");
         assert_eq!(state.hash[..4], [15, 113, 82, 174]);

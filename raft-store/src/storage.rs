@@ -21,7 +21,7 @@ use crate::{limits, snapshot};
 pub(crate) use tail::Tail;
 
 /// The log as Raft sees it.
-pub(crate) struct Memory {
+pub(crate) struct MemoryStorage {
     base: (u64, u64),
     entries: Tail,
     hard_state: HardState,
@@ -29,32 +29,32 @@ pub(crate) struct Memory {
     view: View,
     encoded: RefCell<Option<(u64, Vec<u8>)>>,
     /// The largest state that is sent in a single snapshot message.
-    message_bytes: u64,
+    max_snapshot_bytes: u64,
     /// The peers for which Raft requested a snapshot that is too large for a message.
-    lacking: RefCell<BTreeSet<NodeId>>,
+    snapshot_requests: RefCell<BTreeSet<NodeId>>,
 }
 
-impl Memory {
-    pub(crate) fn new(base: (u64, u64), entries: Tail, hard_state: HardState, state: State) -> Memory {
-        Memory {
+impl MemoryStorage {
+    pub(crate) fn new(base: (u64, u64), entries: Tail, hard_state: HardState, state: State) -> MemoryStorage {
+        MemoryStorage {
             base,
             entries,
             hard_state,
             view: state.into(),
             encoded: RefCell::default(),
-            message_bytes: u64::MAX,
-            lacking: RefCell::default(),
+            max_snapshot_bytes: u64::MAX,
+            snapshot_requests: RefCell::default(),
         }
     }
 
     /// Sets the largest state that is sent in a single snapshot message.
-    pub(crate) fn in_messages_of(self, max_snapshot_bytes: u64) -> Memory {
-        Memory { message_bytes: max_snapshot_bytes, ..self }
+    pub(crate) fn with_max_snapshot_bytes(self, max_snapshot_bytes: u64) -> MemoryStorage {
+        MemoryStorage { max_snapshot_bytes, ..self }
     }
 
     /// Returns the peers for which Raft has requested an oversized snapshot since the last call.
-    pub(crate) fn take_lacking(&mut self) -> BTreeSet<NodeId> {
-        std::mem::take(self.lacking.get_mut())
+    pub(crate) fn take_snapshot_requests(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(self.snapshot_requests.get_mut())
     }
 
     /// Adds entries, replacing those from their first index on.
@@ -92,7 +92,7 @@ impl Memory {
 
     /// Drops this reference to the state, so that applying entries does not copy shared data. No snapshot is
     /// available until `set_state` is called again.
-    pub(crate) fn let_state_go(&mut self) {
+    pub(crate) fn release_state(&mut self) {
         self.view = State::default().into();
     }
 
@@ -118,24 +118,24 @@ impl Memory {
     }
 
     /// Whether the entries up to `index` exceed `trailing` bytes by enough to be worth compacting.
-    pub(crate) fn is_over(&self, index: u64, trailing: u64) -> bool {
+    pub(crate) fn needs_compaction(&self, index: u64, trailing: u64) -> bool {
         let threshold = trailing + trailing / 4;
-        self.entries.bytes() > threshold && self.entries.bytes() - self.after(index) > threshold
+        self.entries.bytes() > threshold && self.entries.bytes() - self.bytes_after(index) > threshold
     }
 
     /// Drops the entries at and below the applied `index`, except for the last `trailing` bytes of them. Entries from
-    /// `needed` on, which must still be in the log, are kept too, up to `limits::LOG_KEPT_BYTES`.
+    /// `needed` on, which must still be in the log, are kept too, up to `limits::LOG_RETENTION_BYTES`.
     pub(crate) fn compact(&mut self, index: u64, trailing: u64, needed: Option<u64>) {
         let base = self.base;
-        let after = self.after(index);
+        let after = self.bytes_after(index);
 
         let needed = needed.filter(|needed| *needed <= index);
         if let Some(needed) = needed {
-            self.forget(needed - 1, after + trailing);
+            self.drop_oldest(needed - 1, after + trailing);
         }
 
-        let kept = if needed.is_some() { trailing.max(limits::LOG_KEPT_BYTES) } else { trailing };
-        self.forget(index, after + kept);
+        let kept = if needed.is_some() { trailing.max(limits::LOG_RETENTION_BYTES) } else { trailing };
+        self.drop_oldest(index, after + kept);
 
         if self.base != base {
             self.encoded.replace(None);
@@ -143,7 +143,7 @@ impl Memory {
     }
 
     /// The size of the entries after `index`.
-    fn after(&self, index: u64) -> u64 {
+    fn bytes_after(&self, index: u64) -> u64 {
         self.entries.bytes_from(index.saturating_sub(self.base.0) as usize)
     }
 
@@ -152,7 +152,7 @@ impl Memory {
         self.base.0
     }
 
-    fn forget(&mut self, index: u64, trailing: u64) {
+    fn drop_oldest(&mut self, index: u64, trailing: u64) {
         while self.entries.bytes() > trailing && self.base.0 < index {
             let Some(base) = self.entries.pop_front() else { return };
             self.base = base;
@@ -165,7 +165,7 @@ impl Memory {
     }
 
     /// The entries from `low` to `high` inclusive, up to `bytes` in size. `None` if they have been compacted away.
-    pub(crate) fn some(&self, low: u64, high: u64, bytes: u64) -> Option<Vec<Entry>> {
+    pub(crate) fn entries_in(&self, low: u64, high: u64, bytes: u64) -> Option<Vec<Entry>> {
         let high = high.min(self.last());
         self.entries(low, high + 1, Some(bytes), GetEntriesContext::empty(false)).ok()
     }
@@ -179,7 +179,7 @@ impl Memory {
         self.base.0 + self.entries.len() as u64
     }
 
-    fn data(&self, state: &State) -> Vec<u8> {
+    fn snapshot_data(&self, state: &State) -> Vec<u8> {
         let mut cached = self.encoded.borrow_mut();
         match &*cached {
             Some((index, data)) if *index == state.applied_index || planted!(SnapshotFromOldBytes) => {
@@ -194,7 +194,7 @@ impl Memory {
     }
 }
 
-impl Storage for Memory {
+impl Storage for MemoryStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let members = self.view.members();
         let conf_state = if members.is_empty() { ConfState::default() } else { members.to_raft() };
@@ -219,7 +219,7 @@ impl Storage for Memory {
         let from = (low - self.base.0 - 1) as usize;
         let to = (high - self.base.0 - 1) as usize;
 
-        Ok(self.entries.from(from).take(self.entries.fit(from, to, limit)).collect())
+        Ok(self.entries.from(from).take(self.entries.count_within(from, to, limit)).collect())
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
@@ -249,8 +249,8 @@ impl Storage for Memory {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
 
-        if state.bytes() > self.message_bytes {
-            self.lacking.borrow_mut().insert(NodeId(to));
+        if state.bytes() > self.max_snapshot_bytes {
+            self.snapshot_requests.borrow_mut().insert(NodeId(to));
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
 
@@ -260,7 +260,7 @@ impl Storage for Memory {
             term: state.applied_term,
         };
 
-        Ok(Snapshot { data: self.data(state), metadata: Some(metadata) })
+        Ok(Snapshot { data: self.snapshot_data(state), metadata: Some(metadata) })
     }
 }
 
@@ -276,24 +276,24 @@ mod tests {
     }
 
     /// A log of `count` entries of `length` bytes each, starting at index 2.
-    fn memory(count: u64, length: u64) -> Memory {
+    fn memory(count: u64, length: u64) -> MemoryStorage {
         let entries: Tail = (2..count + 2).map(|index| entry(index, length)).collect();
-        Memory::new((1, 1), entries, HardState::default(), State::first(NodeId(1)))
+        MemoryStorage::new((1, 1), entries, HardState::default(), State::first(NodeId(1)))
     }
 
     #[test]
-    fn entries_are_kept_for_who_lacks_them_up_to_a_bound() {
+    fn entries_for_lagging_peers_are_kept_up_to_a_limit() {
         let needed = Some(2);
         let mut memory = memory(20, MIB);
         memory.compact(21, MIB, needed);
         assert_eq!(memory.base(), 1, "all that it lacks is there");
 
-        let count = limits::LOG_KEPT_BYTES / MIB + 10;
+        let count = limits::LOG_RETENTION_BYTES / MIB + 10;
         memory.append(&(22..count + 2).map(|index| entry(index, MIB)).collect::<Vec<_>>());
         memory.compact(count + 1, MIB, needed);
         assert!(memory.base() > 1, "it lacks more than is kept for it");
-        assert!(memory.entries.bytes() <= limits::LOG_KEPT_BYTES);
-        assert!(memory.entries.bytes() > limits::LOG_KEPT_BYTES - 2 * MIB, "and not much less");
+        assert!(memory.entries.bytes() <= limits::LOG_RETENTION_BYTES);
+        assert!(memory.entries.bytes() > limits::LOG_RETENTION_BYTES - 2 * MIB, "and not much less");
 
         memory.compact(count + 1, MIB, None);
         assert!(memory.entries.bytes() <= MIB, "nobody lacks anything");
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_for_members_only() {
+    fn snapshot_is_for_members_only() {
         let memory = memory(3, 9);
         let snapshot_index_for =
             |to| memory.snapshot(0, to).map(|snapshot| snapshot.metadata.map(|metadata| metadata.index));
@@ -313,8 +313,8 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_is_too_big_for_a_message_is_withheld_and_who_lacks_it_is_named_once() {
-        let mut memory = memory(3, 9).in_messages_of(30);
+    fn oversized_snapshot_is_withheld_and_reported_once() {
+        let mut memory = memory(3, 9).with_max_snapshot_bytes(30);
         assert!(memory.snapshot(0, 1).is_ok(), "it is empty");
 
         let mut state = State::first(NodeId(1));
@@ -322,12 +322,12 @@ mod tests {
         memory.set_state(state);
         assert!(memory.snapshot(0, 1).is_err() && memory.snapshot(0, 1).is_err());
         assert!(memory.snapshot(0, 2).is_err(), "no member");
-        assert_eq!(memory.take_lacking(), BTreeSet::from([NodeId(1)]));
-        assert_eq!(memory.take_lacking(), BTreeSet::new());
+        assert_eq!(memory.take_snapshot_requests(), BTreeSet::from([NodeId(1)]));
+        assert_eq!(memory.take_snapshot_requests(), BTreeSet::new());
     }
 
     #[test]
-    fn entries_take_the_places_of_those_that_they_replace() {
+    fn append_replaces_the_conflicting_tail() {
         let mut memory = memory(10, 9);
         memory.append(&[Entry { term: 2, ..entry(8, 1) }]);
         assert_eq!((memory.last(), memory.term_of(8), memory.term_of(7)), (8, Some(2), Some(1)));
@@ -337,7 +337,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "entry 5 is outside the allowed range 6..=12")]
-    fn what_was_forgotten_is_not_replaced() {
+    fn append_panics_on_a_compacted_index() {
         let mut memory = memory(10, 9);
         memory.compact(5, 0, None);
         memory.append(&[entry(5, 9)]);
@@ -345,7 +345,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "entry 13 is outside the allowed range 2..=12")]
-    fn no_place_is_left_out() {
+    fn append_panics_on_an_index_gap() {
         memory(10, 9).append(&[entry(13, 9)]);
     }
 }

@@ -4,10 +4,10 @@
 use twox_hash::XxHash3_128;
 
 /// A checksum. The last 16 bytes are zero.
-pub(crate) type Bytes = [u8; 32];
+pub(crate) type Checksum = [u8; 32];
 
 /// The XXH3-128 of a few fixed `fields`, followed by the XXH3-128 of `body`. `fields` is reused as the buffer.
-pub(crate) fn over(mut fields: Vec<u8>, body: &[u8]) -> Bytes {
+pub(crate) fn compute(mut fields: Vec<u8>, body: &[u8]) -> Checksum {
     fields.extend_from_slice(&XxHash3_128::oneshot(body).to_le_bytes());
     let mut bytes = [0; 32];
     bytes[..16].copy_from_slice(&XxHash3_128::oneshot(&fields).to_le_bytes());
@@ -19,13 +19,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_are_the_same_on_every_machine_and_in_every_version() {
-        assert_eq!(over(b"marks".to_vec(), b"body")[..4], [211, 236, 48, 23]);
+    fn checksum_is_stable() {
+        assert_eq!(compute(b"marks".to_vec(), b"body")[..4], [211, 236, 48, 23]);
     }
 
     #[test]
-    fn a_sum_knows_what_is_mark_and_what_is_body() {
-        let sum = |fields: &str, body: &str| over(fields.into(), body.as_bytes());
+    fn checksum_separates_fields_from_body() {
+        let sum = |fields: &str, body: &str| compute(fields.into(), body.as_bytes());
         assert_ne!(sum("ab", "c"), sum("a", "bc"));
         assert_ne!(sum("a", "b"), sum("a", "c"));
         assert_ne!(sum("a", "c"), sum("b", "c"));

@@ -27,14 +27,14 @@ pub const HISTORY_SAMPLE_MS: u64 = 30_000;
 /// A voter that has been confirmed dead for this long is replaced.
 pub const REPLACE_VOTER_MS: u64 = 3_000;
 /// A voter that is alive but acknowledges nothing for this long is replaced.
-pub const MUTE_VOTER_MS: u64 = 15_000;
+pub const UNRESPONSIVE_VOTER_MS: u64 = 15_000;
 /// A node has caught up if it has all entries that were committed this long ago.
 pub const CAUGHT_UP_MS: u64 = 200;
 
 /// How often a leader checks for expired keys.
-pub const EXPIRY_LOOK_MS: u64 = 1_000;
+pub const EXPIRY_INTERVAL_MS: u64 = 1_000;
 /// How often a replica checks whether its full disk has space again, and whether its disk is fit for a leader.
-pub const SLOW_DISK_LOOK_MS: u64 = 1_000;
+pub const DISK_CHECK_INTERVAL_MS: u64 = 1_000;
 /// A sync that takes at least this long is slow.
 pub const SLOW_SYNC_MS: u64 = 150;
 /// A leader transfers leadership after this many slow syncs in a row.
@@ -50,68 +50,68 @@ pub const VOTE_SYNC_MS: u64 = 5_000;
 /// The longest pause in writes that a slow disk waits for before it stores the commit index alone.
 pub const COMMIT_DELAY_MS: u64 = 10_000;
 /// After transferring leadership because of its disk, a re-elected leader waits this long before it does so again.
-pub const HAND_OVER_REST_MS: u64 = 30_000;
+pub const LEADER_TRANSFER_BACKOFF_MS: u64 = 30_000;
 /// Entries are kept for a voter or learner that responded within this time, because it may be lagging or restarting.
 pub const LAGGARD_MS: u64 = 10_000;
 
 /// How often an idle feeder sends a heartbeat.
-pub const FEED_BEAT_MS: u64 = 150;
+pub const FEED_HEARTBEAT_MS: u64 = 150;
 /// After sending entries, a feeder batches newly applied ones for this long.
-pub const FEED_GATHER_MS: u64 = 80;
+pub const FEED_BATCH_DELAY_MS: u64 = 80;
 /// How often a subscriber acknowledges its durable index; sooner only after many bytes. An idle feeder's
 /// heartbeats are more frequent, so no acknowledgement waits long.
 pub const FEED_ACK_MS: u64 = 200;
 /// The timeout for a feeder that is suspected or has not responded yet. A voter or learner also keeps its
 /// feed while the Raft leader has been silent for this long.
-pub const FEED_SILENCE_MS: u64 = 600;
+pub const FEEDER_TIMEOUT_MS: u64 = 600;
 /// The timeout for a feeder that has sent data and responds to gossip. It is probably only busy, and
 /// subscribers that left it would end up on a voter.
-pub const FEED_MUTE_MS: u64 = 1_500;
+pub const BUSY_FEEDER_TIMEOUT_MS: u64 = 1_500;
 /// How long an unresponsive feeder is tried only after all others.
-pub const FEED_SILENT_MS: u64 = 10_000;
+pub const FEEDER_PENALTY_MS: u64 = 10_000;
 /// A subscriber leaves a feeder that has known no leader for this long.
 pub const FEED_LEADERLESS_MS: u64 = 2_000;
 /// A voter or learner requests a feed after its leader has been silent for this long.
-pub const FEED_PATIENCE_MS: u64 = 2_000;
+pub const MEMBER_FEED_DELAY_MS: u64 = 2_000;
 /// How long a voter or learner wants a feed after the leader's notice that it needs a snapshot. The leader
 /// repeats the notice on every heartbeat response.
-pub const FEED_LACKS_MS: u64 = 2_000;
+pub const SNAPSHOT_NOTICE_TTL_MS: u64 = 2_000;
 /// A node that has not caught up with its feeder for this long accepts no subscribers until it does.
 pub const FEED_LAG_MS: u64 = 10_000;
 /// A subscriber that has been far behind for this long can be evicted in favour of a new one.
-pub const FEED_HELD_MS: u64 = 30_000;
+pub const SUBSCRIBER_EVICTION_MS: u64 = 30_000;
 /// The delay before retrying a feeder that was behind.
 pub const FEED_RETRY_MS: u64 = 250;
 /// The delay before retrying a feeder that had no free slot or was unresponsive.
-pub const FEED_REST_MS: u64 = 1_000;
+pub const FEEDER_BACKOFF_MS: u64 = 1_000;
 /// The delay before retrying a feeder that has diverged or cannot serve this node.
-pub const FEED_SHUN_MS: u64 = 60_000;
+pub const FEEDER_BAN_MS: u64 = 60_000;
 /// A subscriber tries a better feeder after this long if its own is the leader, is far from the voters, or is
-/// not the preferred voter. The delay doubles after each failed attempt, up to `FEED_SHUN_MS`.
-pub const FEED_SETTLED_MS: u64 = 5_000;
+/// not the preferred voter. The delay doubles after each failed attempt, up to `FEEDER_BAN_MS`.
+pub const FEEDER_SWITCH_DELAY_MS: u64 = 5_000;
 /// A feeder drops a subscriber that has been silent for this long.
-pub const FEED_LOST_MS: u64 = 3_000;
+pub const SUBSCRIBER_TIMEOUT_MS: u64 = 3_000;
 /// A feeder that has had no contact with a leader for this long ends its feeds.
 pub const FEED_STALE_MS: u64 = 1_000;
 /// The initial delay before resending entries that a subscriber rejected. It doubles each time.
-pub const FEED_AGAIN_MS: u64 = 100;
+pub const RETRANSMIT_DELAY_MS: u64 = 100;
 /// The maximum retransmission delay.
-pub const FEED_AGAIN_MOST_MS: u64 = 3_200;
+pub const MAX_RETRANSMIT_DELAY_MS: u64 = 3_200;
 /// Snapshot chunks in flight are resent if none is acknowledged for this long.
-pub const FEED_PIECE_AGAIN_MS: u64 = 1_000;
+pub const CHUNK_RETRANSMIT_MS: u64 = 1_000;
 /// A fully received snapshot must be installed within this time, or the transfer restarts.
 pub const FEED_INSTALL_MS: u64 = 5_000;
 /// A snapshot transfer restarts if it makes no progress for this long.
-pub const FEED_STUCK_MS: u64 = 15_000;
+pub const TRANSFER_STALL_MS: u64 = 15_000;
 /// The delay before retrying a snapshot that did not fit on the subscriber's disk.
-pub const FEED_ROOM_MS: u64 = 5_000;
+pub const DISK_FULL_RETRY_MS: u64 = 5_000;
 
 /// How long a learner has to catch up before its promotion is abandoned.
 pub const PROMOTION_MS: u64 = 5_000;
 /// Replaces `PROMOTION_MS` for a learner that is receiving a snapshot.
 pub const PROMOTION_BY_SNAPSHOT_MS: u64 = 30_000;
 /// How long a learner that failed to catch up is not tried again.
-pub const PROMOTION_REST_MS: u64 = 60_000;
+pub const PROMOTION_BACKOFF_MS: u64 = 60_000;
 
 /// Ticks between a leader's heartbeats.
 pub const HEARTBEAT_TICKS: usize = (HEARTBEAT_MS / TICK_MS) as usize;

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_raised_to_what_its_oldest_member_supports_and_never_lowered() {
+    fn version_is_raised_to_what_all_nodes_support() {
         assert_eq!(raise(Version(1), [up_to(3), up_to(2), up_to(3)]), Some(Version(2)));
         assert_eq!(raise(Version(2), [up_to(3), up_to(2)]), None);
         assert_eq!(raise(Version(3), [up_to(1)]), None);
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_fits_a_cluster_within_its_bounds() {
+    fn supported_range_is_inclusive() {
         let binary = Supported { oldest: Version(2), newest: Version(4) };
         assert!(!binary.holds(Version(1)), "too new a binary");
         assert!(binary.holds(Version(2)) && binary.holds(Version(4)));

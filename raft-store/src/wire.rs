@@ -6,7 +6,7 @@ use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
 
 use crate::effect::Effect;
-use crate::feed::{self, Feed};
+use crate::feed::{self, FeedMessage};
 use crate::ids::{ClusterId, NodeId};
 use crate::limits;
 use crate::log::identity::array;
@@ -23,11 +23,11 @@ const ENTRY_BYTES: usize = 32;
 
 /// The contents of an envelope.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Said {
+pub(crate) enum Payload {
     /// A Raft message.
     Raft(Message),
     /// A stream ID and a feed message.
-    Feed(u64, Feed),
+    Feed(u64, FeedMessage),
 }
 
 /// Why an envelope was rejected.
@@ -59,7 +59,7 @@ pub(crate) fn send(cluster: &ClusterId, cleared: Cleared) -> Effect {
 fn envelope(cluster: &ClusterId, message: &Message) -> Vec<u8> {
     let entries: usize = message.entries.iter().map(|entry| entry.data.len() + ENTRY_BYTES).sum();
     let snapshot = message.snapshot.as_ref().map_or(0, |snapshot| snapshot.data.len());
-    let mut bytes = begin(RAFT, cluster, NUMBERS_BYTES + entries + snapshot);
+    let mut bytes = header(RAFT, cluster, NUMBERS_BYTES + entries + snapshot);
     message.encode(&mut bytes).expect("a vector grows to fit the message");
     bytes
 }
@@ -71,13 +71,13 @@ pub(crate) fn send_feed(cluster: &ClusterId, (to, stream): (NodeId, u64), body: 
 
 /// A feed's encoded message in its envelope.
 pub(crate) fn feed_envelope(cluster: &ClusterId, stream: u64, body: &[u8]) -> Vec<u8> {
-    let mut bytes = begin(FEED, cluster, STREAM_BYTES + body.len());
+    let mut bytes = header(FEED, cluster, STREAM_BYTES + body.len());
     bytes.extend_from_slice(&stream.to_le_bytes());
     bytes.extend_from_slice(body);
     bytes
 }
 
-fn begin(version: u8, cluster: &ClusterId, length: usize) -> Vec<u8> {
+fn header(version: u8, cluster: &ClusterId, length: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + length);
     bytes.push(version);
     bytes.extend_from_slice(&cluster.0);
@@ -85,7 +85,7 @@ fn begin(version: u8, cluster: &ClusterId, length: usize) -> Vec<u8> {
 }
 
 /// Decodes an envelope.
-pub(crate) fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Said, WireError> {
+pub(crate) fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Payload, WireError> {
     if bytes.len() > limits::MESSAGE_BYTES {
         return Err(WireError::TooLong);
     }
@@ -97,12 +97,12 @@ pub(crate) fn decode(cluster: &ClusterId, bytes: &[u8]) -> Result<Said, WireErro
     let sender = ClusterId(array(&prefix[1..]));
     match prefix[0] {
         RAFT | FEED if sender != *cluster => Err(WireError::OtherCluster(sender)),
-        RAFT => Message::decode(body).map(Said::Raft).map_err(|_| WireError::Malformed),
+        RAFT => Message::decode(body).map(Payload::Raft).map_err(|_| WireError::Malformed),
         FEED if body.len() < STREAM_BYTES => Err(WireError::Malformed),
         FEED => {
             let (stream, body) = body.split_at(STREAM_BYTES);
             let feed = feed::decode(body).map_err(|_| WireError::Malformed)?;
-            Ok(Said::Feed(u64::from_le_bytes(array(stream)), feed))
+            Ok(Payload::Feed(u64::from_le_bytes(array(stream)), feed))
         }
         other => Err(WireError::Version(other)),
     }

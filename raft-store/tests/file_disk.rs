@@ -40,7 +40,7 @@ fn put(sequence: u64, size: usize) -> Input {
     Input::Propose { id: ProposalId(sequence), command }
 }
 
-fn first(directory: &std::path::Path) -> Replica<FileDisk> {
+fn create_first(directory: &std::path::Path) -> Replica<FileDisk> {
     let mut replica = Replica::create_first(FileDisk::open(directory).unwrap(), config(1)).unwrap();
     run(&mut replica, []);
     run(
@@ -52,9 +52,9 @@ fn first(directory: &std::path::Path) -> Replica<FileDisk> {
 }
 
 #[test]
-fn a_store_survives_restarts_snapshots_and_segments() {
+fn store_survives_restarts_snapshots_and_segments() {
     let directory = tempfile::tempdir().unwrap();
-    let mut replica = first(directory.path());
+    let mut replica = create_first(directory.path());
     let mut before = replica.view();
     for round in 0..3 {
         for sequence in 1..=600 {
@@ -76,10 +76,10 @@ fn a_store_survives_restarts_snapshots_and_segments() {
 }
 
 #[test]
-fn files_are_for_the_owner_alone() {
+fn files_are_private() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
-    drop(first(&path));
+    drop(create_first(&path));
     let mode = |path: &std::path::Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&path), 0o700);
 
@@ -91,7 +91,7 @@ fn files_are_for_the_owner_alone() {
 #[test]
 fn two_agents_cannot_open_one_directory() {
     let directory = tempfile::tempdir().unwrap();
-    let replica = first(directory.path());
+    let replica = create_first(directory.path());
     let error = FileDisk::open(directory.path()).unwrap_err();
     assert!(matches!(error, FileDiskError::InUse { .. }));
     assert!(error.to_string().contains("stop the other agent"));
@@ -101,12 +101,12 @@ fn two_agents_cannot_open_one_directory() {
 }
 
 #[test]
-fn an_empty_directory_is_not_opened_and_a_full_one_not_made_anew() {
+fn open_and_create_check_the_directory() {
     let directory = tempfile::tempdir().unwrap();
     let open = || FileDisk::open(directory.path()).unwrap();
     assert!(matches!(Replica::open(open(), config(1)), Err(OpenError::Empty)));
 
-    drop(first(directory.path()));
+    drop(create_first(directory.path()));
     assert!(matches!(Replica::create_first(open(), config(1)), Err(OpenError::NotEmpty { .. })));
     assert!(matches!(Replica::create_joining(open(), config(1)), Err(OpenError::NotEmpty { .. })));
     assert!(matches!(Replica::open(open(), config(2)), Err(OpenError::OtherNode { .. })));

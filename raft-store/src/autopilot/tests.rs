@@ -5,7 +5,7 @@ use crate::effect::{PeerStatus, Role};
 
 /// Nodes 1 to n: voters first, then observers. All nodes are responsive and up to date. Learners catch up
 /// immediately, except those in `slow`.
-struct Bed {
+struct Fixture {
     slow: Vec<u64>,
     members: Vec<Candidate>,
     status: Status,
@@ -14,8 +14,8 @@ struct Bed {
     pinned: Option<usize>,
 }
 
-impl Bed {
-    fn of(nodes: u64, voters: u64) -> Bed {
+impl Fixture {
+    fn new(nodes: u64, voters: u64) -> Fixture {
         let candidate = |n: u64| Candidate {
             id: NodeId(n),
             zone: String::new(),
@@ -51,14 +51,14 @@ impl Bed {
         };
 
         let members = (1..=nodes).map(candidate).collect();
-        Bed { slow: Vec::new(), members, status, autopilot: Autopilot::new(), now: 1_000, pinned: None }
+        Fixture { slow: Vec::new(), members, status, autopilot: Autopilot::new(), now: 1_000, pinned: None }
     }
 
     fn member(&mut self, id: u64) -> &mut Candidate {
         self.members.iter_mut().find(|member| member.id.0 == id).unwrap()
     }
 
-    fn dies(&mut self, id: u64) {
+    fn kill(&mut self, id: u64) {
         self.member(id).dead = true;
         for peer in self.status.peers.iter_mut().filter(|peer| peer.id.0 == id) {
             peer.recent_active = false;
@@ -66,9 +66,9 @@ impl Bed {
     }
 
     /// Makes these nodes learners.
-    fn learn(mut self, ids: &[u64]) -> Bed {
+    fn with_learners(mut self, ids: &[u64]) -> Fixture {
         for id in ids.iter() {
-            self.take(&[learn(*id)]);
+            self.apply(&[learn(*id)]);
         }
         self
     }
@@ -77,7 +77,7 @@ impl Bed {
         self.status.peers.iter_mut().find(|peer| peer.id.0 == id).unwrap()
     }
 
-    fn look(&mut self) -> Next {
+    fn evaluate(&mut self) -> Next {
         self.autopilot.next(Millis(self.now), &self.members, self.pinned, &self.status)
     }
 
@@ -85,7 +85,7 @@ impl Bed {
     fn within(&mut self, milliseconds: u64) -> Next {
         let end = self.now + milliseconds;
         while self.now <= end {
-            let next = self.look();
+            let next = self.evaluate();
             if next != Next::Nothing {
                 return next;
             }
@@ -100,22 +100,22 @@ impl Bed {
         for _ in 0..50 {
             match self.within(4_000) {
                 Next::Nothing => return self.status.voters.iter().map(|id| id.0).collect(),
-                Next::HandOver(to) => self.lead(to),
-                Next::Change(changes) => self.take(&changes),
+                Next::HandOver(to) => self.transfer_leadership(to),
+                Next::Change(changes) => self.apply(&changes),
             }
         }
 
         panic!("never settles: {:?}", self.status);
     }
 
-    fn lead(&mut self, to: NodeId) {
+    fn transfer_leadership(&mut self, to: NodeId) {
         let old = std::mem::replace(&mut self.status.id, to);
         self.status.peers.retain(|peer| peer.id != to);
         self.status.peers.push(PeerStatus { id: old, matched: 100, recent_active: true, in_snapshot: false });
         self.autopilot = Autopilot::new();
     }
 
-    fn take(&mut self, changes: &[MemberChange]) {
+    fn apply(&mut self, changes: &[MemberChange]) {
         for change in changes {
             let id = change.node();
             self.status.voters.retain(|voter| *voter != id);
@@ -157,18 +157,18 @@ fn remove(id: u64) -> MemberChange {
 }
 
 #[test]
-fn one_three_or_five_vote_by_how_many_may() {
+fn voter_count_follows_the_eligible_nodes() {
     for (nodes, voters) in [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)] {
-        assert_eq!(Bed::of(nodes, 1).settle().len(), voters, "of {nodes}");
+        assert_eq!(Fixture::new(nodes, 1).settle().len(), voters, "of {nodes}");
     }
 }
 
 #[test]
-fn newcomers_learn_first_and_become_voters_together() {
-    let mut fixture = Bed::of(3, 1);
-    assert_eq!(fixture.look(), Next::Change(vec![learn(2)]));
+fn learners_are_promoted_together() {
+    let mut fixture = Fixture::new(3, 1);
+    assert_eq!(fixture.evaluate(), Next::Change(vec![learn(2)]));
 
-    let mut fixture = Bed::of(3, 1).learn(&[2, 3]);
+    let mut fixture = Fixture::new(3, 1).with_learners(&[2, 3]);
     fixture.peer(3).matched = 0;
     assert_eq!(
         fixture.within(2_000),
@@ -181,15 +181,15 @@ fn newcomers_learn_first_and_become_voters_together() {
 }
 
 #[test]
-fn who_lags_does_not_vote_however_fast_the_log_grows() {
-    let mut fixture = Bed::of(3, 1).learn(&[2, 3]);
+fn lagging_learner_is_not_promoted() {
+    let mut fixture = Fixture::new(3, 1).with_learners(&[2, 3]);
     fixture.status.commit = 100_000;
 
     for _ in 0..20 {
         fixture.status.commit += 5_000;
         fixture.peer(2).matched = fixture.status.commit - 100;
         fixture.peer(3).matched = fixture.status.commit - 20_000;
-        assert_eq!(fixture.look(), Next::Nothing);
+        assert_eq!(fixture.evaluate(), Next::Nothing);
         fixture.now += 250;
     }
 
@@ -201,42 +201,42 @@ fn who_lags_does_not_vote_however_fast_the_log_grows() {
 }
 
 #[test]
-fn a_dead_voter_is_replaced_in_one_change_after_three_seconds() {
-    let mut fixture = Bed::of(4, 3);
-    fixture.dies(2);
+fn dead_voter_is_replaced_in_one_change() {
+    let mut fixture = Fixture::new(4, 3);
+    fixture.kill(2);
     assert_eq!(fixture.within(2_900), Next::Nothing);
     assert_eq!(fixture.within(500), Next::Change(vec![learn(4)]));
 
-    fixture.take(&[learn(4)]);
+    fixture.apply(&[learn(4)]);
     assert_eq!(fixture.within(500), Next::Change(vec![remove(2), add(4)]));
 }
 
 #[test]
-fn who_does_not_catch_up_in_five_seconds_observes_again_and_another_is_taken() {
-    let mut fixture = Bed::of(5, 3);
+fn slow_learner_is_replaced_after_a_timeout() {
+    let mut fixture = Fixture::new(5, 3);
     fixture.pinned = Some(3);
     fixture.slow.push(4);
-    fixture.dies(2);
+    fixture.kill(2);
     assert_eq!(fixture.within(4_000), Next::Change(vec![learn(4)]));
 
-    fixture.take(&[learn(4)]);
+    fixture.apply(&[learn(4)]);
     assert_eq!(fixture.within(4_500), Next::Nothing, "the timeout has not passed");
     assert_eq!(fixture.within(1_000), Next::Change(vec![learn(5)]));
 
-    fixture.take(&[learn(5)]);
+    fixture.apply(&[learn(5)]);
     assert_eq!(fixture.settle(), [1, 3, 5]);
     assert_eq!(fixture.status.learners, []);
     assert_eq!(fixture.within(30_000), Next::Nothing, "no needless learner is added");
 }
 
 #[test]
-fn a_learner_that_is_sent_a_state_has_more_time() {
-    let mut fixture = Bed::of(4, 3);
+fn snapshot_extends_the_promotion_timeout() {
+    let mut fixture = Fixture::new(4, 3);
     fixture.slow.push(4);
-    fixture.dies(2);
+    fixture.kill(2);
     assert_eq!(fixture.within(4_000), Next::Change(vec![learn(4)]));
 
-    fixture.take(&[learn(4)]);
+    fixture.apply(&[learn(4)]);
     fixture.peer(4).in_snapshot = true;
     assert_eq!(fixture.within(25_000), Next::Nothing);
 
@@ -246,32 +246,32 @@ fn a_learner_that_is_sent_a_state_has_more_time() {
 }
 
 #[test]
-fn learners_of_an_older_version_observe_from_now_on() {
-    let mut fixture = Bed::of(7, 5).learn(&[6, 7]);
+fn surplus_learners_become_observers() {
+    let mut fixture = Fixture::new(7, 5).with_learners(&[6, 7]);
     assert_eq!(fixture.settle(), [1, 2, 3, 4, 5]);
     assert_eq!(fixture.status.learners, []);
 }
 
 #[test]
-fn without_a_spare_five_shrink_to_three_and_three_stay() {
-    let mut fixture = Bed::of(5, 5);
-    fixture.dies(4);
+fn voters_shrink_to_three_without_a_spare() {
+    let mut fixture = Fixture::new(5, 5);
+    fixture.kill(4);
     let voters = fixture.settle();
     assert_eq!(voters.len(), 3);
     assert!(!voters.contains(&4));
 
-    let mut fixture = Bed::of(3, 3);
-    fixture.dies(3);
+    let mut fixture = Fixture::new(3, 3);
+    fixture.kill(3);
     assert_eq!(fixture.settle(), [1, 2, 3], "three never shrink because of deaths");
 }
 
 #[test]
-fn one_after_another_dies_from_seven_down_to_two_and_a_majority_lives_at_each_step() {
-    let mut fixture = Bed::of(7, 1);
+fn quorum_survives_successive_failures() {
+    let mut fixture = Fixture::new(7, 1);
     assert_eq!(fixture.settle().len(), 5);
 
     for victim in (3..=7).rev() {
-        fixture.dies(victim);
+        fixture.kill(victim);
         let voters = fixture.settle();
         let living = voters.iter().filter(|id| **id < victim).count();
         assert!(living * 2 > voters.len(), "after {victim}: {voters:?}");
@@ -281,9 +281,9 @@ fn one_after_another_dies_from_seven_down_to_two_and_a_majority_lives_at_each_st
 }
 
 #[test]
-fn a_reboot_of_one_of_three_changes_nothing() {
-    let mut fixture = Bed::of(3, 3);
-    fixture.dies(2);
+fn voter_reboot_changes_nothing() {
+    let mut fixture = Fixture::new(3, 3);
+    fixture.kill(2);
     assert_eq!(fixture.within(20_000), Next::Nothing);
 
     fixture.member(2).dead = false;
@@ -292,9 +292,9 @@ fn a_reboot_of_one_of_three_changes_nothing() {
 }
 
 #[test]
-fn nothing_is_asked_for_without_a_majority_that_answers() {
-    let mut fixture = Bed::of(4, 3);
-    fixture.dies(2);
+fn changes_need_a_responsive_majority() {
+    let mut fixture = Fixture::new(4, 3);
+    fixture.kill(2);
     fixture.peer(3).recent_active = false;
     assert_eq!(fixture.within(10_000), Next::Nothing, "only the leader of three answers");
 
@@ -305,7 +305,7 @@ fn nothing_is_asked_for_without_a_majority_that_answers() {
 
 #[test]
 fn voters_spread_over_zones() {
-    let mut fixture = Bed::of(6, 1);
+    let mut fixture = Fixture::new(6, 1);
     for (id, zone) in [(1, "a"), (2, "a"), (3, "a"), (4, "b"), (5, "b"), (6, "c")] {
         fixture.member(id).zone = zone.into();
     }
@@ -313,65 +313,65 @@ fn voters_spread_over_zones() {
     fixture.pinned = Some(3);
     assert_eq!(fixture.settle(), [1, 4, 6]);
 
-    fixture.dies(4);
+    fixture.kill(4);
     assert_eq!(fixture.settle(), [1, 5, 6], "the dead one's zone first");
 
-    fixture.dies(5);
+    fixture.kill(5);
     assert_eq!(fixture.settle().len(), 3, "two in one zone rather than too few");
 }
 
 #[test]
-fn a_pinned_count_is_kept_as_far_as_there_are_machines() {
-    let mut fixture = Bed::of(9, 1);
+fn pinned_count_is_limited_by_the_node_count() {
+    let mut fixture = Fixture::new(9, 1);
     fixture.pinned = Some(7);
     assert_eq!(fixture.settle().len(), 7);
 
     fixture.pinned = Some(1);
     assert_eq!(fixture.settle(), [1]);
 
-    let mut fixture = Bed::of(4, 1);
+    let mut fixture = Fixture::new(4, 1);
     fixture.pinned = Some(7);
     assert_eq!(fixture.settle().len(), 3, "odd, and no more than there are");
 }
 
 #[test]
-fn who_may_not_vote_does_not_and_a_leader_hands_over_first() {
-    let mut fixture = Bed::of(4, 3);
+fn ineligible_leader_transfers_leadership_first() {
+    let mut fixture = Fixture::new(4, 3);
     fixture.member(1).may_vote = false;
     assert_eq!(fixture.within(1_000), Next::HandOver(NodeId(3)));
     assert_eq!(fixture.settle(), [2, 3, 4]);
 
-    let mut fixture = Bed::of(2, 1).learn(&[2]);
+    let mut fixture = Fixture::new(2, 1).with_learners(&[2]);
     fixture.member(1).may_vote = false;
     assert_eq!(fixture.within(1_000), Next::Change(vec![add(2)]), "the successor becomes a voter first");
     assert_eq!(fixture.settle(), [2]);
 }
 
 #[test]
-fn who_is_drained_gives_its_vote_to_a_spare_and_keeps_it_where_there_is_none() {
-    let mut fixture = Bed::of(4, 3);
+fn drained_voter_is_replaced_only_by_a_spare() {
+    let mut fixture = Fixture::new(4, 3);
     fixture.member(2).avoid_as_voter = true;
     assert_eq!(fixture.settle(), [1, 3, 4]);
 
-    let mut fixture = Bed::of(3, 3);
+    let mut fixture = Fixture::new(3, 3);
     fixture.member(2).avoid_as_voter = true;
     assert_eq!(fixture.settle(), [1, 2, 3], "a drain does not shrink three voters");
 
     fixture.member(1).avoid_as_voter = true;
     assert_eq!(fixture.within(1_000), Next::HandOver(NodeId(3)), "but it need not lead");
 
-    let mut fixture = Bed::of(5, 5);
+    let mut fixture = Fixture::new(5, 5);
     fixture.member(2).avoid_as_voter = true;
     assert_eq!(fixture.settle().len(), 3, "four that are left have three voters");
     assert!(!fixture.settle().contains(&2));
 }
 
 #[test]
-fn a_voter_that_came_back_as_another_leaves_when_that_one_can_take_its_place() {
+fn rejoined_voter_stays_until_its_new_id_can_vote() {
     let obstacles: [fn(&mut Candidate); 2] =
         [|member| member.avoid_as_voter = true, |member| member.dead = true];
     for obstruct in obstacles {
-        let mut fixture = Bed::of(3, 3);
+        let mut fixture = Fixture::new(3, 3);
         fixture.members.retain(|member| member.id.0 != 3);
 
         fixture.members.push(Candidate {
@@ -392,79 +392,82 @@ fn a_voter_that_came_back_as_another_leaves_when_that_one_can_take_its_place() {
 }
 
 #[test]
-fn a_removed_member_leaves_and_one_that_leads_hands_over() {
-    let mut fixture = Bed::of(4, 3);
+fn removed_node_loses_its_vote() {
+    let mut fixture = Fixture::new(4, 3);
     fixture.members.retain(|member| member.id.0 != 2);
     assert_eq!(fixture.settle(), [1, 3, 4]);
     assert!(!fixture.status.learners.contains(&NodeId(2)));
 
-    let mut fixture = Bed::of(4, 3);
+    let mut fixture = Fixture::new(4, 3);
     fixture.members.retain(|member| member.id.0 != 1);
     assert_eq!(fixture.settle(), [2, 3, 4]);
 
-    let mut fixture = Bed::of(3, 3);
+    let mut fixture = Fixture::new(3, 3);
     fixture.members.retain(|member| member.id.0 != 3);
     assert_eq!(fixture.settle().len(), 1, "two members have one voter");
 }
 
 #[test]
-fn what_is_settled_stays_settled_whoever_leads() {
+fn voters_are_stable_across_leader_changes() {
     for nodes in 1..=8 {
-        let mut fixture = Bed::of(nodes, 1);
+        let mut fixture = Fixture::new(nodes, 1);
         for id in 1..=nodes {
             fixture.member(id).zone = ["a", "b", "c"][(id % 3) as usize].into();
         }
 
         let voters = fixture.settle();
         for leader in voters.clone().into_iter().filter(|id| *id != fixture.status.id.0).collect::<Vec<_>>() {
-            fixture.lead(NodeId(leader));
+            fixture.transfer_leadership(NodeId(leader));
             assert_eq!(fixture.settle(), voters, "led by {leader} of {nodes}");
         }
     }
 }
 
 #[test]
-fn a_voter_that_lives_and_acknowledges_nothing_is_replaced_and_one_look_says_nothing() {
-    let mut fixture = Bed::of(4, 3);
+fn unresponsive_voter_is_replaced_after_a_timeout() {
+    let mut fixture = Fixture::new(4, 3);
     for _ in 0..100 {
         // The flag alternates, because Raft clears it and each response sets it.
         fixture.peer(3).recent_active ^= true;
-        assert_eq!(fixture.look(), Next::Nothing);
+        assert_eq!(fixture.evaluate(), Next::Nothing);
         fixture.now += 250;
     }
 
     fixture.peer(3).recent_active = false;
-    assert_eq!(fixture.within(timing::MUTE_VOTER_MS - 1_000), Next::Nothing);
+    assert_eq!(fixture.within(timing::UNRESPONSIVE_VOTER_MS - 1_000), Next::Nothing);
     assert_eq!(fixture.settle(), [1, 2, 4]);
 
-    let mut fixture = Bed::of(3, 3);
+    let mut fixture = Fixture::new(3, 3);
     fixture.peer(3).recent_active = false;
     assert_eq!(fixture.within(60_000), Next::Nothing, "three stay three");
 
-    let mut fixture = Bed::of(5, 5);
+    let mut fixture = Fixture::new(5, 5);
     fixture.peer(3).recent_active = false;
     fixture.slow.push(3);
-    assert_eq!(fixture.within(timing::MUTE_VOTER_MS + 1_000), Next::Change(vec![remove(3), remove(5)]));
-
-    fixture.take(&[remove(3), remove(5)]);
     assert_eq!(
-        fixture.within(timing::PROMOTION_REST_MS - 5_000),
+        fixture.within(timing::UNRESPONSIVE_VOTER_MS + 1_000),
+        Next::Change(vec![remove(3), remove(5)])
+    );
+
+    fixture.apply(&[remove(3), remove(5)]);
+    assert_eq!(
+        fixture.within(timing::PROMOTION_BACKOFF_MS - 5_000),
         Next::Nothing,
         "the membership does not flap"
     );
 }
 
 #[test]
-fn an_only_voter_that_is_drained_is_not_kept_beside_its_heir() {
-    let mut fixture = Bed::of(3, 1);
+fn drained_sole_voter_is_replaced() {
+    let mut fixture = Fixture::new(3, 1);
     fixture.member(3).dead = true;
     fixture.member(1).avoid_as_voter = true;
     assert_eq!(fixture.settle(), [2]);
 }
 
 #[test]
-fn newcomers_that_are_late_are_tried_again_soon_and_then_seldom() {
-    let mut fixture = Bed::of(3, 1).learn(&[2, 3]);
+fn late_learners_get_one_quick_retry() {
+    let mut fixture = Fixture::new(3, 1).with_learners(&[2, 3]);
     for round in 0..2 {
         for peer in fixture.status.peers.iter_mut() {
             peer.matched = 0;
@@ -475,15 +478,15 @@ fn newcomers_that_are_late_are_tried_again_soon_and_then_seldom() {
         let Next::Change(first) = removed else { panic!("{removed:?}") };
 
         fixture.now += 250;
-        fixture.take(&first);
+        fixture.apply(&first);
 
-        let Next::Change(second) = fixture.look() else { panic!("both go") };
-        fixture.take(&second);
+        let Next::Change(second) = fixture.evaluate() else { panic!("both go") };
+        fixture.apply(&second);
         let again = fixture.within(timing::PROMOTION_MS + 1_000);
         assert_eq!(again != Next::Nothing, round == 0, "{again:?}");
 
         if round == 0 {
-            fixture.take(&[learn(2), learn(3)]);
+            fixture.apply(&[learn(2), learn(3)]);
         }
     }
 }

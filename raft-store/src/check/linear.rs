@@ -47,13 +47,13 @@ pub fn within(operations: &[Operation], steps: usize) -> Result<bool, Undecided>
     order.sort_by_key(|operation| (operation.returned == u64::MAX, operation.called, operation.returned));
     let known = order.iter().filter(|operation| operation.returned != u64::MAX).count();
     let done = vec![false; order.len()];
-    Search { operations: order, known, done, visited: HashSet::new(), steps }.explore()
+    Search { operations: order, completed: known, done, visited: HashSet::new(), steps }.explore()
 }
 
 struct Search {
     operations: Vec<Operation>,
     /// The number of operations that returned. They come first in `operations`.
-    known: usize,
+    completed: usize,
     steps: usize,
     done: Vec<bool>,
     visited: HashSet<(Vec<u64>, u64)>,
@@ -69,10 +69,10 @@ impl Search {
         let mut from = 0;
         let mut first = 0;
         let is_completed = |operation: &Operation| usize::from(operation.returned != u64::MAX);
-        let mut remaining = self.known;
+        let mut remaining = self.completed;
         loop {
             self.steps = self.steps.checked_sub(1).ok_or(Undecided)?;
-            while first < self.known && self.done[first] {
+            while first < self.completed && self.done[first] {
                 first += 1;
             }
 
@@ -103,7 +103,7 @@ impl Search {
     /// The first operation at or after `from` that may come next: no remaining operation returned before it was called.
     fn next(&mut self, first: usize, from: usize, value: u64) -> Option<(usize, u64)> {
         let mut earliest_return = u64::MAX;
-        for index in first..self.known {
+        for index in first..self.completed {
             let operation = self.operations[index];
             if self.done[index] {
                 continue;
@@ -121,7 +121,7 @@ impl Search {
             }
         }
 
-        for index in from.max(self.known)..self.operations.len() {
+        for index in from.max(self.completed)..self.operations.len() {
             let operation = self.operations[index];
             if !self.done[index]
                 && operation.called <= earliest_return
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_register_that_anybody_could_have_seen_is_linearizable() {
+    fn valid_histories_are_linearizable() {
         use Act::*;
 
         let concurrent = [op(Write(1), 0, 10), op(Read(0), 1, 5), op(Read(1), 2, 12), op(Write(2), 3, 20)];
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn many_unknown_outcomes_do_not_blow_the_search_up() {
+    fn unknown_outcomes_keep_the_search_small() {
         use Act::*;
 
         let mut all = Vec::new();
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_reads_lost_writes_and_double_swaps_are_not() {
+    fn invalid_histories_are_not_linearizable() {
         use Act::*;
 
         assert!(!is_linearizable(&[op(Write(1), 0, 1), op(Read(0), 2, 3)]));

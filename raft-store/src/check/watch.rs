@@ -6,18 +6,18 @@ use std::fmt::Debug;
 
 /// The state that one watcher has built from a list and the events after it.
 #[derive(Clone, Debug)]
-pub struct Picture<K, V> {
+pub struct WatcherState<K, V> {
     pub at: u64,
     pub entries: BTreeMap<K, V>,
 }
 
-impl<K: Ord, V> Default for Picture<K, V> {
-    fn default() -> Picture<K, V> {
-        Picture { at: 0, entries: BTreeMap::new() }
+impl<K: Ord, V> Default for WatcherState<K, V> {
+    fn default() -> WatcherState<K, V> {
+        WatcherState { at: 0, entries: BTreeMap::new() }
     }
 }
 
-impl<K: Ord + Debug, V> Picture<K, V> {
+impl<K: Ord + Debug, V> WatcherState<K, V> {
     /// Applies one change and returns the previous value. Several changes may share a revision.
     pub fn take(&mut self, revision: u64, key: K, after: Option<V>) -> Result<Option<V>, String> {
         if revision < self.at {
@@ -129,7 +129,7 @@ impl<K: Ord + Clone + Debug, V: PartialEq + Clone + Debug> Canon<K, V> {
 mod tests {
     use super::*;
 
-    fn canon() -> Canon<u8, u8> {
+    fn reference_history() -> Canon<u8, u8> {
         let mut history = Canon::default();
         for (revision, key, after) in [(3, 1, Some(10)), (5, 2, Some(20)), (6, 1, None), (9, 1, Some(11))] {
             assert_eq!(history.learn(revision, &key, &after), Ok(()));
@@ -138,8 +138,8 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_that_heard_all_in_order_passes() {
-        let history = canon();
+    fn complete_ordered_watch_passes() {
+        let history = reference_history();
         assert_eq!(history.session(3, &[(5, 2, Some(20)), (6, 1, None)], None), Ok(()));
         assert_eq!(history.session(3, &[(5, 2, Some(20)), (6, 1, None)], Some(8)), Ok(()));
         assert_eq!(history.session(200, &[], Some(200)), Ok(()), "a future revision has no events");
@@ -147,8 +147,8 @@ mod tests {
     }
 
     #[test]
-    fn gaps_repetitions_old_changes_and_untrue_bookmarks_do_not_pass() {
-        let history = canon();
+    fn gaps_duplicates_and_false_bookmarks_fail() {
+        let history = reference_history();
         assert!(history.session(3, &[(6, 1, None)], None).unwrap_err().contains("but missed 2"));
         assert!(history.session(3, &[(5, 2, Some(20))], Some(9)).unwrap_err().contains("reached 9"));
         assert!(history.session(3, &[(5, 2, Some(20)), (5, 2, Some(20))], None).is_err());
@@ -158,8 +158,8 @@ mod tests {
     }
 
     #[test]
-    fn a_picture_takes_changes_in_order_only() {
-        let mut state = Picture::default();
+    fn watcher_state_rejects_out_of_order_changes() {
+        let mut state = WatcherState::default();
         assert_eq!(state.take(4, "a", Some(1)), Ok(None));
         assert_eq!(state.take(4, "b", Some(2)), Ok(None));
         assert_eq!(state.take(6, "a", None), Ok(Some(1)));

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Piece, Want};
+use super::{ChunkResponse, SnapshotChunk};
 use crate::ids::NodeId;
 use crate::limits;
 use crate::snapshot::{Decoder, SnapshotError};
@@ -11,36 +11,41 @@ use crate::state::State;
 use crate::state::objects::Objects;
 
 /// A partially received snapshot.
-pub(crate) struct Growing {
+pub(crate) struct PartialSnapshot {
     from: NodeId,
     stream: u64,
     /// The index and term of the snapshot's last entry.
-    place: (u64, u64),
+    last_entry: (u64, u64),
     /// The feeder's term.
     term: u64,
     /// Chunks that were received but not written yet.
-    waiting: VecDeque<Vec<u8>>,
-    taken: u64,
+    pending: VecDeque<Vec<u8>>,
+    chunks_written: u64,
     bytes: u64,
     /// The total number of chunks, known once the last one has arrived.
-    pieces: Option<u64>,
+    total_chunks: Option<u64>,
     decoder: Decoder,
 }
 
-impl Growing {
+impl PartialSnapshot {
     /// Starts a transfer. `objects` are the receiver's current objects, which share memory with equal ones in
     /// the snapshot.
-    pub(crate) fn new(from: NodeId, stream: u64, last_entry: (u64, u64), objects: Objects) -> Growing {
-        Growing {
+    pub(crate) fn new(
+        from: NodeId,
+        stream: u64,
+        last_entry: (u64, u64),
+        objects: Objects,
+    ) -> PartialSnapshot {
+        PartialSnapshot {
             from,
             stream,
-            place: last_entry,
+            last_entry,
             term: 0,
-            waiting: VecDeque::new(),
-            taken: 0,
+            pending: VecDeque::new(),
+            chunks_written: 0,
             bytes: 0,
-            pieces: None,
-            decoder: Decoder::beside(objects),
+            total_chunks: None,
+            decoder: Decoder::sharing_with(objects),
         }
     }
 
@@ -50,8 +55,8 @@ impl Growing {
     }
 
     /// The index and term of the snapshot's last entry.
-    pub(crate) fn place(&self) -> (u64, u64) {
-        self.place
+    pub(crate) fn last_entry(&self) -> (u64, u64) {
+        self.last_entry
     }
 
     /// The feeder's term.
@@ -60,51 +65,51 @@ impl Growing {
     }
 
     /// The number of chunks written and decoded.
-    pub(crate) fn taken(&self) -> u64 {
-        self.taken
+    pub(crate) fn chunks_written(&self) -> u64 {
+        self.chunks_written
     }
 
     /// Receives a chunk. Returns the response to send immediately if it is a duplicate or out of order.
-    pub(crate) fn offer(&mut self, chunk: Piece) -> Option<Want> {
-        let next = self.taken + self.waiting.len() as u64;
-        self.term = self.term.max(chunk.news.term);
+    pub(crate) fn receive(&mut self, chunk: SnapshotChunk) -> Option<ChunkResponse> {
+        let next = self.chunks_written + self.pending.len() as u64;
+        self.term = self.term.max(chunk.status.term);
 
         match chunk.number {
-            number if number < next => Some(Want::More),
-            number if number > next => Some(Want::Missing),
-            _ if self.waiting.len() >= limits::FEED_PIECES || self.pieces.is_some() => None,
+            number if number < next => Some(ChunkResponse::More),
+            number if number > next => Some(ChunkResponse::Missing),
+            _ if self.pending.len() >= limits::INFLIGHT_CHUNKS || self.total_chunks.is_some() => None,
             number => {
-                self.pieces = chunk.last.then_some(number + 1);
-                self.waiting.push_back(chunk.data);
+                self.total_chunks = chunk.is_last.then_some(number + 1);
+                self.pending.push_back(chunk.data);
                 None
             }
         }
     }
 
     /// The next chunk to write.
-    pub(crate) fn next(&mut self) -> Option<Vec<u8>> {
-        self.waiting.pop_front()
+    pub(crate) fn next_pending(&mut self) -> Option<Vec<u8>> {
+        self.pending.pop_front()
     }
 
-    pub(crate) fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub(crate) fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
     }
 
     /// Decodes a chunk that has been written to disk.
-    pub(crate) fn take(&mut self, data: &[u8]) {
-        self.taken += 1;
+    pub(crate) fn push_written(&mut self, data: &[u8]) {
+        self.chunks_written += 1;
         self.bytes += data.len() as u64;
-        self.decoder.take(data);
+        self.decoder.push(data);
     }
 
     /// Whether the snapshot is already known to be invalid or too large.
-    pub(crate) fn is_hopeless(&self) -> bool {
+    pub(crate) fn is_invalid(&self) -> bool {
         self.decoder.error().is_some() || self.bytes > limits::SNAPSHOT_BYTES
     }
 
     /// Whether all chunks have been decoded.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.pieces == Some(self.taken)
+    pub(crate) fn is_complete(&self) -> bool {
+        self.total_chunks == Some(self.chunks_written)
     }
 
     /// Returns the decoded state, if the chunks form a valid snapshot.

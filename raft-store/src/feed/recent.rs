@@ -3,18 +3,18 @@
 use std::collections::VecDeque;
 
 /// The number of entries whose hash is kept.
-const KEPT: usize = 1_024;
+const MAX_HASHES: usize = 1_024;
 
 /// The hashes of consecutive indexes.
 #[derive(Default)]
-pub(crate) struct Recent {
+pub(crate) struct RecentHashes {
     last: u64,
     hashes: VecDeque<[u8; 32]>,
 }
 
-impl Recent {
+impl RecentHashes {
     /// Records the hash after the entry at `index`. A non-consecutive index clears the earlier hashes.
-    pub(crate) fn applied(&mut self, index: u64, hash: [u8; 32]) {
+    pub(crate) fn record(&mut self, index: u64, hash: [u8; 32]) {
         if index != self.last + 1 {
             self.hashes.clear();
         }
@@ -22,7 +22,7 @@ impl Recent {
         self.last = index;
         self.hashes.push_back(hash);
 
-        if self.hashes.len() > KEPT {
+        if self.hashes.len() > MAX_HASHES {
             self.hashes.pop_front();
         }
     }

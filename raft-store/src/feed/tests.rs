@@ -7,42 +7,42 @@ use std::collections::BTreeMap;
 use raft::RaftLog;
 use raft::eraftpb::HardState;
 
-use super::follow::{Fit, Follower, Standing, fit};
-use super::recent::Recent;
-use super::serve::{Feeder, Stock};
+use super::follow::{BatchCheck, Follower, ReplicaStatus, check_batch};
+use super::recent::RecentHashes;
+use super::serve::{Feeder, FeederContext};
 use super::*;
 use crate::ids::{Millis, NodeId};
 use crate::members::Members;
 use crate::state::State;
-use crate::storage::Memory;
+use crate::storage::MemoryStorage;
 use crate::timing;
 
-fn news(commit: u64) -> News {
-    News { term: 5, leader: 1, commit, hops: 0 }
+fn feeder_status(commit: u64) -> FeederStatus {
+    FeederStatus { term: 5, leader: 1, commit, hops: 0 }
 }
 
-fn entries(terms: &[u64]) -> Vec<FedEntry> {
-    terms.iter().map(|term| FedEntry { kind: 0, term: *term, data: vec![1], context: vec![] }).collect()
+fn entries(terms: &[u64]) -> Vec<FeedEntry> {
+    terms.iter().map(|term| FeedEntry { kind: 0, term: *term, data: vec![1], context: vec![] }).collect()
 }
 
 fn batch(after: (u64, u64), terms: &[u64]) -> Batch {
     let end = after.0 + terms.len() as u64;
-    Batch { news: news(end), after, entries: entries(terms), hash: None }
+    Batch { status: feeder_status(end), after, entries: entries(terms), hash: None }
 }
 
 /// A log that starts after index 10, term 2, with entries of these terms.
-fn log(terms: &[u64], committed: u64) -> RaftLog<Memory> {
+fn log(terms: &[u64], committed: u64) -> RaftLog<MemoryStorage> {
     let held = entries(terms).into_iter().zip(11..).map(|(entry, index)| entry.into_entry(index));
     let state = State { applied_index: 10, applied_term: 2, ..State::first(NodeId(9)) };
-    let memory = Memory::new((10, 2), held.collect(), HardState::default(), state);
+    let memory = MemoryStorage::new((10, 2), held.collect(), HardState::default(), state);
     let mut log = RaftLog::new(memory, crate::raft_log_drain::logger());
     log.committed = committed;
     log
 }
 
-fn fitted(batch: Batch, log: &RaftLog<Memory>) -> Result<(u64, u64, usize, u64, u64), String> {
-    match fit(batch, 9, 3, log) {
-        Fit::Step(message) => {
+fn check(batch: Batch, log: &RaftLog<MemoryStorage>) -> Result<(u64, u64, usize, u64, u64), String> {
+    match check_batch(batch, 9, 3, log) {
+        BatchCheck::Step(message) => {
             Ok((message.index, message.log_term, message.entries.len(), message.commit, message.term))
         }
         other => Err(format!("{other:?}")),
@@ -50,48 +50,48 @@ fn fitted(batch: Batch, log: &RaftLog<Memory>) -> Result<(u64, u64, usize, u64, 
 }
 
 #[test]
-fn a_batch_that_follows_is_an_append_of_the_higher_term_up_to_its_own_end() {
+fn batch_becomes_an_append_with_the_higher_term() {
     let log = log(&[3, 3], 12);
     let mut fed = batch((12, 3), &[3, 4]);
-    fed.news.commit = 90;
-    assert_eq!(fitted(fed, &log), Ok((12, 3, 2, 14, 5)));
+    fed.status.commit = 90;
+    assert_eq!(check(fed, &log), Ok((12, 3, 2, 14, 5)));
 }
 
 #[test]
-fn what_is_committed_here_is_not_given_to_raft_again() {
+fn committed_entries_are_skipped() {
     let log = log(&[3, 3], 12);
-    assert_eq!(fitted(batch((10, 2), &[3, 3, 4]), &log), Ok((12, 3, 1, 13, 5)));
-    assert_eq!(fitted(batch((10, 2), &[3]), &log), Ok((11, 3, 0, 11, 5)));
-    assert_eq!(fitted(batch((4, 1), &[1]), &log), Ok((5, 1, 0, 5, 5)), "older than the snapshot");
+    assert_eq!(check(batch((10, 2), &[3, 3, 4]), &log), Ok((12, 3, 1, 13, 5)));
+    assert_eq!(check(batch((10, 2), &[3]), &log), Ok((11, 3, 0, 11, 5)));
+    assert_eq!(check(batch((4, 1), &[1]), &log), Ok((5, 1, 0, 5, 5)), "older than the snapshot");
 }
 
 #[test]
-fn a_batch_with_a_gap_before_it_is_told_from_one_that_contradicts_what_is_committed() {
+fn gap_is_distinguished_from_divergence() {
     let log = log(&[3, 3], 11);
-    assert_eq!(fitted(batch((13, 3), &[3]), &log), Err("Gap".into()));
+    assert_eq!(check(batch((13, 3), &[3]), &log), Err("Gap".into()));
     assert_eq!(
-        fitted(batch((12, 4), &[4]), &log),
+        check(batch((12, 4), &[4]), &log),
         Err("Gap".into()),
         "a tail of ours that was never committed"
     );
 
-    assert_eq!(fitted(batch((11, 4), &[4]), &log), Err("Diverged(11)".into()));
-    assert_eq!(fitted(batch((10, 2), &[4, 4]), &log), Err("Diverged(11)".into()));
-    assert_eq!(fitted(batch((11, 3), &[4]), &log), Ok((11, 3, 1, 12, 5)), "it replaces the tail");
+    assert_eq!(check(batch((11, 4), &[4]), &log), Err("Diverged(11)".into()));
+    assert_eq!(check(batch((10, 2), &[4, 4]), &log), Err("Diverged(11)".into()));
+    assert_eq!(check(batch((11, 3), &[4]), &log), Ok((11, 3, 1, 12, 5)), "it replaces the tail");
 }
 
 #[test]
-fn numbers_that_raft_would_trust_or_panic_at_are_refused() {
+fn invalid_terms_and_indexes_are_rejected() {
     let log = log(&[3, 3], 12);
     let assert_invalid = |change: fn(&mut Batch)| {
         let mut fed = batch((12, 3), &[3, 4]);
         change(&mut fed);
-        assert_eq!(fitted(fed, &log), Err("Invalid".into()));
+        assert_eq!(check(fed, &log), Err("Invalid".into()));
     };
 
-    assert_invalid(|fed| fed.news.term = 0);
-    assert_invalid(|fed| fed.news.term = u64::MAX);
-    assert_invalid(|fed| fed.news.commit = 13);
+    assert_invalid(|fed| fed.status.term = 0);
+    assert_invalid(|fed| fed.status.term = u64::MAX);
+    assert_invalid(|fed| fed.status.commit = 13);
     assert_invalid(|fed| fed.after.1 = 0);
     assert_invalid(|fed| fed.after = (0, 3));
     assert_invalid(|fed| fed.entries[1].term = 2);
@@ -99,8 +99,8 @@ fn numbers_that_raft_would_trust_or_panic_at_are_refused() {
     assert_invalid(|fed| fed.entries[0].kind = 9);
 }
 
-const ALONE: Standing =
-    Standing { leads: false, member: false, silent_ms: 0, leader: Some(NodeId(1)), applied: 5 };
+const OBSERVER: ReplicaStatus =
+    ReplicaStatus { is_leader: false, is_member: false, silent_ms: 0, leader: Some(NodeId(1)), applied: 5 };
 
 fn follower() -> Follower {
     let mut follower = Follower::new(NodeId(9), 7, 1 << 32);
@@ -109,69 +109,76 @@ fn follower() -> Follower {
 }
 
 #[test]
-fn voters_that_do_not_lead_are_asked_first_then_observers_then_the_leader() {
+fn feeder_order_is_voters_observers_then_leader() {
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
 
     let mut asked = Vec::new();
-    while let Some((feeder, _)) = follower.look(Millis(1), ALONE, &voters).asked {
+    while let Some((feeder, _)) = follower.select_feeder(Millis(1), OBSERVER, &voters).subscribed {
         asked.push(feeder.0);
-        follower.refused(Millis(1), Reason::Full, vec![]);
+        follower.handle_rejection(Millis(1), RejectReason::Full, vec![]);
     }
 
     assert_eq!(asked, [2, 3, 8, 1], "all ask the same voter first");
     follower.set_peers(&[NodeId(1)], &[2, 3].map(NodeId));
 
-    let (first, _) = follower.look(Millis(9_000), ALONE, &voters).asked.unwrap();
-    follower.refused(Millis(9_000), Reason::Full, vec![]);
-    let (second, _) = follower.look(Millis(9_000), ALONE, &voters).asked.unwrap();
+    let (first, _) = follower.select_feeder(Millis(9_000), OBSERVER, &voters).subscribed.unwrap();
+    follower.handle_rejection(Millis(9_000), RejectReason::Full, vec![]);
+    let (second, _) = follower.select_feeder(Millis(9_000), OBSERVER, &voters).subscribed.unwrap();
     assert!(first == NodeId(1) && second != first, "a suspected node is still tried, but last");
 }
 
 #[test]
-fn in_an_election_nobody_leaves_its_feeder_for_who_led_until_then() {
+fn last_leader_is_avoided_during_an_election() {
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
-    let (feeder, _) = follower.look(Millis(0), ALONE, &voters).asked.unwrap();
+    let (feeder, _) = follower.select_feeder(Millis(0), OBSERVER, &voters).subscribed.unwrap();
     assert_eq!(feeder, NodeId(2));
 
-    let leaderless = Standing { leader: None, ..ALONE };
+    let leaderless = ReplicaStatus { leader: None, ..OBSERVER };
     for now in (1..60).map(|second| Millis(second * 1_000)) {
-        follower.heard(now, news(3));
-        assert!(follower.look(now, leaderless, &voters).left.is_none());
+        follower.record_status(now, feeder_status(3));
+        assert!(follower.select_feeder(now, leaderless, &voters).left.is_none());
     }
 
-    follower.refused(Millis(60_000), Reason::Full, vec![]);
-    assert_eq!(follower.look(Millis(60_000), leaderless, &voters).asked.unwrap().0, NodeId(3));
+    follower.handle_rejection(Millis(60_000), RejectReason::Full, vec![]);
+    assert_eq!(follower.select_feeder(Millis(60_000), leaderless, &voters).subscribed.unwrap().0, NodeId(3));
 }
 
 #[test]
-fn who_is_fed_by_another_voter_than_most_moves_but_not_to_one_that_said_nothing() {
+fn switch_to_the_first_voter_waits_for_its_penalty() {
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
-    follower.look(Millis(0), ALONE, &voters).asked.unwrap();
+    follower.select_feeder(Millis(0), OBSERVER, &voters).subscribed.unwrap();
 
     // The first voter ignores the subscription, but keeps responding to gossip.
-    let next = follower.look(Millis(timing::FEED_SILENCE_MS), ALONE, &voters).asked.unwrap();
+    let next =
+        follower.select_feeder(Millis(timing::FEEDER_TIMEOUT_MS), OBSERVER, &voters).subscribed.unwrap();
     assert_eq!(next.0, NodeId(3));
 
     let mut moved = None;
     for now in (1..30).map(|second| Millis(second * 1_000)) {
-        follower.heard(now, news(3));
-        if follower.look(now, ALONE, &voters).asked.is_some_and(|(asked, _)| asked == NodeId(2)) {
+        follower.record_status(now, feeder_status(3));
+        if follower
+            .select_feeder(now, OBSERVER, &voters)
+            .subscribed
+            .is_some_and(|(asked, _)| asked == NodeId(2))
+        {
             moved = Some(now.0);
             break;
         }
     }
 
-    assert!(moved.is_some_and(|at| at > timing::FEED_SILENT_MS), "{moved:?}");
+    assert!(moved.is_some_and(|at| at > timing::FEEDER_PENALTY_MS), "{moved:?}");
 }
 
 #[test]
-fn a_silent_feeder_is_left_sooner_if_it_is_suspected_and_a_speaking_one_is_kept() {
-    for (is_suspected, timeout_ms) in [(true, timing::FEED_SILENCE_MS), (false, timing::FEED_MUTE_MS)] {
+fn feeder_timeout_is_shorter_if_suspected() {
+    for (is_suspected, timeout_ms) in
+        [(true, timing::FEEDER_TIMEOUT_MS), (false, timing::BUSY_FEEDER_TIMEOUT_MS)]
+    {
         let mut follower = follower();
-        let (first, stream) = follower.look(Millis(0), ALONE, &[]).asked.unwrap();
+        let (first, stream) = follower.select_feeder(Millis(0), OBSERVER, &[]).subscribed.unwrap();
         assert!(follower.is_from(first, stream));
 
         if is_suspected {
@@ -180,52 +187,52 @@ fn a_silent_feeder_is_left_sooner_if_it_is_suspected_and_a_speaking_one_is_kept(
             follower.set_peers(&others, &[first]);
         }
 
-        follower.heard(Millis(500), news(3));
-        let change = follower.look(Millis(499 + timeout_ms), ALONE, &[]);
-        assert!(change.left.is_none() && change.asked.is_none());
+        follower.record_status(Millis(500), feeder_status(3));
+        let change = follower.select_feeder(Millis(499 + timeout_ms), OBSERVER, &[]);
+        assert!(change.left.is_none() && change.subscribed.is_none());
 
-        let change = follower.look(Millis(500 + timeout_ms), ALONE, &[]);
+        let change = follower.select_feeder(Millis(500 + timeout_ms), OBSERVER, &[]);
         assert_eq!(change.left, Some((first, stream)));
-        assert!(change.asked.is_some_and(|(next, _)| next != first), "another at once");
+        assert!(change.subscribed.is_some_and(|(next, _)| next != first), "another at once");
     }
 }
 
 #[test]
-fn who_votes_asks_only_after_a_long_silence_and_leaves_when_it_hears() {
+fn voter_subscribes_only_while_the_leader_is_silent() {
     let mut follower = follower();
-    let member = |silent_ms| Standing { member: true, silent_ms, ..ALONE };
-    assert!(follower.look(Millis(9_000), member(1_900), &[]).asked.is_none());
-    assert!(follower.look(Millis(9_100), member(2_000), &[]).asked.is_some());
+    let member = |silent_ms| ReplicaStatus { is_member: true, silent_ms, ..OBSERVER };
+    assert!(follower.select_feeder(Millis(9_000), member(1_900), &[]).subscribed.is_none());
+    assert!(follower.select_feeder(Millis(9_100), member(2_000), &[]).subscribed.is_some());
 
-    follower.heard(Millis(9_200), news(1));
-    assert!(follower.look(Millis(9_300), member(2_200), &[]).left.is_none());
-    assert!(follower.look(Millis(9_400), member(50), &[]).left.is_some());
+    follower.record_status(Millis(9_200), feeder_status(1));
+    assert!(follower.select_feeder(Millis(9_300), member(2_200), &[]).left.is_none());
+    assert!(follower.select_feeder(Millis(9_400), member(50), &[]).left.is_some());
 
-    let leads = Standing { leads: true, ..ALONE };
-    assert!(follower.look(Millis(99_000), leads, &[]).asked.is_none());
+    let leads = ReplicaStatus { is_leader: true, ..OBSERVER };
+    assert!(follower.select_feeder(Millis(99_000), leads, &[]).subscribed.is_none());
 }
 
 #[test]
-fn a_feeder_with_another_state_is_shunned_and_named() {
+fn diverged_feeder_is_banned_and_reported() {
     let mut follower = follower();
-    let (feeder, _) = follower.look(Millis(0), ALONE, &[]).asked.unwrap();
-    follower.expect(20, [1; 32]);
-    assert!(follower.agrees(19, [9; 32]), "no hash is expected");
-    assert!(!follower.agrees(20, [9; 32]));
-    assert!(follower.differs(Millis(0), 20).is_some());
+    let (feeder, _) = follower.select_feeder(Millis(0), OBSERVER, &[]).subscribed.unwrap();
+    follower.expect_hash(20, [1; 32]);
+    assert!(follower.check_hash(19, [9; 32]), "no hash is expected");
+    assert!(!follower.check_hash(20, [9; 32]));
+    assert!(follower.record_divergence(Millis(0), 20).is_some());
     assert_eq!(follower.diverged, Some((feeder, 20)));
 
     for _ in 0..20 {
-        if let Some((asked, _)) = follower.look(Millis(30_000), ALONE, &[]).asked {
+        if let Some((asked, _)) = follower.select_feeder(Millis(30_000), OBSERVER, &[]).subscribed {
             assert_ne!(asked, feeder);
-            follower.refused(Millis(30_000), Reason::Behind, vec![]);
+            follower.handle_rejection(Millis(30_000), RejectReason::Behind, vec![]);
         }
     }
 }
 
 struct Store {
-    log: Memory,
-    recent: Recent,
+    log: MemoryStorage,
+    recent: RecentHashes,
     members: Members,
 }
 
@@ -233,105 +240,116 @@ impl Store {
     /// Entries 11 to 10 + n of term 3, all applied but the last.
     fn with(n: usize) -> Store {
         let held = entries(&vec![3; n]).into_iter().zip(11..).map(|(entry, index)| entry.into_entry(index));
-        let log = Memory::new((10, 2), held.collect(), HardState::default(), State::first(NodeId(1)));
-        Store { log, recent: Recent::default(), members: Members::default() }
+        let log = MemoryStorage::new((10, 2), held.collect(), HardState::default(), State::first(NodeId(1)));
+        Store { log, recent: RecentHashes::default(), members: Members::default() }
     }
 
-    fn stock(&self, applied: u64) -> Stock<'_> {
-        Stock {
+    fn context(&self, applied: u64) -> FeederContext<'_> {
+        FeederContext {
             log: &self.log,
             recent: &self.recent,
-            applied: Place { index: applied, term: 3, hash: [0; 32] },
-            news: news(applied),
-            leads: false,
-            votes: false,
-            fresh: true,
+            applied: LogPosition { index: applied, term: 3, hash: [0; 32] },
+            status: feeder_status(applied),
+            is_leader: false,
+            is_voter: false,
+            is_current: true,
             members: &self.members,
-            others: vec![NodeId(2)],
-            piece_bytes: 8,
+            other_voters: vec![NodeId(2)],
+            chunk_bytes: 8,
         }
     }
 }
 
 const FULL: Scope = Scope::Full;
 
-fn at(index: u64, term: u64) -> Place {
-    Place { index, term, hash: [0; 32] }
+fn at(index: u64, term: u64) -> LogPosition {
+    LogPosition { index, term, hash: [0; 32] }
 }
 
-fn said(feeder: &mut Feeder, now: u64, context: &Stock<'_>) -> Vec<Feed> {
-    feeder.pump(Millis(now), context).into_iter().map(|message| decode(&message.body).unwrap()).collect()
+fn poll_messages(feeder: &mut Feeder, now: u64, context: &FeederContext<'_>) -> Vec<FeedMessage> {
+    feeder.poll(Millis(now), context).into_iter().map(|message| decode(&message.body).unwrap()).collect()
 }
 
 #[test]
-fn only_what_is_applied_is_fed_and_what_is_forgotten_comes_as_a_state() {
+fn feeder_sends_applied_entries_or_a_snapshot() {
     let store = Store::with(5);
-    let context = store.stock(14);
+    let context = store.context(14);
     let mut feeder = Feeder::default();
     feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(12, 3)), &context).unwrap();
-    let [Feed::Batch(batch)] = &said(&mut feeder, 1, &context)[..] else { panic!() };
+    let [FeedMessage::Batch(batch)] = &poll_messages(&mut feeder, 1, &context)[..] else { panic!() };
 
     assert_eq!((batch.after, batch.end()), ((12, 3), 14));
-    feeder.subscribe(Millis(1), (NodeId(9), 2), (FULL, Place::default()), &context).unwrap();
-    assert!(matches!(&said(&mut feeder, 1, &context)[..], [Feed::Piece(_), ..]));
+    feeder.subscribe(Millis(1), (NodeId(9), 2), (FULL, LogPosition::default()), &context).unwrap();
+    assert!(matches!(&poll_messages(&mut feeder, 1, &context)[..], [FeedMessage::Chunk(_), ..]));
 }
 
 #[test]
-fn subscriptions_are_refused_with_the_reason() {
+fn subscriptions_are_rejected_with_a_reason() {
     let store = Store::with(5);
     let mut feeder = Feeder::default();
-    let mut subscribe = |from: u64, scope, position, context: &Stock<'_>| {
+    let mut subscribe = |from: u64, scope, position, context: &FeederContext<'_>| {
         feeder.subscribe(Millis(1), (NodeId(from), 1), (scope, position), context)
     };
 
-    let context = store.stock(14);
-    assert_eq!(subscribe(9, Scope::Node, at(12, 3), &context), Err(Reason::ScopeNotServed));
-    assert_eq!(subscribe(9, FULL, at(16, 3), &context), Err(Reason::Behind));
-    assert_eq!(subscribe(9, FULL, at(12, 2), &context), Err(Reason::Diverged));
+    let context = store.context(14);
+    assert_eq!(subscribe(9, Scope::Node, at(12, 3), &context), Err(RejectReason::ScopeNotServed));
+    assert_eq!(subscribe(9, FULL, at(16, 3), &context), Err(RejectReason::Behind));
+    assert_eq!(subscribe(9, FULL, at(12, 2), &context), Err(RejectReason::Diverged));
 
-    let stale = Stock { fresh: false, ..store.stock(14) };
-    assert_eq!(subscribe(9, FULL, at(12, 3), &stale), Err(Reason::Behind));
+    let stale = FeederContext { is_current: false, ..store.context(14) };
+    assert_eq!(subscribe(9, FULL, at(12, 3), &stale), Err(RejectReason::Behind));
 
     for from in 0..limits::FEEDS as u64 {
         assert_eq!(subscribe(100 + from, FULL, at(12, 3), &context), Ok(()));
     }
 
-    assert_eq!(subscribe(9, FULL, at(12, 3), &context), Err(Reason::Full));
+    assert_eq!(subscribe(9, FULL, at(12, 3), &context), Err(RejectReason::Full));
     assert_eq!(subscribe(100, FULL, at(12, 3), &context), Ok(()), "a subscriber may repeat its request");
 }
 
 #[test]
-fn who_is_a_moment_ahead_is_fed_where_the_log_holds_what_it_has() {
+fn subscriber_ahead_is_accepted_if_the_log_matches() {
     let store = Store::with(5);
     let mut feeder = Feeder::default();
-    let mut subscribe = |position, context: &Stock<'_>| {
+    let mut subscribe = |position, context: &FeederContext<'_>| {
         feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, position), context)
     };
-    assert_eq!(subscribe(at(14, 4), &store.stock(12)), Err(Reason::Behind), "the entry has another term");
+    assert_eq!(
+        subscribe(at(14, 4), &store.context(12)),
+        Err(RejectReason::Behind),
+        "the entry has another term"
+    );
 
-    assert_eq!(subscribe(at(16, 3), &store.stock(12)), Err(Reason::Behind), "not here yet, or lost");
-    assert_eq!(subscribe(at(14, 3), &store.stock(12)), Ok(()));
+    assert_eq!(subscribe(at(16, 3), &store.context(12)), Err(RejectReason::Behind), "not here yet, or lost");
+    assert_eq!(subscribe(at(14, 3), &store.context(12)), Ok(()));
 
-    let sent: Vec<_> = said(&mut feeder, timing::FEED_BEAT_MS, &store.stock(12));
-    assert!(matches!(&sent[..], [Feed::Batch(batch)] if batch.is_news()), "no entries are resent: {sent:?}");
-    assert_eq!(said(&mut feeder, timing::FEED_BEAT_MS + 1, &store.stock(14)), [], "nor when it is applied");
-
-    let fed = said(&mut feeder, timing::FEED_BEAT_MS + 2, &store.stock(15));
+    let sent: Vec<_> = poll_messages(&mut feeder, timing::FEED_HEARTBEAT_MS, &store.context(12));
     assert!(
-        matches!(&fed[..], [Feed::Batch(batch)] if batch.after == (14, 3) && batch.end() == 15),
+        matches!(&sent[..], [FeedMessage::Batch(batch)] if batch.is_status_only()),
+        "no entries are resent: {sent:?}"
+    );
+    assert_eq!(
+        poll_messages(&mut feeder, timing::FEED_HEARTBEAT_MS + 1, &store.context(14)),
+        [],
+        "nor when it is applied"
+    );
+
+    let fed = poll_messages(&mut feeder, timing::FEED_HEARTBEAT_MS + 2, &store.context(15));
+    assert!(
+        matches!(&fed[..], [FeedMessage::Batch(batch)] if batch.after == (14, 3) && batch.end() == 15),
         "{fed:?}"
     );
 }
 
 #[test]
-fn who_is_refused_by_all_does_not_ask_without_end() {
+fn rejected_subscriber_backs_off() {
     let mut follower = follower();
     let mut requests = 0;
     for now in 1..=10_000 {
         // Every request is rejected immediately, because the other nodes are behind too.
-        while follower.look(Millis(now), ALONE, &[1, 2, 3].map(NodeId)).asked.is_some() {
+        while follower.select_feeder(Millis(now), OBSERVER, &[1, 2, 3].map(NodeId)).subscribed.is_some() {
             requests += 1;
-            follower.refused(Millis(now), Reason::Behind, vec![]);
+            follower.handle_rejection(Millis(now), RejectReason::Behind, vec![]);
         }
     }
 
@@ -339,19 +357,19 @@ fn who_is_refused_by_all_does_not_ask_without_end() {
 }
 
 #[test]
-fn who_is_fed_by_the_leader_asks_voters_again_soon_and_less_often_while_that_is_in_vain() {
+fn failed_switches_from_the_leader_back_off() {
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
     let mut asked = BTreeMap::<u64, u64>::new();
     for now in (100..=300_000).step_by(100) {
-        while let Some((feeder, _)) = follower.look(Millis(now), ALONE, &voters).asked {
+        while let Some((feeder, _)) = follower.select_feeder(Millis(now), OBSERVER, &voters).subscribed {
             if feeder != NodeId(1) {
                 *asked.entry(now / 60_000).or_default() += 1;
-                follower.refused(Millis(now), Reason::Behind, vec![]);
+                follower.handle_rejection(Millis(now), RejectReason::Behind, vec![]);
             }
         }
 
-        follower.heard(Millis(now), news(3));
+        follower.record_status(Millis(now), feeder_status(3));
     }
 
     let a_minute: Vec<u64> = asked.into_values().collect();
@@ -359,14 +377,14 @@ fn who_is_fed_by_the_leader_asks_voters_again_soon_and_less_often_while_that_is_
 }
 
 #[test]
-fn who_does_not_come_to_what_its_feeder_had_lags_until_it_does() {
+fn subscriber_lags_until_it_reaches_its_target() {
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
     let is_lagging = |follower: &mut Follower, now, applied, commit| {
-        follower.look(Millis(now), Standing { applied, ..ALONE }, &voters);
-        follower.heard(Millis(now), news(commit));
-        follower.look(Millis(now), Standing { applied, ..ALONE }, &voters);
-        follower.lags(Millis(now))
+        follower.select_feeder(Millis(now), ReplicaStatus { applied, ..OBSERVER }, &voters);
+        follower.record_status(Millis(now), feeder_status(commit));
+        follower.select_feeder(Millis(now), ReplicaStatus { applied, ..OBSERVER }, &voters);
+        follower.is_lagging(Millis(now))
     };
     assert!(!is_lagging(&mut follower, 1, 5, 9));
 
@@ -379,15 +397,17 @@ fn who_does_not_come_to_what_its_feeder_had_lags_until_it_does() {
 }
 
 #[test]
-fn who_was_named_is_asked_before_others() {
+fn suggested_feeders_are_tried_first() {
     let mut follower = follower();
     let voters = [1, 2, 3].map(NodeId);
     follower.set_peers(&[1, 2, 3, 5, 6, 7, 8, 9].map(NodeId), &[]);
 
     let mut asked = Vec::new();
     for _ in 0..4 {
-        asked.extend(follower.look(Millis(1), ALONE, &voters).asked.map(|(feeder, _)| feeder.0));
-        follower.refused(Millis(1), Reason::Full, [5, 7].map(NodeId).to_vec());
+        asked.extend(
+            follower.select_feeder(Millis(1), OBSERVER, &voters).subscribed.map(|(feeder, _)| feeder.0),
+        );
+        follower.handle_rejection(Millis(1), RejectReason::Full, [5, 7].map(NodeId).to_vec());
     }
 
     asked.sort_unstable();
@@ -395,81 +415,85 @@ fn who_was_named_is_asked_before_others() {
 }
 
 #[test]
-fn what_did_not_fit_comes_again_but_not_at_every_complaint() {
+fn rejected_batches_are_resent_with_backoff() {
     let store = Store::with(5);
-    let context = store.stock(14);
+    let context = store.context(14);
     let mut feeder = Feeder::default();
     feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(11, 3)), &context).unwrap();
-    assert_eq!(said(&mut feeder, 1, &context).len(), 1);
+    assert_eq!(poll_messages(&mut feeder, 1, &context).len(), 1);
 
-    feeder.acknowledged(Millis(200), NodeId(9), 1, (11, false));
-    feeder.acknowledged(Millis(201), NodeId(9), 1, (11, false));
-    let [Feed::Batch(batch)] = &said(&mut feeder, 202, &context)[..] else { panic!() };
+    feeder.handle_ack(Millis(200), NodeId(9), 1, (11, false));
+    feeder.handle_ack(Millis(201), NodeId(9), 1, (11, false));
+    let [FeedMessage::Batch(batch)] = &poll_messages(&mut feeder, 202, &context)[..] else { panic!() };
 
     assert_eq!(batch.after, (11, 3));
-    feeder.acknowledged(Millis(203), NodeId(9), 1, (11, false));
-    assert_eq!(said(&mut feeder, 204, &context), []);
+    feeder.handle_ack(Millis(203), NodeId(9), 1, (11, false));
+    assert_eq!(poll_messages(&mut feeder, 204, &context), []);
 
-    feeder.acknowledged(Millis(210), NodeId(9), 1, (14, true));
-    let [Feed::Batch(beat)] = &said(&mut feeder, 500, &context)[..] else { panic!() };
+    feeder.handle_ack(Millis(210), NodeId(9), 1, (14, true));
+    let [FeedMessage::Batch(beat)] = &poll_messages(&mut feeder, 500, &context)[..] else { panic!() };
 
     assert_eq!((beat.after, beat.entries.len()), ((14, 3), 0), "a heartbeat names the last entry sent");
     assert!(
-        said(&mut feeder, 500 + timing::FEED_LOST_MS, &context).is_empty(),
+        poll_messages(&mut feeder, 500 + timing::SUBSCRIBER_TIMEOUT_MS, &context).is_empty(),
         "a silent subscriber is dropped"
     );
     assert_eq!(feeder.subscriber_count(), 0);
 }
 
 #[test]
-fn no_more_than_the_credit_is_under_way() {
+fn bytes_in_flight_are_limited() {
     let big = |index: u64| {
-        let entry = FedEntry { kind: 0, term: 3, data: vec![0; 900 << 10], context: vec![] };
+        let entry = FeedEntry { kind: 0, term: 3, data: vec![0; 900 << 10], context: vec![] };
         entry.into_entry(index)
     };
-    let log =
-        Memory::new((10, 2), (11..31).map(big).collect(), HardState::default(), State::first(NodeId(1)));
-    let store = Store { log, recent: Recent::default(), members: Members::default() };
-    let context = store.stock(30);
+    let log = MemoryStorage::new(
+        (10, 2),
+        (11..31).map(big).collect(),
+        HardState::default(),
+        State::first(NodeId(1)),
+    );
+    let store = Store { log, recent: RecentHashes::default(), members: Members::default() };
+    let context = store.context(30);
 
     let mut feeder = Feeder::default();
     feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, at(10, 2)), &context).unwrap();
 
     let bytes =
-        |sent: Vec<super::serve::Said>| sent.iter().map(|message| message.body.len() as u64).sum::<u64>();
-    let first = bytes(feeder.pump(Millis(1), &context));
+        |sent: Vec<super::serve::Outgoing>| sent.iter().map(|message| message.body.len() as u64).sum::<u64>();
+    let first = bytes(feeder.poll(Millis(1), &context));
     assert!((limits::FEED_CREDIT_BYTES..limits::FEED_CREDIT_BYTES + (1 << 20)).contains(&first), "{first}");
-    assert_eq!(bytes(feeder.pump(Millis(2), &context)), 0);
+    assert_eq!(bytes(feeder.poll(Millis(2), &context)), 0);
 
-    feeder.acknowledged(Millis(3), NodeId(9), 1, (12, true));
-    assert!(bytes(feeder.pump(Millis(2 + timing::FEED_GATHER_MS), &context)) > 0);
+    feeder.handle_ack(Millis(3), NodeId(9), 1, (12, true));
+    assert!(bytes(feeder.poll(Millis(2 + timing::FEED_BATCH_DELAY_MS), &context)) > 0);
 }
 
 #[test]
-fn what_is_applied_shortly_after_a_batch_is_gathered_and_not_all_are_fed_at_once() {
+fn entries_are_batched_and_sends_are_staggered() {
     let store = Store::with(9);
     let mut feeder = Feeder::default();
     for from in 1..=8 {
-        feeder.subscribe(Millis(1_000), (NodeId(from), 1), (FULL, at(11, 3)), &store.stock(12)).unwrap();
+        feeder.subscribe(Millis(1_000), (NodeId(from), 1), (FULL, at(11, 3)), &store.context(12)).unwrap();
     }
 
-    assert_eq!(said(&mut feeder, 1_000, &store.stock(12)).len(), 8, "the first goes at once");
+    assert_eq!(poll_messages(&mut feeder, 1_000, &store.context(12)).len(), 8, "the first goes at once");
     assert_eq!(feeder.due(), None);
 
-    feeder.hurry(NodeId(8), 1, 13);
-    let hurried = said(&mut feeder, 1_001, &store.stock(13));
-    assert!(matches!(&hurried[..], [Feed::Batch(batch)] if batch.end() == 13), "a read waits for it");
+    feeder.flush(NodeId(8), 1, 13);
+    let hurried = poll_messages(&mut feeder, 1_001, &store.context(13));
+    assert!(matches!(&hurried[..], [FeedMessage::Batch(batch)] if batch.end() == 13), "a read waits for it");
     assert!(feeder.due().is_some());
 
-    feeder.acknowledged(Millis(1_001), NodeId(8), 1, (13, true));
+    feeder.handle_ack(Millis(1_001), NodeId(8), 1, (13, true));
     let mut fed = BTreeMap::new();
     let mut now = 1_001;
     while let Some(due) = feeder.due() {
-        assert!(now <= due.0 && due.0 <= 1_001 + 2 * timing::FEED_GATHER_MS);
+        assert!(now <= due.0 && due.0 <= 1_001 + 2 * timing::FEED_BATCH_DELAY_MS);
         now = due.0;
-        let batches = said(&mut feeder, now, &store.stock(18));
+        let batches = poll_messages(&mut feeder, now, &store.context(18));
         assert!(
-            batches.iter().all(|feed| matches!(feed, Feed::Batch(batch) if batch.end() == 18)),
+            batches.iter().all(|feed| matches!(feed, FeedMessage::Batch(batch) if batch.end() == 18)),
             "{batches:?}"
         );
         assert!(!batches.is_empty());
@@ -478,11 +502,11 @@ fn what_is_applied_shortly_after_a_batch_is_gathered_and_not_all_are_fed_at_once
     }
 
     assert_eq!(fed.values().sum::<usize>(), 8);
-    assert_eq!(said(&mut feeder, now + 1, &store.stock(19)), []);
+    assert_eq!(poll_messages(&mut feeder, now + 1, &store.context(19)), []);
     assert!(feeder.due().is_some());
 
     for from in 1..=8 {
-        feeder.left(NodeId(from), 1);
+        feeder.unsubscribe(NodeId(from), 1);
     }
 
     assert_eq!(feeder.due(), None, "nobody waits: a driver would not sleep for a time that has passed");
@@ -490,121 +514,127 @@ fn what_is_applied_shortly_after_a_batch_is_gathered_and_not_all_are_fed_at_once
 }
 
 #[test]
-fn a_state_goes_in_pieces_of_which_few_are_under_way() {
+fn snapshot_chunks_in_flight_are_limited() {
     let store = Store::with(5);
-    let context = store.stock(14);
+    let context = store.context(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, Place::default()), &context).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, LogPosition::default()), &context).unwrap();
 
-    let mut partial = super::growing::Growing::new(NodeId(1), 1, (1, 1), Default::default());
+    let mut partial = super::growing::PartialSnapshot::new(NodeId(1), 1, (1, 1), Default::default());
     let mut now = 1;
     let mut chunks = 0;
-    while !partial.is_whole() {
-        for feed in said(&mut feeder, now, &context) {
-            let Feed::Piece(chunk) = feed else { panic!("{feed:?}") };
-            assert!(chunk.is_sound() && chunk.number < partial.taken() + limits::FEED_PIECES as u64);
-            assert!(partial.offer(chunk).is_none());
+    while !partial.is_complete() {
+        for feed in poll_messages(&mut feeder, now, &context) {
+            let FeedMessage::Chunk(chunk) = feed else { panic!("{feed:?}") };
+            assert!(
+                chunk.is_valid() && chunk.number < partial.chunks_written() + limits::INFLIGHT_CHUNKS as u64
+            );
+            assert!(partial.receive(chunk).is_none());
         }
 
         // Acknowledging one chunk allows another to be sent.
-        let data = partial.next().expect("one came");
-        partial.take(&data);
+        let data = partial.next_pending().expect("one came");
+        partial.push_written(&data);
         chunks += 1;
-        feeder.took(Millis(now), NodeId(9), 1, (1, chunks, Want::More));
+        feeder.handle_chunk_ack(Millis(now), NodeId(9), 1, (1, chunks, ChunkResponse::More));
         now += 1;
     }
 
-    assert!(chunks > limits::FEED_PIECES as u64, "{chunks}");
-    assert_eq!(feeder.needs().min(), Some(2), "the later entries are kept");
+    assert!(chunks > limits::INFLIGHT_CHUNKS as u64, "{chunks}");
+    assert_eq!(feeder.needed_indexes().min(), Some(2), "the later entries are kept");
 
     let state = partial.finish().unwrap();
     assert_eq!(crate::snapshot::encode(&state), crate::snapshot::encode(&State::first(NodeId(1))));
 
-    feeder.acknowledged(Millis(now), NodeId(9), 1, (14, true));
-    said(&mut feeder, now, &context);
-    assert_eq!(feeder.needs().min(), Some(15));
+    feeder.handle_ack(Millis(now), NodeId(9), 1, (14, true));
+    poll_messages(&mut feeder, now, &context);
+    assert_eq!(feeder.needed_indexes().min(), Some(15));
 }
 
 #[test]
-fn who_asks_twice_under_one_stream_or_late_under_an_older_one_is_sent_no_second_state() {
+fn duplicate_subscription_starts_no_second_snapshot() {
     let store = Store::with(5);
-    let context = store.stock(14);
+    let context = store.context(14);
 
     let mut feeder = Feeder::default();
     let subscribe = |feeder: &mut Feeder, stream| {
-        feeder.subscribe(Millis(1), (NodeId(9), stream), (FULL, Place::default()), &context).unwrap();
-        said(feeder, 1, &context).len()
+        feeder.subscribe(Millis(1), (NodeId(9), stream), (FULL, LogPosition::default()), &context).unwrap();
+        poll_messages(feeder, 1, &context).len()
     };
-    assert_eq!(subscribe(&mut feeder, 2), limits::FEED_PIECES);
+    assert_eq!(subscribe(&mut feeder, 2), limits::INFLIGHT_CHUNKS);
     assert_eq!(subscribe(&mut feeder, 2), 0, "it came twice");
 
     assert_eq!(subscribe(&mut feeder, 1), 0, "it came late");
-    assert_eq!(subscribe(&mut feeder, 3), limits::FEED_PIECES);
+    assert_eq!(subscribe(&mut feeder, 3), limits::INFLIGHT_CHUNKS);
 }
 
 #[test]
-fn a_state_whose_taker_has_lost_what_it_had_taken_is_begun_anew() {
+fn snapshot_restarts_if_the_receiver_lost_chunks() {
     let store = Store::with(5);
-    let context = store.stock(14);
+    let context = store.context(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, Place::default()), &context).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, LogPosition::default()), &context).unwrap();
 
     let first = |feeder: &mut Feeder, now: u64| {
-        let number = |feed| if let Feed::Piece(chunk) = feed { Some(chunk.number) } else { None };
-        said(feeder, now, &context).into_iter().find_map(number)
+        let number = |feed| if let FeedMessage::Chunk(chunk) = feed { Some(chunk.number) } else { None };
+        poll_messages(feeder, now, &context).into_iter().find_map(number)
     };
     assert_eq!(first(&mut feeder, 1), Some(0));
 
-    feeder.took(Millis(2), NodeId(9), 1, (1, 2, Want::More));
+    feeder.handle_chunk_ack(Millis(2), NodeId(9), 1, (1, 2, ChunkResponse::More));
     assert_eq!(first(&mut feeder, 2), Some(4));
 
-    feeder.took(Millis(3), NodeId(9), 1, (1, 0, Want::Missing));
+    feeder.handle_chunk_ack(Millis(3), NodeId(9), 1, (1, 0, ChunkResponse::Missing));
     assert_eq!(first(&mut feeder, 3), None, "it may be a delayed response");
 
-    let now = 2 + timing::FEED_PIECE_AGAIN_MS;
+    let now = 2 + timing::CHUNK_RETRANSMIT_MS;
     assert_eq!(first(&mut feeder, now), Some(2), "chunks in flight are resent");
 
-    feeder.took(Millis(now + 1), NodeId(9), 1, (1, 0, Want::Missing));
+    feeder.handle_chunk_ack(Millis(now + 1), NodeId(9), 1, (1, 0, ChunkResponse::Missing));
     assert_eq!(first(&mut feeder, now + 1), Some(0));
 }
 
 #[test]
-fn a_lost_piece_comes_again_and_a_state_of_which_nothing_is_taken_is_begun_anew() {
+fn lost_chunks_are_resent_and_stalls_restart() {
     let store = Store::with(5);
-    let context = store.stock(14);
+    let context = store.context(14);
     let mut feeder = Feeder::default();
-    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, Place::default()), &context).unwrap();
+    feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, LogPosition::default()), &context).unwrap();
 
-    let numbers = |messages: Vec<Feed>| -> Vec<u64> {
-        let number = |feed| if let Feed::Piece(chunk) = feed { Some(chunk.number) } else { None };
+    let numbers = |messages: Vec<FeedMessage>| -> Vec<u64> {
+        let number = |feed| if let FeedMessage::Chunk(chunk) = feed { Some(chunk.number) } else { None };
         messages.into_iter().filter_map(number).collect()
     };
-    assert_eq!(numbers(said(&mut feeder, 1, &context)), [0, 1, 2, 3]);
+    assert_eq!(numbers(poll_messages(&mut feeder, 1, &context)), [0, 1, 2, 3]);
 
-    feeder.took(Millis(2), NodeId(9), 1, (1, 1, Want::More));
-    assert_eq!(numbers(said(&mut feeder, 2, &context)), [4]);
+    feeder.handle_chunk_ack(Millis(2), NodeId(9), 1, (1, 1, ChunkResponse::More));
+    assert_eq!(numbers(poll_messages(&mut feeder, 2, &context)), [4]);
 
-    feeder.took(Millis(3), NodeId(9), 1, (1, 1, Want::Missing));
-    assert_eq!(numbers(said(&mut feeder, 4, &context)), [], "retransmission is delayed");
-    assert_eq!(numbers(said(&mut feeder, 2 + timing::FEED_AGAIN_MS, &context)), [1, 2, 3, 4]);
+    feeder.handle_chunk_ack(Millis(3), NodeId(9), 1, (1, 1, ChunkResponse::Missing));
+    assert_eq!(numbers(poll_messages(&mut feeder, 4, &context)), [], "retransmission is delayed");
+    assert_eq!(numbers(poll_messages(&mut feeder, 2 + timing::RETRANSMIT_DELAY_MS, &context)), [1, 2, 3, 4]);
 
     let mut now = 200;
     let mut sent = Vec::new();
-    while now < 100 + timing::FEED_STUCK_MS {
-        feeder.acknowledged(Millis(now), NodeId(9), 1, (0, true));
-        sent.extend(numbers(said(&mut feeder, now, &context)));
+    while now < 100 + timing::TRANSFER_STALL_MS {
+        feeder.handle_ack(Millis(now), NodeId(9), 1, (0, true));
+        sent.extend(numbers(poll_messages(&mut feeder, now, &context)));
         now += 25;
     }
 
     assert!(sent.contains(&1) && sent.ends_with(&[0, 1, 2, 3]), "{sent:?}");
-    feeder.took(Millis(now), NodeId(9), 1, (1, 0, Want::Room));
-    assert_eq!(numbers(said(&mut feeder, now, &context)), [], "the receiver's disk is full");
-    assert_eq!(feeder.needs().min(), Some(1), "it needs the compacted start of the log");
+    feeder.handle_chunk_ack(Millis(now), NodeId(9), 1, (1, 0, ChunkResponse::DiskFull));
+    assert_eq!(numbers(poll_messages(&mut feeder, now, &context)), [], "the receiver's disk is full");
+    assert_eq!(feeder.needed_indexes().min(), Some(1), "it needs the compacted start of the log");
 
     now += 2_000;
-    feeder.acknowledged(Millis(now), NodeId(9), 1, (0, true));
+    feeder.handle_ack(Millis(now), NodeId(9), 1, (0, true));
     now += 2_000;
-    feeder.acknowledged(Millis(now), NodeId(9), 1, (0, true));
-    assert_eq!(numbers(said(&mut feeder, now, &context)), []);
-    assert_eq!(numbers(said(&mut feeder, now + 1_100, &context)), [0, 1, 2, 3], "retried after a delay");
+    feeder.handle_ack(Millis(now), NodeId(9), 1, (0, true));
+    assert_eq!(numbers(poll_messages(&mut feeder, now, &context)), []);
+    assert_eq!(
+        numbers(poll_messages(&mut feeder, now + 1_100, &context)),
+        [0, 1, 2, 3],
+        "retried after a delay"
+    );
 }

@@ -15,14 +15,14 @@ use crate::disk::{DiskError, SECTOR};
 /// The buffer alignment for direct I/O. No device requires more than a page.
 const PAGE: usize = 4096;
 /// The largest buffer that is kept for reuse.
-const KEPT: usize = 1 << 20;
+const MAX_REUSED_BYTES: usize = 1 << 20;
 
 /// The durable writes of one disk.
 #[derive(Debug, Default)]
-pub(super) struct Writes {
+pub(super) struct DurableWriter {
     target: Option<Target>,
     /// The filesystem or device rejects direct writes of our sector size, so the page cache is used.
-    by_cache: bool,
+    is_direct_unsupported: bool,
     /// The last write's buffer, for reuse.
     buffer: Vec<u8>,
 }
@@ -45,7 +45,7 @@ struct Write {
     begin: usize,
     length: usize,
     /// The direct write was rejected, so it went through the page cache.
-    refused: bool,
+    is_direct_rejected: bool,
 }
 
 /// The failed operation and the operating system's error.
@@ -62,7 +62,7 @@ impl Write {
         let written = match written {
             // The device has larger sectors, or the filesystem accepts `O_DIRECT` on open but not on write.
             Err(error) if self.direct.is_some() && Errno::from_io_error(&error) == Some(Errno::INVAL) => {
-                self.refused = true;
+                self.is_direct_rejected = true;
                 self.file.write_all_at(bytes, self.offset)
             }
             written => written,
@@ -73,31 +73,31 @@ impl Write {
     }
 }
 
-impl Writes {
+impl DurableWriter {
     /// Closes the file, which is being renamed or removed.
-    pub(super) fn forget(&mut self, name: &str) {
+    pub(super) fn close(&mut self, name: &str) {
         self.target.take_if(|target| target.name == name);
     }
 
     /// Whether this file is the current target.
-    pub(super) fn writes(&self, name: &str) -> bool {
+    pub(super) fn is_target(&self, name: &str) -> bool {
         self.target.as_ref().is_some_and(|target| target.name == name)
     }
 
     /// Makes this file the target.
-    pub(super) fn turn_to(&mut self, name: &str, path: &Path, file: Arc<File>) {
+    pub(super) fn set_target(&mut self, name: &str, path: &Path, file: Arc<File>) {
         let open =
             || OpenOptions::new().write(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(path);
         // This fails on a filesystem without `O_DIRECT`. Any other problem surfaces through the buffered descriptor.
-        let direct = if self.by_cache { None } else { open().ok().map(Arc::new) };
+        let direct = if self.is_direct_unsupported { None } else { open().ok().map(Arc::new) };
         self.target = Some(Target { name: name.to_owned(), file, direct });
     }
 
     /// Writes to the target file, and returns once the data is durable.
-    pub(super) fn perform(&mut self, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
+    pub(super) fn write(&mut self, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
         let mut write = self.prepare(offset, sectors)?;
         let result = write.perform();
-        self.end(write, result)
+        self.finish(write, result)
     }
 
     fn prepare(&mut self, offset: u64, sectors: &[u8]) -> Result<Write, DiskError> {
@@ -121,18 +121,18 @@ impl Writes {
             buffer,
             begin,
             length: sectors.len(),
-            refused: false,
+            is_direct_rejected: false,
         })
     }
 
-    fn end(&mut self, write: Write, result: Result<(), Failure>) -> Result<(), DiskError> {
-        if write.refused {
-            self.by_cache = true;
+    fn finish(&mut self, write: Write, result: Result<(), Failure>) -> Result<(), DiskError> {
+        if write.is_direct_rejected {
+            self.is_direct_unsupported = true;
             if let Some(target) = &mut self.target {
                 target.direct = None;
             }
         }
-        if write.buffer.len() <= KEPT {
+        if write.buffer.len() <= MAX_REUSED_BYTES {
             self.buffer = write.buffer;
         }
 
@@ -151,7 +151,7 @@ mod tests {
     struct Fixture {
         path: std::path::PathBuf,
         file: Arc<File>,
-        writes: Writes,
+        writes: DurableWriter,
     }
 
     impl Fixture {
@@ -161,8 +161,8 @@ mod tests {
                 File::options().read(true).write(true).create(true).truncate(true).open(&path).unwrap();
             file.write_all_at(&[0; 8 * SECTOR], 0).unwrap();
 
-            let mut fixture = Fixture { path, file: Arc::new(file), writes: Writes::default() };
-            fixture.writes.turn_to("log", &fixture.path, fixture.file.clone());
+            let mut fixture = Fixture { path, file: Arc::new(file), writes: DurableWriter::default() };
+            fixture.writes.set_target("log", &fixture.path, fixture.file.clone());
             fixture
         }
 
@@ -180,15 +180,15 @@ mod tests {
     }
 
     #[test]
-    fn bytes_arrive_by_either_way_and_in_any_order() {
+    fn direct_and_buffered_writes_can_be_mixed() {
         let mut fixture = Fixture::new("ways");
-        fixture.writes.perform(2 * SECTOR as u64, &[7; 2 * SECTOR]).unwrap();
+        fixture.writes.write(2 * SECTOR as u64, &[7; 2 * SECTOR]).unwrap();
 
         // A partial sector goes through the page cache, on top of data that was written directly.
-        fixture.writes.perform(2 * SECTOR as u64 + 100, &[8; 50]).unwrap();
-        fixture.writes.perform(3 * SECTOR as u64, &[9; SECTOR]).unwrap();
-        fixture.writes.perform(SECTOR as u64, &[6; SECTOR]).unwrap();
-        fixture.writes.perform(0, &[5; SECTOR]).unwrap();
+        fixture.writes.write(2 * SECTOR as u64 + 100, &[8; 50]).unwrap();
+        fixture.writes.write(3 * SECTOR as u64, &[9; SECTOR]).unwrap();
+        fixture.writes.write(SECTOR as u64, &[6; SECTOR]).unwrap();
+        fixture.writes.write(0, &[5; SECTOR]).unwrap();
 
         let mut mixed = [7; SECTOR];
         mixed[100..150].fill(8);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn where_direct_writes_are_refused_the_cache_is_used_from_then_on() {
+    fn rejected_direct_write_falls_back_to_the_cache() {
         let mut fixture = Fixture::new("refused");
         let mut write = fixture.writes.prepare(0, &[4; SECTOR]).unwrap();
         if write.direct.is_none() {
@@ -211,10 +211,10 @@ mod tests {
         // Misalign the write, as it would be on a device with larger sectors.
         write.offset = 8;
         let result = write.perform();
-        assert!(write.refused);
+        assert!(write.is_direct_rejected);
 
-        fixture.writes.end(write, result).unwrap();
-        assert!(fixture.writes.by_cache);
+        fixture.writes.finish(write, result).unwrap();
+        assert!(fixture.writes.is_direct_unsupported);
 
         let mut written = [4; SECTOR];
         written[..8].fill(0);
@@ -225,13 +225,13 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_is_reported() {
+    fn failed_sync_is_reported() {
         // `fdatasync` fails with `EINVAL` on a device that cannot be synced.
         let null = Arc::new(File::options().write(true).open("/dev/null").unwrap());
-        let mut writes = Writes::default();
-        writes.turn_to("log", Path::new("/nowhere"), null);
+        let mut writes = DurableWriter::default();
+        writes.set_target("log", Path::new("/nowhere"), null);
 
-        let error = writes.perform(0, &[0; SECTOR]).unwrap_err().to_string();
+        let error = writes.write(0, &[0; SECTOR]).unwrap_err().to_string();
         assert!(error.contains("sync of log failed"), "{error}");
     }
 }

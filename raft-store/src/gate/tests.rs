@@ -45,14 +45,14 @@ fn joining() -> Replica<MemDisk> {
     Replica::create_joining(MemDisk::new(), config(2)).unwrap()
 }
 
-fn give(replica: &mut Replica<MemDisk>, from: u64, message: &Message) -> u64 {
+fn deliver(replica: &mut Replica<MemDisk>, from: u64, message: &Message) -> u64 {
     let before = replica.status().refused_messages;
     replica.handle(Millis(2), Input::Message { from: NodeId(from), bytes: envelope(message) });
     replica.status().refused_messages - before
 }
 
 #[test]
-fn what_is_local_or_addressed_wrongly_is_refused() {
+fn local_and_misaddressed_messages_are_rejected() {
     let mut replica = leader();
     let term = replica.status().term;
 
@@ -67,19 +67,19 @@ fn what_is_local_or_addressed_wrongly_is_refused() {
     ];
 
     for kind in local {
-        assert_eq!(give(&mut replica, 2, &message(kind, 2, 1, term)), 1, "{kind:?}");
+        assert_eq!(deliver(&mut replica, 2, &message(kind, 2, 1, term)), 1, "{kind:?}");
     }
 
     let response = MessageType::MsgHeartbeatResponse;
-    assert_eq!(give(&mut replica, 3, &message(response, 2, 1, term)), 1, "claims to be another");
-    assert_eq!(give(&mut replica, 2, &message(response, 2, 7, term)), 1, "not to us");
-    assert_eq!(give(&mut replica, 9, &message(response, 9, 1, term)), 1, "response from a non-member");
-    assert_eq!(give(&mut replica, 1, &message(response, 1, 1, term)), 1, "from ourselves");
-    assert_eq!(give(&mut replica, 2, &message(response, 2, 1, term)), 0, "valid");
+    assert_eq!(deliver(&mut replica, 3, &message(response, 2, 1, term)), 1, "claims to be another");
+    assert_eq!(deliver(&mut replica, 2, &message(response, 2, 7, term)), 1, "not to us");
+    assert_eq!(deliver(&mut replica, 9, &message(response, 9, 1, term)), 1, "response from a non-member");
+    assert_eq!(deliver(&mut replica, 1, &message(response, 1, 1, term)), 1, "from ourselves");
+    assert_eq!(deliver(&mut replica, 2, &message(response, 2, 1, term)), 0, "valid");
 }
 
 #[test]
-fn another_cluster_and_another_version_are_refused() {
+fn wrong_cluster_or_version_is_rejected() {
     let mut replica = leader();
     let good = envelope(&message(MessageType::MsgHeartbeatResponse, 2, 1, 2));
     for at in 0..17 {
@@ -92,36 +92,36 @@ fn another_cluster_and_another_version_are_refused() {
 }
 
 #[test]
-fn a_stranger_does_not_depose_a_leader() {
+fn non_member_cannot_depose_a_leader() {
     let mut replica = leader();
     let term = replica.status().term;
     let mut vote = message(MessageType::MsgRequestVote, 99, 1, 1_000);
-    assert_eq!(give(&mut replica, 99, &vote), 1);
+    assert_eq!(deliver(&mut replica, 99, &vote), 1);
 
     vote.context = TRANSFER.to_vec();
-    assert_eq!(give(&mut replica, 99, &vote), 1);
+    assert_eq!(deliver(&mut replica, 99, &vote), 1);
     assert_eq!(replica.status().term, term);
 }
 
 #[test]
-fn empty_read_indexes_and_foreign_contexts_are_refused() {
+fn invalid_read_index_requests_are_rejected() {
     let mut replica = leader();
     let mut request = message(MessageType::MsgReadIndex, 2, 1, 0);
-    assert_eq!(give(&mut replica, 2, &request), 1, "raft would panic");
+    assert_eq!(deliver(&mut replica, 2, &request), 1, "raft would panic");
 
     request.entries = vec![Entry { data: b"anything".to_vec(), ..Entry::default() }];
-    assert_eq!(give(&mut replica, 2, &request), 1);
+    assert_eq!(deliver(&mut replica, 2, &request), 1);
 
-    let context = |asker| ReadContext { asker: NodeId(asker), boot: 1, counter: 1 }.encode();
+    let context = |asker| ReadContext { requester: NodeId(asker), boot: 1, counter: 1 }.encode();
     request.entries[0].data = context(3);
-    assert_eq!(give(&mut replica, 2, &request), 1, "another's context");
+    assert_eq!(deliver(&mut replica, 2, &request), 1, "another's context");
 
     request.entries[0].data = context(2);
-    assert_eq!(give(&mut replica, 2, &request), 0);
+    assert_eq!(deliver(&mut replica, 2, &request), 0);
 }
 
 #[test]
-fn an_append_that_does_not_fit_together_is_refused() {
+fn inconsistent_append_is_rejected() {
     let entry = |index, term| Entry { index, term, data: vec![1], ..Entry::default() };
     let append = |index, log_term, entries: Vec<Entry>| Message {
         index,
@@ -144,22 +144,22 @@ fn an_append_that_does_not_fit_together_is_refused() {
     ];
 
     for message in &wrong {
-        assert_eq!(give(&mut replica, 1, message), 1, "{message:?}");
+        assert_eq!(deliver(&mut replica, 1, message), 1, "{message:?}");
     }
 
-    assert_eq!(give(&mut replica, 1, &append(4, 5, vec![entry(5, 5)])), 0, "a gap is raft's to reject");
+    assert_eq!(deliver(&mut replica, 1, &append(4, 5, vec![entry(5, 5)])), 0, "a gap is raft's to reject");
     replica.advance(Millis(3)).unwrap();
 }
 
 #[test]
-fn a_heartbeat_beyond_our_log_never_reaches_raft() {
+fn heartbeat_beyond_the_log_never_reaches_raft() {
     let beyond = |from, to| Message { commit: 10, ..message(MessageType::MsgHeartbeat, from, to, 5) };
     let mut replica = leader();
-    assert_eq!(give(&mut replica, 2, &beyond(2, 1)), 1, "from a learner: refused");
+    assert_eq!(deliver(&mut replica, 2, &beyond(2, 1)), 1, "from a learner: refused");
 
     replica.advance(Millis(3)).unwrap();
     let mut replica = joining();
-    give(&mut replica, 1, &beyond(1, 2));
+    deliver(&mut replica, 1, &beyond(1, 2));
     let fatal = replica.advance(Millis(4)).unwrap_err();
     assert!(
         matches!(fatal, Fatal::RolledBack { last: 0, promised: 10 }),
@@ -169,7 +169,7 @@ fn a_heartbeat_beyond_our_log_never_reaches_raft() {
 }
 
 #[test]
-fn unusable_snapshots_are_refused() {
+fn invalid_snapshots_are_rejected() {
     let good = State::first(NodeId(2));
     let conf = |voters: &[u64]| ConfState { voters: voters.to_vec(), ..ConfState::default() };
     let snapshot = |data: Vec<u8>, conf_state, index, term| {
@@ -194,10 +194,10 @@ fn unusable_snapshots_are_refused() {
     ];
 
     for message in &wrong {
-        assert_eq!(give(&mut replica, 1, message), 1, "{:?}", message.snapshot);
+        assert_eq!(deliver(&mut replica, 1, message), 1, "{:?}", message.snapshot);
     }
 
-    assert_eq!(give(&mut replica, 1, &snapshot(data, conf(&[2]), 1, 1)), 0);
+    assert_eq!(deliver(&mut replica, 1, &snapshot(data, conf(&[2]), 1, 1)), 0);
     replica.advance(Millis(3)).unwrap();
     assert_eq!(replica.status().voters, [NodeId(2)]);
 }
@@ -253,7 +253,7 @@ proptest! {
             ..Message::default()
         };
         for _ in 0..2 {
-            give(&mut replica, from, &message);
+            deliver(&mut replica, from, &message);
             for time in 0..40 {
                 replica.handle(Millis(10 + time * 25), Input::Tick);
             }

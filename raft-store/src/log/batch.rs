@@ -14,7 +14,7 @@ const HARD_STATE_BYTES: usize = 24;
 
 /// The hash over all batches so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Chain(pub(crate) sum::Bytes);
+pub(crate) struct Chain(pub(crate) sum::Checksum);
 
 /// The data that one Raft round must persist. It always includes the whole hard state.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -63,7 +63,7 @@ impl Batch {
 
         let length = bytes.len() - HEADER_BYTES;
         let body_checksum = checksum(salt, &bytes[HEADER_BYTES..]);
-        let after = before.then(sequence, &bytes[HEADER_BYTES..]);
+        let after = before.extended(sequence, &bytes[HEADER_BYTES..]);
         bytes[0..4].copy_from_slice(&MAGIC.to_le_bytes());
         bytes[8..16].copy_from_slice(&sequence.to_le_bytes());
         bytes[16..20].copy_from_slice(&(length as u32).to_le_bytes());
@@ -109,11 +109,11 @@ impl Batch {
 }
 
 impl Chain {
-    pub(crate) fn then(&self, sequence: u64, body: &[u8]) -> Chain {
+    pub(crate) fn extended(&self, sequence: u64, body: &[u8]) -> Chain {
         let mut fields = Vec::with_capacity(64);
         fields.extend_from_slice(&self.0);
         fields.extend_from_slice(&sequence.to_le_bytes());
-        Chain(sum::over(fields, body))
+        Chain(sum::compute(fields, body))
     }
 }
 
@@ -142,12 +142,12 @@ pub(crate) fn decode(header: &Header, bytes: &[u8], salt: u32) -> Option<(Batch,
         return None;
     }
 
-    let chain = header.chain_before.then(header.sequence, body);
+    let chain = header.chain_before.extended(header.sequence, body);
     Batch::decode_body(body).map(|batch| (batch, chain))
 }
 
 /// A copy of a batch with its magic and checksums corrected, for `crate::fuzzing`.
-pub(crate) fn sealed(bytes: &[u8], salt: u32) -> Vec<u8> {
+pub(crate) fn with_valid_checksums(bytes: &[u8], salt: u32) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     if bytes.len() < HEADER_BYTES {
         return bytes;
@@ -166,12 +166,12 @@ pub(crate) fn sealed(bytes: &[u8], salt: u32) -> Vec<u8> {
     bytes
 }
 
-/// Like `sealed`, but also sets the sequence number and chain, for `crate::fuzzing`.
-pub(crate) fn resealed(bytes: &[u8], sequence: u64, before: &Chain, salt: u32) -> Vec<u8> {
+/// Like `with_valid_checksums`, but also sets the sequence number and chain, for `crate::fuzzing`.
+pub(crate) fn with_valid_chain(bytes: &[u8], sequence: u64, before: &Chain, salt: u32) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     bytes[8..16].copy_from_slice(&sequence.to_le_bytes());
     bytes[24..56].copy_from_slice(&before.0);
-    sealed(&bytes, salt)
+    with_valid_checksums(&bytes, salt)
 }
 
 fn checksum(salt: u32, bytes: &[u8]) -> u32 {

@@ -15,23 +15,23 @@ pub(crate) const PREFIX_BYTES: usize = 8 + 4 + 16 + 8;
 
 /// A file type: its magic and format version.
 #[derive(Clone, Copy)]
-pub(crate) struct Kind {
+pub(crate) struct FileKind {
     pub(crate) magic: &'static [u8; 8],
     pub(crate) version: u32,
 }
 
 /// The result of checking a file's header.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Prefix {
+pub(crate) enum HeaderCheck {
     Ours,
-    NotAFile,
+    NotAStoreFile,
     OtherVersion(u32),
     OtherCluster(ClusterId),
     OtherNode(NodeId),
 }
 
 impl Identity {
-    pub(crate) fn write_prefix(&self, kind: Kind, out: &mut Vec<u8>) {
+    pub(crate) fn write_prefix(&self, kind: FileKind, out: &mut Vec<u8>) {
         out.extend_from_slice(kind.magic);
         out.extend_from_slice(&kind.version.to_le_bytes());
         out.extend_from_slice(&self.cluster.0);
@@ -39,22 +39,22 @@ impl Identity {
     }
 
     /// Checks a file's header against this identity. The caller has already verified its checksum.
-    pub(crate) fn check_prefix(&self, kind: Kind, bytes: &[u8]) -> Prefix {
+    pub(crate) fn check_prefix(&self, kind: FileKind, bytes: &[u8]) -> HeaderCheck {
         if bytes.len() < PREFIX_BYTES || &bytes[..8] != kind.magic {
-            return Prefix::NotAFile;
+            return HeaderCheck::NotAStoreFile;
         }
 
         let version = u32::from_le_bytes(array(&bytes[8..12]));
         let cluster = ClusterId(array(&bytes[12..28]));
         let node = NodeId(u64::from_le_bytes(array(&bytes[28..36])));
         if version != kind.version {
-            Prefix::OtherVersion(version)
+            HeaderCheck::OtherVersion(version)
         } else if cluster != self.cluster {
-            Prefix::OtherCluster(cluster)
+            HeaderCheck::OtherCluster(cluster)
         } else if node != self.node {
-            Prefix::OtherNode(node)
+            HeaderCheck::OtherNode(node)
         } else {
-            Prefix::Ours
+            HeaderCheck::Ours
         }
     }
 }

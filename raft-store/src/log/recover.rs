@@ -12,7 +12,7 @@ use raft::eraftpb::HardState;
 
 use super::batch::{self, Batch, Chain};
 use super::fedfile;
-use super::identity::{Identity, Kind, Prefix};
+use super::identity::{FileKind, HeaderCheck, Identity};
 use super::segment::{self, Segment};
 use super::snapfile;
 use crate::disk::{Disk, DiskError, SECTOR};
@@ -115,7 +115,7 @@ pub enum OpenError {
 
 /// The recovered log, ready to be continued.
 #[derive(Default)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredLog {
     pub(crate) segments: Vec<Segment>,
     pub(crate) next_sequence: u64,
     pub(crate) chain: Chain,
@@ -133,13 +133,13 @@ pub(crate) struct Found {
     pub(crate) last_segment: Vec<u8>,
     pub(crate) state: Option<State>,
     /// The file and offset where a torn write starts. Everything after it is discarded.
-    pub(crate) cut: Option<(String, u64)>,
+    pub(crate) torn_write: Option<(String, u64)>,
 }
 
-impl Found {
+impl RecoveredLog {
     /// The start of a new, empty log.
-    pub(crate) fn nothing() -> Found {
-        Found { next_sequence: 1, ..Found::default() }
+    pub(crate) fn empty() -> RecoveredLog {
+        RecoveredLog { next_sequence: 1, ..RecoveredLog::default() }
     }
 }
 
@@ -153,7 +153,7 @@ pub(crate) fn expect_empty<D: Disk>(disk: &D) -> Result<(), OpenError> {
 }
 
 /// Reads the whole store and removes leftover files.
-pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Found, OpenError> {
+pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<RecoveredLog, OpenError> {
     let names = disk.list()?;
     let mut ordinals: Vec<u64> = names.iter().filter_map(|name| segment::ordinal(name)).collect();
     ordinals.sort_unstable();
@@ -161,7 +161,7 @@ pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Foun
     let (snapshot, replay) = read_snapshot_and_log(disk, identity, &names, &ordinals)?;
     let mut replay = replay?;
     let mut stale = std::mem::take(&mut replay.stale);
-    let mut recovered = if replay.found.segments.is_empty() {
+    let mut recovered = if replay.log.segments.is_empty() {
         Err(missing_log_error(&snapshot))
     } else {
         replay.finish(snapshot)
@@ -179,7 +179,7 @@ pub(crate) fn recover<D: Disk>(disk: &mut D, identity: &Identity) -> Result<Foun
         recovered.snapshot_bytes = if index == 0 { 0 } else { disk.length(&snapfile::name(index))? };
     }
 
-    clean(disk, stale)?;
+    remove_leftovers(disk, stale)?;
     recovered
 }
 
@@ -199,7 +199,7 @@ fn read_snapshot_and_log<'a, D: Disk>(
     };
 
     let length = index.map(|index| disk.length(&snapfile::name(index))).transpose()?.unwrap_or(0);
-    if length < snapshot::APART {
+    if length < snapshot::PARALLEL_READ_BYTES {
         return Ok((read_snapshot(disk, identity, index)?, log()));
     }
 
@@ -260,13 +260,13 @@ fn replay<'a, D: Disk>(
     mut covered: Vec<Segment>,
 ) -> Result<Replay<'a>, OpenError> {
     loop {
-        let mut replay = Replay { found: Found::nothing(), identity, stale: Vec::new() };
+        let mut replay = Replay { log: RecoveredLog::empty(), identity, stale: Vec::new() };
         let last = ordinals.last().copied();
         for ordinal in ordinals.iter().skip(covered.len()) {
-            replay.segment(disk, *ordinal, Some(*ordinal) == last)?;
+            replay.replay_segment(disk, *ordinal, Some(*ordinal) == last)?;
         }
 
-        let found = &mut replay.found;
+        let found = &mut replay.log;
         let has_batch =
             found.segments.first().is_some_and(|first| first.first_sequence < found.next_sequence);
         if has_batch || covered.is_empty() {
@@ -281,7 +281,7 @@ fn replay<'a, D: Disk>(
 
 /// Moves files that are too large to delete during startup out of `stale`, and returns them for incremental deletion.
 fn defer_large_deletions<D: Disk>(disk: &mut D, stale: &mut Vec<String>) -> Result<Vec<String>, DiskError> {
-    let is_big = |disk: &D, name: &str| disk.length(name).map(|length| length > snapfile::AT_ONCE);
+    let is_big = |disk: &D, name: &str| disk.length(name).map(|length| length > snapfile::DELETE_STEP_BYTES);
     let mut obsolete_files = Vec::new();
 
     // The temporary name will be reused. The rename replaces any existing file of the other name.
@@ -316,7 +316,7 @@ fn missing_log_error(snapshot: &Snapshot) -> OpenError {
 
 /// Syncs the directory before deleting: a process may have died between a rename and its sync, and the file
 /// that the new one supersedes is about to be removed.
-fn clean<D: Disk>(disk: &mut D, stale: Vec<String>) -> Result<(), OpenError> {
+fn remove_leftovers<D: Disk>(disk: &mut D, stale: Vec<String>) -> Result<(), OpenError> {
     disk.sync_dir()?;
     if stale.is_empty() {
         return Ok(());
@@ -334,34 +334,34 @@ fn is_leftover(name: &str, snapshot: u64) -> bool {
 }
 
 struct Replay<'a> {
-    found: Found,
+    log: RecoveredLog,
     identity: &'a Identity,
     stale: Vec<String>,
 }
 
 impl Replay<'_> {
-    fn segment<D: Disk>(&mut self, disk: &D, ordinal: u64, is_last: bool) -> Result<(), OpenError> {
+    fn replay_segment<D: Disk>(&mut self, disk: &D, ordinal: u64, is_last: bool) -> Result<(), OpenError> {
         let name = segment::name(ordinal);
         let mut bytes = disk.read(&name)?;
         let Some(header) = Segment::decode_header(&bytes) else {
-            return self.broken_header(&name, &bytes, is_last);
+            return self.handle_invalid_header(&name, &bytes, is_last);
         };
 
         check_owner(self.identity, segment::KIND, &name, &bytes)?;
-        self.enter(&name, &header)?;
+        self.enter_segment(&name, &header)?;
 
-        let end = self.batches(&name, &header, &bytes, is_last)?;
-        self.found.log_bytes += end as u64;
-        self.found.segments.push(Segment { length: end as u64, ..header });
+        let end = self.replay_batches(&name, &header, &bytes, is_last)?;
+        self.log.log_bytes += end as u64;
+        self.log.segments.push(Segment { length: end as u64, ..header });
         bytes.truncate(end);
-        self.found.last_segment = bytes;
+        self.log.last_segment = bytes;
 
         Ok(())
     }
 
     /// Batches are written only after the header is durable, so an invalid header followed by nothing but
     /// zeros means an interrupted creation.
-    fn broken_header(&mut self, name: &str, bytes: &[u8], is_last: bool) -> Result<(), OpenError> {
+    fn handle_invalid_header(&mut self, name: &str, bytes: &[u8], is_last: bool) -> Result<(), OpenError> {
         let body = bytes.get(segment::HEADER_BYTES..).unwrap_or_default();
         if !is_last || body.iter().any(|byte| *byte != 0) {
             return Err(corrupt(name, 0, "the segment's header is unreadable"));
@@ -372,8 +372,8 @@ impl Replay<'_> {
     }
 
     /// Checks that a segment continues the previous one.
-    fn enter(&mut self, name: &str, header: &Segment) -> Result<(), OpenError> {
-        let log = &mut self.found;
+    fn enter_segment(&mut self, name: &str, header: &Segment) -> Result<(), OpenError> {
+        let log = &mut self.log;
         if log.segments.is_empty() {
             log.next_sequence = header.first_sequence;
             log.chain = header.chain;
@@ -401,7 +401,7 @@ impl Replay<'_> {
     }
 
     /// Reads all batches of a segment, and returns the offset where they end.
-    fn batches(
+    fn replay_batches(
         &mut self,
         name: &str,
         header: &Segment,
@@ -411,8 +411,8 @@ impl Replay<'_> {
         let mut at = segment::HEADER_BYTES;
         while at < bytes.len() {
             let rest = &bytes[at..];
-            if let Some((span, batch, chain)) = self.next(rest, header) {
-                self.take(name, at, batch, chain)?;
+            if let Some((span, batch, chain)) = self.next_batch(rest, header) {
+                self.apply_batch(name, at, batch, chain)?;
                 at += span;
                 continue;
             }
@@ -420,24 +420,24 @@ impl Replay<'_> {
             if is_last && rest.iter().all(|byte| *byte == 0) {
                 return Ok(at);
             }
-            if !is_last && !planted!(DamageTakenForTear) {
+            if !is_last && !planted!(CorruptionTreatedAsTornWrite) {
                 return Err(corrupt(name, at, "a batch is corrupted and later segments follow it"));
             }
-            if !planted!(DamageTakenForTear) {
-                classify_tail(name, at, rest, header, self.found.next_sequence)?;
+            if !planted!(CorruptionTreatedAsTornWrite) {
+                classify_tail(name, at, rest, header, self.log.next_sequence)?;
             }
 
-            self.found.cut = Some((name.to_owned(), at as u64));
+            self.log.torn_write = Some((name.to_owned(), at as u64));
             return Ok(at);
         }
 
         Ok(at)
     }
 
-    fn next(&self, rest: &[u8], segment: &Segment) -> Option<(usize, Batch, Chain)> {
+    fn next_batch(&self, rest: &[u8], segment: &Segment) -> Option<(usize, Batch, Chain)> {
         let salt = segment.salt;
         let header = batch::decode_header(rest, salt)?;
-        if header.sequence != self.found.next_sequence || header.chain_before != self.found.chain {
+        if header.sequence != self.log.next_sequence || header.chain_before != self.log.chain {
             return None;
         }
 
@@ -445,8 +445,8 @@ impl Replay<'_> {
         Some((header.span(), batch, chain))
     }
 
-    fn take(&mut self, name: &str, at: usize, batch: Batch, chain: Chain) -> Result<(), OpenError> {
-        let log = &mut self.found;
+    fn apply_batch(&mut self, name: &str, at: usize, batch: Batch, chain: Chain) -> Result<(), OpenError> {
+        let log = &mut self.log;
         for entry in batch.entries {
             if (1..=log.base.0).contains(&entry.index) {
                 // A new leader replaced the entries that precede this segment. The snapshot covers them, or
@@ -474,8 +474,8 @@ impl Replay<'_> {
     }
 
     /// Combines the log with the snapshot.
-    fn finish(self, snapshot: Snapshot) -> Result<Found, OpenError> {
-        let mut log = self.found;
+    fn finish(self, snapshot: Snapshot) -> Result<RecoveredLog, OpenError> {
+        let mut log = self.log;
         let end = log.segments.last().map(Segment::name).unwrap_or_default();
 
         let Some((file, sequence, state)) = snapshot else {
@@ -502,7 +502,7 @@ impl Replay<'_> {
         }
 
         if log.term_at(index) == Some(term) {
-            log.forget_to(index, term);
+            log.compact_to(index, term);
         } else {
             // The crash happened after the leader's snapshot was installed, but before the new log was started.
             log.restart_at(index, term);
@@ -525,7 +525,7 @@ impl Replay<'_> {
     }
 }
 
-impl Found {
+impl RecoveredLog {
     /// Starts a new log from a given state, with no earlier entries.
     pub(crate) fn begin_at(&mut self, state: &State) {
         self.restart_at(state.applied_index, state.applied_term);
@@ -540,7 +540,7 @@ impl Found {
         }
     }
 
-    fn forget_to(&mut self, index: u64, term: u64) {
+    fn compact_to(&mut self, index: u64, term: u64) {
         for _ in self.base.0..index {
             self.entries.pop_front();
         }
@@ -612,16 +612,16 @@ fn read_snapshot<D: Disk>(disk: &D, identity: &Identity, index: Option<u64>) -> 
     }
 }
 
-fn check_owner(identity: &Identity, kind: Kind, name: &str, bytes: &[u8]) -> Result<(), OpenError> {
+fn check_owner(identity: &Identity, kind: FileKind, name: &str, bytes: &[u8]) -> Result<(), OpenError> {
     let file = name.to_owned();
     match identity.check_prefix(kind, bytes) {
-        Prefix::Ours => Ok(()),
-        Prefix::NotAFile => Err(corrupt(name, 0, "the file does not have a skein store header")),
-        Prefix::OtherVersion(version) => Err(OpenError::OtherVersion { file, version }),
-        Prefix::OtherCluster(found) => {
+        HeaderCheck::Ours => Ok(()),
+        HeaderCheck::NotAStoreFile => Err(corrupt(name, 0, "the file does not have a skein store header")),
+        HeaderCheck::OtherVersion(version) => Err(OpenError::OtherVersion { file, version }),
+        HeaderCheck::OtherCluster(found) => {
             Err(OpenError::OtherCluster { file, found, expected: identity.cluster })
         }
-        Prefix::OtherNode(found) => Err(OpenError::OtherNode { file, found, expected: identity.node }),
+        HeaderCheck::OtherNode(found) => Err(OpenError::OtherNode { file, found, expected: identity.node }),
     }
 }
 

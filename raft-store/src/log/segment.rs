@@ -1,12 +1,12 @@
 //! The layout of a segment's header sector.
 
 use super::batch::Chain;
-use super::identity::{Identity, Kind, PREFIX_BYTES, array};
+use super::identity::{FileKind, Identity, PREFIX_BYTES, array};
 use crate::disk::SECTOR;
 
 /// Bytes before the first batch: one sector.
 pub(crate) const HEADER_BYTES: usize = SECTOR;
-pub(crate) const KIND: Kind = Kind { magic: b"skeinlog", version: 3 };
+pub(crate) const KIND: FileKind = FileKind { magic: b"skeinlog", version: 3 };
 /// The temporary name under which the previous run's last segment is rewritten.
 pub(crate) const TEMPORARY: &str = "log.new";
 const FIELDS_BYTES: usize = PREFIX_BYTES + 6 * 8 + 32;
@@ -40,7 +40,7 @@ pub(crate) fn ordinal(name: &str) -> Option<u64> {
 }
 
 /// Corrects the checksum of a segment's header, for `crate::fuzzing`.
-pub(crate) fn seal(bytes: &mut [u8]) {
+pub(crate) fn fix_checksum(bytes: &mut [u8]) {
     if bytes.len() >= HEADER_BYTES {
         let checksum = crc32c::crc32c(&bytes[..FIELDS_BYTES]);
         bytes[FIELDS_BYTES..FIELDS_BYTES + 4].copy_from_slice(&checksum.to_le_bytes());

@@ -3,23 +3,23 @@
 //! `crate::snapshot` encodes the state itself.
 
 use super::LogError;
-use super::identity::{Identity, Kind, PREFIX_BYTES, array};
+use super::identity::{FileKind, Identity, PREFIX_BYTES, array};
 use crate::disk::{Disk, DiskError, DiskReader};
 use crate::snapshot::{self, Encoder, SnapshotError};
 use crate::state::State;
 
-pub(crate) const KIND: Kind = Kind { magic: b"skeinsnp", version: 1 };
+pub(crate) const KIND: FileKind = FileKind { magic: b"skeinsnp", version: 1 };
 pub(crate) const TEMPORARY: &str = "snap.new";
 /// The name of an unfinished snapshot that is being deleted.
 pub(crate) const OLD: &str = "snap.old";
 /// The bytes deleted in one step. Deleting a gigabyte at once would block the replica for most of a second.
-pub(crate) const AT_ONCE: u64 = 16 << 20;
+pub(crate) const DELETE_STEP_BYTES: u64 = 16 << 20;
 /// The bytes of snapshot to write for each byte of log written meanwhile.
 const PACE: usize = 16;
 /// The maximum size of a step, as a multiple of the normal size.
-const LONGEST: usize = 16;
+const MAX_STEP_FACTOR: usize = 16;
 /// The maximum buffer size. Memory allocated for a whole long step would never be returned to the system.
-const AT_A_TIME: usize = 1 << 20;
+const MAX_BUFFER_BYTES: usize = 1 << 20;
 pub(super) const HEADER_BYTES: usize = PREFIX_BYTES + 8 + 4;
 
 pub(crate) fn name(index: u64) -> String {
@@ -32,24 +32,24 @@ pub(crate) fn index(name: &str) -> Option<u64> {
 }
 
 /// A temporary file that is written in chunks and then renamed into place.
-pub(super) struct Aside {
+pub(super) struct TemporaryFile {
     name: &'static str,
     pub(super) length: u64,
     /// Synced and read back up to here.
-    pub(super) checked: u64,
-    /// The checksum of the data written after `checked`.
+    pub(super) verified: u64,
+    /// The checksum of the data written after `verified`.
     checksum: u32,
 }
 
-impl Aside {
+impl TemporaryFile {
     /// Creates the file, replacing any existing one.
-    pub(super) fn create<D: Disk>(disk: &mut D, name: &'static str) -> Result<Aside, DiskError> {
+    pub(super) fn create<D: Disk>(disk: &mut D, name: &'static str) -> Result<TemporaryFile, DiskError> {
         if disk.list()?.iter().any(|existing| existing == name) {
             disk.remove(name)?;
         }
 
         disk.create(name, 0)?;
-        Ok(Aside { name, length: 0, checked: 0, checksum: 0 })
+        Ok(TemporaryFile { name, length: 0, verified: 0, checksum: 0 })
     }
 
     pub(super) fn write<D: Disk>(&mut self, disk: &mut D, bytes: &[u8]) -> Result<(), DiskError> {
@@ -60,27 +60,27 @@ impl Aside {
     }
 
     /// Syncs the data written since the last check, and verifies it by reading it back.
-    pub(super) fn check<D: Disk>(&mut self, disk: &mut D) -> Result<(), LogError> {
+    pub(super) fn sync_and_verify<D: Disk>(&mut self, disk: &mut D) -> Result<(), LogError> {
         if !planted!(SnapshotNotSynced) {
             disk.sync(self.name)?;
         }
 
         let mut checksum = 0;
         let mut chunk = Vec::new();
-        while self.checked < self.length {
-            let remaining = usize::try_from(self.length - self.checked).unwrap_or(usize::MAX);
-            chunk.resize(remaining.min(AT_A_TIME), 0);
+        while self.verified < self.length {
+            let remaining = usize::try_from(self.length - self.verified).unwrap_or(usize::MAX);
+            chunk.resize(remaining.min(MAX_BUFFER_BYTES), 0);
 
-            let count = disk.read_at(self.name, self.checked, &mut chunk)?;
+            let count = disk.read_at(self.name, self.verified, &mut chunk)?;
             if count < chunk.len() {
                 break;
             }
 
             checksum = crc32c::crc32c_append(checksum, &chunk);
-            self.checked += count as u64;
+            self.verified += count as u64;
         }
 
-        if self.checked < self.length || checksum != self.checksum {
+        if self.verified < self.length || checksum != self.checksum {
             return Err(LogError::ReadBack { file: self.name.to_owned() });
         }
 
@@ -89,7 +89,7 @@ impl Aside {
     }
 
     /// Renames the fully verified file to the snapshot at `index`, and returns its length.
-    pub(super) fn put<D: Disk>(&self, disk: &mut D, index: u64) -> Result<u64, LogError> {
+    pub(super) fn rename_into_place<D: Disk>(&self, disk: &mut D, index: u64) -> Result<u64, LogError> {
         disk.rename(self.name, &name(index))?;
         disk.sync_dir()?;
         Ok(self.length)
@@ -97,18 +97,18 @@ impl Aside {
 }
 
 /// A snapshot that is being written to disk.
-pub(super) struct Writing {
+pub(super) struct SnapshotWriter {
     encoder: Encoder,
-    file: Aside,
+    file: TemporaryFile,
     /// The index of the snapshot's last entry.
     pub(super) index: u64,
     /// The log's size when the snapshot was started.
     pub(super) log_bytes: u64,
     /// The log's size at the last step.
-    seen: u64,
+    last_log_bytes: u64,
 }
 
-impl Writing {
+impl SnapshotWriter {
     /// Starts a snapshot. `sequence` is the last durable batch: a log that ends before it has lost data.
     pub(super) fn begin<D: Disk>(
         disk: &mut D,
@@ -116,19 +116,19 @@ impl Writing {
         state: &State,
         sequence: u64,
         log_bytes: u64,
-    ) -> Result<Writing, DiskError> {
-        let mut file = Aside::create(disk, TEMPORARY)?;
+    ) -> Result<SnapshotWriter, DiskError> {
+        let mut file = TemporaryFile::create(disk, TEMPORARY)?;
         file.write(disk, &header(identity, sequence))?;
         let encoder = Encoder::new(state.clone());
-        Ok(Writing { encoder, file, index: state.applied_index, log_bytes, seen: log_bytes })
+        Ok(SnapshotWriter { encoder, file, index: state.applied_index, log_bytes, last_log_bytes: log_bytes })
     }
 
     /// The size of the next step, at least `min_bytes` bytes. It scales with the log's growth, so that the log
     /// that startup must read stays small relative to the snapshot.
     pub(super) fn pace(&mut self, min_bytes: usize, log_bytes: u64) -> usize {
-        let grown = log_bytes.saturating_sub(std::mem::replace(&mut self.seen, log_bytes));
+        let grown = log_bytes.saturating_sub(std::mem::replace(&mut self.last_log_bytes, log_bytes));
         let wanted = usize::try_from(grown).unwrap_or(usize::MAX).saturating_mul(PACE);
-        wanted.clamp(min_bytes, min_bytes.saturating_mul(LONGEST))
+        wanted.clamp(min_bytes, min_bytes.saturating_mul(MAX_STEP_FACTOR))
     }
 
     /// Writes, syncs and verifies about `bytes` bytes. Returns the snapshot's length once it is complete and in place.
@@ -136,15 +136,15 @@ impl Writing {
         let mut remaining = bytes;
         let mut is_complete = false;
         while remaining > 0 && !is_complete {
-            let chunk_bytes = remaining.min(AT_A_TIME);
-            let chunk = self.encoder.next(chunk_bytes);
+            let chunk_bytes = remaining.min(MAX_BUFFER_BYTES);
+            let chunk = self.encoder.next_chunk(chunk_bytes);
             self.file.write(disk, &chunk)?;
             remaining = remaining.saturating_sub(chunk.len());
             is_complete = chunk.len() < chunk_bytes;
         }
 
-        self.file.check(disk)?;
-        if is_complete { self.file.put(disk, self.index).map(Some) } else { Ok(None) }
+        self.file.sync_and_verify(disk)?;
+        if is_complete { self.file.rename_into_place(disk, self.index).map(Some) } else { Ok(None) }
     }
 }
 

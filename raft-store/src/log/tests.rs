@@ -28,11 +28,11 @@ fn log_with(disk: &MemDisk, last: u64) -> Log<MemDisk> {
     log
 }
 
-fn reopen(disk: &MemDisk) -> Result<recover::Found, OpenError> {
+fn reopen(disk: &MemDisk) -> Result<recover::RecoveredLog, OpenError> {
     recover(&mut disk.clone(), &OURS)
 }
 
-fn indexes(found: &recover::Found) -> Vec<u64> {
+fn indexes(found: &recover::RecoveredLog) -> Vec<u64> {
     found.entries.from(0).map(|entry| entry.index).collect()
 }
 
@@ -41,7 +41,7 @@ fn newest_segment(disk: &MemDisk) -> String {
 }
 
 #[test]
-fn what_was_persisted_is_found_again() {
+fn persisted_entries_are_recovered() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 60));
     disk.crash(1);
@@ -49,11 +49,11 @@ fn what_was_persisted_is_found_again() {
     assert_eq!(indexes(&found), (2..=60).collect::<Vec<_>>());
     assert_eq!(found.hard_state, HardState { term: 2, vote: 9, commit: 59 });
     assert!(found.segments.len() > 2, "several segments");
-    assert_eq!(found.cut, None);
+    assert_eq!(found.torn_write, None);
 }
 
 #[test]
-fn a_replaced_tail_is_found_replaced() {
+fn replaced_tail_is_recovered() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 10);
     log.append(batch(9, vec![entry(10, 3, 10), entry(11, 3, 10)])).unwrap();
@@ -64,7 +64,7 @@ fn a_replaced_tail_is_found_replaced() {
 }
 
 #[test]
-fn a_torn_last_batch_is_cut_wherever_it_tears() {
+fn torn_last_batch_is_discarded() {
     for seed in 0..300 {
         let disk = MemDisk::new();
         let mut log = log_with(&disk, 5);
@@ -86,7 +86,7 @@ fn a_torn_last_batch_is_cut_wherever_it_tears() {
 }
 
 #[test]
-fn a_value_that_looks_like_a_batch_does_not_pass_for_one() {
+fn forged_batch_in_a_value_is_ignored() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 5);
 
@@ -109,7 +109,7 @@ fn a_value_that_looks_like_a_batch_does_not_pass_for_one() {
 }
 
 #[test]
-fn damage_before_a_valid_batch_is_corruption_and_changes_nothing() {
+fn damage_before_a_valid_batch_is_corruption() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 8));
 
@@ -128,7 +128,7 @@ fn damage_before_a_valid_batch_is_corruption_and_changes_nothing() {
 }
 
 #[test]
-fn a_missing_segment_is_corruption() {
+fn missing_segment_is_corruption() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 100));
 
@@ -152,7 +152,7 @@ fn save_snapshot(log: &mut Log<MemDisk>, state: &State, commit: u64) -> Result<(
 }
 
 #[test]
-fn a_rotten_snapshot_is_never_used() {
+fn corrupted_snapshot_is_never_used() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 5));
 
@@ -166,12 +166,12 @@ fn a_rotten_snapshot_is_never_used() {
     assert!(reopen(&disk).is_ok());
 }
 
-fn is_read_back_wrong(result: &Result<(), LogError>, name: &str) -> bool {
+fn is_read_back_error(result: &Result<(), LogError>, name: &str) -> bool {
     matches!(result, Err(LogError::ReadBack { file }) if file == name)
 }
 
 #[test]
-fn a_snapshot_that_reads_back_differently_is_not_put_into_place() {
+fn snapshot_that_fails_verification_is_not_used() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 5);
     let state = State { applied_index: 5, applied_term: 2, ..State::first(NodeId(9)) };
@@ -179,32 +179,32 @@ fn a_snapshot_that_reads_back_differently_is_not_put_into_place() {
     assert!(disk.flip(snapfile::TEMPORARY, snapfile::HEADER_BYTES - 3, 4));
 
     let result = log.continue_snapshot(16, true);
-    assert!(is_read_back_wrong(&result, snapfile::TEMPORARY), "{result:?}");
+    assert!(is_read_back_error(&result, snapfile::TEMPORARY), "{result:?}");
     assert_eq!(reopen(&disk).unwrap().snapshot_index, 1, "the one before it is still there");
 }
 
 #[test]
-fn a_fed_state_that_reads_back_differently_is_not_used() {
+fn feed_snapshot_is_verified() {
     for verifies_chunks in [false, true] {
         let disk = MemDisk::new();
         let mut log = log_with(&disk, 5);
         let step = if verifies_chunks { 100 } else { u64::MAX };
-        assert!(log.begin_fed(9).unwrap());
-        assert!(log.write_fed(&[7; 90], u64::MAX).unwrap());
+        assert!(log.begin_feed_snapshot(9).unwrap());
+        assert!(log.write_feed_snapshot(&[7; 90], u64::MAX).unwrap());
         assert!(disk.flip(fedfile::TEMPORARY, snapfile::HEADER_BYTES + 3, 4));
 
-        let result = log.write_fed(&[7; 90], step).map(drop);
-        assert_eq!(is_read_back_wrong(&result, fedfile::TEMPORARY), verifies_chunks);
+        let result = log.write_feed_snapshot(&[7; 90], step).map(drop);
+        assert_eq!(is_read_back_error(&result, fedfile::TEMPORARY), verifies_chunks);
 
         if !verifies_chunks {
-            let result = log.end_fed();
-            assert!(is_read_back_wrong(&result, fedfile::TEMPORARY), "{result:?}");
+            let result = log.finish_feed_snapshot();
+            assert!(is_read_back_error(&result, fedfile::TEMPORARY), "{result:?}");
         }
     }
 }
 
 #[test]
-fn losing_batches_that_a_snapshot_saw_is_corruption() {
+fn batches_lost_before_a_snapshot_are_corruption() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 5);
     let early = disk.image();
@@ -220,8 +220,8 @@ fn losing_batches_that_a_snapshot_saw_is_corruption() {
 }
 
 #[test]
-fn a_big_snapshot_that_is_not_needed_any_more_goes_bit_by_bit() {
-    const BIG: u64 = 5 * snapfile::AT_ONCE / 2;
+fn obsolete_snapshot_is_deleted_incrementally() {
+    const BIG: u64 = 5 * snapfile::DELETE_STEP_BYTES / 2;
 
     let disk = MemDisk::new();
     drop(log_with(&disk, 5));
@@ -241,7 +241,7 @@ fn a_big_snapshot_that_is_not_needed_any_more_goes_bit_by_bit() {
     let mut used = disk.used();
     for left in [3, 3, 2, 2, 2, 1] {
         log.continue_snapshot(100, true).unwrap();
-        assert!(used - disk.used() <= snapfile::AT_ONCE, "no more than that at once");
+        assert!(used - disk.used() <= snapfile::DELETE_STEP_BYTES, "no more than that at once");
         used = disk.used();
         assert_eq!(snapshots(), left);
     }
@@ -253,11 +253,11 @@ fn a_big_snapshot_that_is_not_needed_any_more_goes_bit_by_bit() {
 }
 
 #[test]
-fn a_snapshot_keeps_ahead_of_the_log_that_grows_meanwhile() {
+fn snapshot_steps_grow_with_the_log() {
     let mut disk = MemDisk::new();
     let identity = Identity { cluster: ClusterId([1; 16]), node: NodeId(1) };
     let state = State::first(NodeId(1));
-    let mut writing = snapfile::Writing::begin(&mut disk, &identity, &state, 0, 1_000).unwrap();
+    let mut writing = snapfile::SnapshotWriter::begin(&mut disk, &identity, &state, 0, 1_000).unwrap();
     assert_eq!(writing.pace(100, 1_000), 100, "it progresses while the log is idle");
     assert_eq!(writing.pace(100, 1_005), 100);
     assert_eq!(writing.pace(100, 1_055), 800);
@@ -265,7 +265,7 @@ fn a_snapshot_keeps_ahead_of_the_log_that_grows_meanwhile() {
 }
 
 /// A state that is large enough to be read on several threads.
-fn state_of_many(applied_index: u64) -> State {
+fn large_state(applied_index: u64) -> State {
     let many = (0..500u64).map(|n| {
         let revision = crate::ids::Revision(n);
         let key = format!("k{n:03}");
@@ -275,11 +275,10 @@ fn state_of_many(applied_index: u64) -> State {
 }
 
 #[test]
-fn what_cannot_be_read_is_not_taken_for_damage() {
+fn read_error_is_not_corruption() {
     // With a small state all reads are sequential. With a large one, the log is read concurrently.
     let mut files = std::collections::BTreeSet::new();
-    for state in [State { applied_index: 30, applied_term: 2, ..State::first(NodeId(9)) }, state_of_many(30)]
-    {
+    for state in [State { applied_index: 30, applied_term: 2, ..State::first(NodeId(9)) }, large_state(30)] {
         let disk = MemDisk::new();
         let mut log = log_with(&disk, 40);
         save_snapshot(&mut log, &state, 40).unwrap();
@@ -311,10 +310,10 @@ fn what_cannot_be_read_is_not_taken_for_damage() {
 }
 
 #[test]
-fn how_big_the_snapshot_is_is_known_after_a_start() {
+fn snapshot_size_is_known_after_a_restart() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 5);
-    let state = state_of_many(5);
+    let state = large_state(5);
     save_snapshot(&mut log, &state, 5).unwrap();
     let length = log.snapshot_bytes;
     assert!(length > 50_000);
@@ -331,7 +330,7 @@ fn how_big_the_snapshot_is_is_known_after_a_start() {
 }
 
 #[test]
-fn segments_that_the_snapshot_covers_are_not_read_and_go_later() {
+fn covered_segments_are_skipped_and_deleted_later() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 60);
     let state = State { applied_index: 55, applied_term: 2, ..State::first(NodeId(9)) };
@@ -367,7 +366,7 @@ fn segments_that_the_snapshot_covers_are_not_read_and_go_later() {
 }
 
 #[test]
-fn term_and_vote_are_found_where_only_covered_segments_have_batches() {
+fn hard_state_is_recovered_from_covered_segments() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 60);
     let state = State { applied_index: 60, applied_term: 2, ..State::first(NodeId(9)) };
@@ -387,7 +386,7 @@ fn term_and_vote_are_found_where_only_covered_segments_have_batches() {
 }
 
 #[test]
-fn files_of_another_cluster_node_or_version_are_refused_by_name() {
+fn foreign_files_are_rejected() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 5));
 
@@ -402,7 +401,7 @@ fn files_of_another_cluster_node_or_version_are_refused_by_name() {
     let mut header = disk.read(&name).unwrap()[..segment::HEADER_BYTES].to_vec();
     let mut of_version = |version: u32| {
         header[8..12].copy_from_slice(&version.to_le_bytes());
-        segment::seal(&mut header);
+        segment::fix_checksum(&mut header);
         disk.clone().write_at(&name, 0, &header).unwrap();
         reopen(&disk).err().unwrap()
     };
@@ -417,7 +416,7 @@ fn files_of_another_cluster_node_or_version_are_refused_by_name() {
 }
 
 #[test]
-fn a_failed_sync_gives_out_no_promise() {
+fn failed_sync_makes_nothing_durable() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 5);
     disk.fail_sync(Some(0));
@@ -427,7 +426,7 @@ fn a_failed_sync_gives_out_no_promise() {
 }
 
 #[test]
-fn a_full_disk_says_what_helps() {
+fn full_disk_error_names_the_remedy() {
     let disk = MemDisk::new();
     let mut log = log_with(&disk, 5);
     disk.set_capacity(Some(4 << 10));
@@ -435,7 +434,7 @@ fn a_full_disk_says_what_helps() {
     assert!(error.to_string().contains("free some space"), "{error}");
 }
 
-fn some_batch() -> impl Strategy<Value = Batch> {
+fn any_batch() -> impl Strategy<Value = Batch> {
     let entry = (any::<u64>(), any::<u64>(), proptest::collection::vec(any::<u8>(), 0..60), 0..3i32);
     let entries = proptest::collection::vec(entry, 0..4);
     (any::<(u64, u64, u64)>(), entries).prop_map(|((term, vote, commit), entries)| Batch {
@@ -461,7 +460,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn batch_round_trips(batch in some_batch(), sequence: u64, salt: u32) {
+    fn batch_round_trips(batch in any_batch(), sequence: u64, salt: u32) {
         let before = Chain([3; 32]);
         let (bytes, after) = batch.encode(sequence, &before, salt);
         prop_assert_eq!(bytes.len(), batch.encoded_length());
@@ -469,7 +468,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_batch_is_rejected(batch in some_batch(), salt: u32, mask in 1..=255u8) {
+    fn damaged_batch_is_rejected(batch in any_batch(), salt: u32, mask in 1..=255u8) {
         let (bytes, _) = batch.encode(4, &Chain::default(), salt);
         for length in 0..bytes.len() {
             prop_assert_eq!(read_batch(&bytes[..length], salt), None);

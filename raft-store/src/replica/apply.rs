@@ -26,7 +26,7 @@ impl<D: Disk> Replica<D> {
         let entries = std::mem::replace(&mut self.unapplied, rest);
 
         // Drop our own view first, so that the state is copied on write only if another view still shares it.
-        self.node.mut_store().let_state_go();
+        self.node.mut_store().release_state();
         let applied = entries.iter().try_for_each(|entry| self.apply_one(entry));
         self.share_state();
 
@@ -52,7 +52,7 @@ impl<D: Disk> Replica<D> {
         }
 
         self.apply_by_type(entry)?;
-        self.marks.applied(self.state.applied_index, self.state.hash);
+        self.marks.record(self.state.applied_index, self.state.hash);
         self.compare_with_feeder();
 
         Ok(())
@@ -101,7 +101,7 @@ impl<D: Disk> Replica<D> {
         if begins_epoch && self.is_established() {
             self.effects.push(Effect::EpochBegan { epoch: Epoch(term) });
         }
-        if let Some(id) = self.proposals.applied(index, term) {
+        if let Some(id) = self.proposals.take_applied(index, term) {
             self.effects.push(Effect::Answer { id, outcome });
         }
 
@@ -123,7 +123,7 @@ impl<D: Disk> Replica<D> {
             Err(error) => tracing::warn!(index = entry.index, %error, "Raft rejected a membership entry"),
         }
 
-        self.node.mut_store().let_state_go();
+        self.node.mut_store().release_state();
         self.state.mark_applied(entry.index, entry.term, &entry.data);
         self.members_applied(entry.index, entry.term);
 

@@ -7,29 +7,29 @@ use crate::disk::Disk;
 use crate::ids::Millis;
 
 /// The number of rounds without new entries after which the commit index is sent separately.
-const ROUNDS: u32 = 8;
+const MAX_DELAY_ROUNDS: u32 = 8;
 
 /// Tracks the commit index that the followers have been sent.
 #[derive(Default)]
 pub(super) struct CommitNotice {
-    told: u64,
+    sent: u64,
     rounds: u32,
     /// When the last command arrived.
-    came: Millis,
+    last_proposal: Millis,
     /// Whether that command closely followed the previous one.
-    streams: bool,
+    is_streaming: bool,
 }
 
 impl CommitNotice {
     /// Records that a command was proposed.
-    pub(super) fn comes(&mut self, now: Millis, stream_ms: u64) {
-        self.streams = now.since(self.came) <= stream_ms;
-        self.came = now;
+    pub(super) fn record_proposal(&mut self, now: Millis, stream_ms: u64) {
+        self.is_streaming = now.since(self.last_proposal) <= stream_ms;
+        self.last_proposal = now;
     }
 
     /// Records that all followers were sent this commit index, with or without entries.
-    pub(super) fn told(&mut self, commit: u64) {
-        self.told = self.told.max(commit);
+    pub(super) fn sent(&mut self, commit: u64) {
+        self.sent = self.sent.max(commit);
         self.rounds = 0;
     }
 }
@@ -37,30 +37,32 @@ impl CommitNotice {
 impl<D: Disk> Replica<D> {
     /// When to send the commit index, unless new entries carry it first. After an isolated command it is due
     /// immediately.
-    pub(super) fn telling_due(&self) -> Option<Millis> {
-        let wait = if self.commit_notice.streams { self.config.stream_ms } else { 0 };
-        self.owes_commit().then_some(Millis(self.commit_notice.came.0 + wait))
+    pub(super) fn commit_notice_due(&self) -> Option<Millis> {
+        let wait = if self.commit_notice.is_streaming { self.config.stream_ms } else { 0 };
+        self.has_unsent_commit().then_some(Millis(self.commit_notice.last_proposal.0 + wait))
     }
 
     /// Sends the commit index now, if it has advanced.
-    pub(super) fn tell_commit(&mut self) {
-        if self.owes_commit() {
-            self.commit_notice.told(self.node.raft.raft_log.committed);
+    pub(super) fn broadcast_commit(&mut self) {
+        if self.has_unsent_commit() {
+            self.commit_notice.sent(self.node.raft.raft_log.committed);
             self.node.raft.bcast_append();
         }
     }
 
     /// Sends the commit index if it is overdue. Called in every round, so that a steady trickle of entries
     /// cannot delay it indefinitely.
-    pub(super) fn tell_commit_if_late(&mut self) {
+    pub(super) fn broadcast_commit_if_due(&mut self) {
         self.commit_notice.rounds += 1;
-        if self.commit_notice.rounds > ROUNDS || self.telling_due().is_some_and(|due| due <= self.now) {
+        if self.commit_notice.rounds > MAX_DELAY_ROUNDS
+            || self.commit_notice_due().is_some_and(|due| due <= self.now)
+        {
             self.commit_notice.rounds = 0;
-            self.tell_commit();
+            self.broadcast_commit();
         }
     }
 
-    fn owes_commit(&self) -> bool {
-        self.leads() && self.commit_notice.told < self.node.raft.raft_log.committed
+    fn has_unsent_commit(&self) -> bool {
+        self.is_leader() && self.commit_notice.sent < self.node.raft.raft_log.committed
     }
 }

@@ -10,10 +10,10 @@ use super::Replica;
 use crate::command::{Command, Outcome, Refusal};
 use crate::disk::Disk;
 use crate::effect::MemberChange;
-use crate::feed::Feed;
+use crate::feed::FeedMessage;
 use crate::ids::{NodeId, ProposalId};
 use crate::limits;
-use crate::wire::{self, Said};
+use crate::wire::{self, Payload};
 
 /// The fixed cost of an input, which bounds the number of small ones.
 const INPUT_BYTES: usize = 1 << 10;
@@ -27,7 +27,7 @@ pub(super) enum Request {
 #[derive(Default)]
 pub(super) struct Deferred {
     requests: Queue<(ProposalId, Request)>,
-    messages: Queue<(NodeId, Said)>,
+    messages: Queue<(NodeId, Payload)>,
     /// The size of the inputs that Raft has been given for the next batch.
     batch_bytes: usize,
 }
@@ -75,24 +75,24 @@ impl<T> Queue<T> {
 
 /// Appends without entries wait too, because they must not overtake the others. Votes wait until the
 /// candidate's own vote is durable.
-fn needs_idle_disk(message: &Said) -> bool {
+fn needs_idle_disk(message: &Payload) -> bool {
     use MessageType::{MsgAppend, MsgRequestVoteResponse, MsgSnapshot};
 
     match message {
-        Said::Raft(message) => {
+        Payload::Raft(message) => {
             matches!(
                 MessageType::from_i32(message.msg_type),
                 Some(MsgAppend | MsgSnapshot | MsgRequestVoteResponse)
             )
         }
-        Said::Feed(_, message) => matches!(message, Feed::Batch(_) | Feed::Piece(_)),
+        Payload::Feed(_, message) => matches!(message, FeedMessage::Batch(_) | FeedMessage::Chunk(_)),
     }
 }
 
 impl<D: Disk> Replica<D> {
     pub(super) fn request(&mut self, id: ProposalId, request: Request) {
         if self.deferred.requests.is_full() {
-            return self.answer(Some(id), Outcome::Refused(Refusal::Busy));
+            return self.respond(Some(id), Outcome::Refused(Refusal::Busy));
         }
 
         let bytes = match &request {
@@ -100,31 +100,31 @@ impl<D: Disk> Replica<D> {
             _ => 0,
         };
         self.deferred.requests.push((id, request), bytes);
-        self.take_deferred();
+        self.process_deferred();
     }
 
     pub(super) fn receive(&mut self, from: NodeId, bytes: &[u8]) {
         let message = match wire::decode(&self.config.cluster, bytes) {
             Ok(message) => message,
-            Err(error) => return self.refuse(from, &error.to_string()),
+            Err(error) => return self.reject(from, &error.to_string()),
         };
         if !needs_idle_disk(&message) {
-            return self.take_message(from, message);
+            return self.handle_message(from, message);
         }
 
-        if let Said::Feed(stream, message) = &message {
+        if let Payload::Feed(stream, message) = &message {
             self.keep_feed_alive(from, *stream, message);
         }
         if self.deferred.messages.is_full() {
-            return self.refuse(from, "the disk is too far behind");
+            return self.reject(from, "the disk is too far behind");
         }
 
         self.deferred.messages.push((from, message), bytes.len());
-        self.take_deferred();
+        self.process_deferred();
     }
 
     /// Handles as many waiting inputs as the next batch may hold, and returns whether there were any.
-    pub(super) fn take_deferred(&mut self) -> bool {
+    pub(super) fn process_deferred(&mut self) -> bool {
         let bytes_before = self.deferred.batch_bytes;
 
         while self.deferred.has_room_in_batch()
@@ -132,18 +132,18 @@ impl<D: Disk> Replica<D> {
             && let Some(((from, message), bytes)) = self.deferred.messages.pop()
         {
             self.deferred.batch_bytes += bytes;
-            self.take_message(from, message);
+            self.handle_message(from, message);
         }
 
         // A leader also replicates during maintenance, which shows whether its disk has stalled.
         while self.deferred.has_room_in_batch()
-            && !(self.leads() && self.has_unsynced_entries())
+            && !(self.is_leader() && self.has_unsynced_entries())
             && let Some(((id, request), bytes)) = self.deferred.requests.pop()
         {
             self.deferred.batch_bytes += bytes;
             match request {
-                Request::Propose(command) => self.take_proposal(id, command),
-                Request::ChangeMembers(changes) => self.take_change(id, &changes),
+                Request::Propose(command) => self.handle_proposal(id, command),
+                Request::ChangeMembers(changes) => self.handle_member_change(id, &changes),
             }
         }
 
@@ -159,10 +159,10 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    fn take_message(&mut self, from: NodeId, message: Said) {
+    fn handle_message(&mut self, from: NodeId, message: Payload) {
         match message {
-            Said::Raft(message) => self.step(from, message),
-            Said::Feed(stream, message) => self.take_feed(from, stream, message),
+            Payload::Raft(message) => self.step(from, message),
+            Payload::Feed(stream, message) => self.handle_feed_message(from, stream, message),
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct Elections {
     attempts: u64,
     /// The last known leader.
     leader: Option<NodeId>,
-    set: Option<Set>,
+    cached: Option<CachedTimeout>,
     ticks: u64,
     /// Until then, the election timer does not run unless a leader is known.
     paused_until: Millis,
@@ -29,15 +29,15 @@ pub(super) struct Elections {
 
 /// The last computed timeout in ticks, with its inputs. It is cached because it is needed several times per
 /// round and rarely changes.
-struct Set {
+struct CachedTimeout {
     ticks: usize,
-    at: (u64, StateRole, u64),
+    raft_state: (u64, StateRole, u64),
     members: Arc<Members>,
 }
 
 impl Elections {
     pub(super) fn new(boot: u64) -> Elections {
-        Elections { attempts: boot << 16, leader: None, set: None, ticks: 0, paused_until: Millis(0) }
+        Elections { attempts: boot << 16, leader: None, cached: None, ticks: 0, paused_until: Millis(0) }
     }
 
     /// This replica's vote took `took_ms` to sync. Equally slow disks may have had to finish another sync first.
@@ -60,7 +60,7 @@ impl<D: Disk> Replica<D> {
 
         if self.elections.ticks.is_multiple_of(self.timeout_factor) {
             self.node.tick();
-        } else if self.leads() {
+        } else if self.is_leader() {
             let elapsed = std::mem::take(&mut self.node.raft.election_elapsed);
             self.node.tick();
             self.node.raft.election_elapsed = elapsed;
@@ -72,7 +72,7 @@ impl<D: Disk> Replica<D> {
         // A sole voter wins at once, and Raft requires a new leader's log to be durable.
         let would_win_unsynced = self.state.members.voters == [self.config.id] && self.has_unsynced_entries();
 
-        !self.leads() && (!self.is_ballot_durable() || awaits_others || would_win_unsynced)
+        !self.is_leader() && (!self.is_ballot_durable() || awaits_others || would_win_unsynced)
     }
 
     /// Asks a candidate to wait for the vote that is being synced. A heartbeat response promises nothing, and
@@ -113,28 +113,28 @@ impl<D: Disk> Replica<D> {
     pub(super) fn set_election_timeout(&mut self) {
         let raft = &self.node.raft;
         let raft_state = (raft.term, raft.state, raft.leader_id);
-        let is_current = |cached: &Set| {
+        let is_current = |cached: &CachedTimeout| {
             raft.randomized_election_timeout() == cached.ticks
-                && cached.at == raft_state
+                && cached.raft_state == raft_state
                 && Arc::ptr_eq(&cached.members, &self.state.members)
         };
 
-        if self.elections.set.as_ref().is_some_and(is_current) {
+        if self.elections.cached.as_ref().is_some_and(is_current) {
             return;
         }
 
         let term = raft.term;
         let leader = self.leader();
         let elections = &mut self.elections;
-        let was_candidate = elections.set.as_ref().is_some_and(|cached| is_candidate(cached.at.1));
+        let was_candidate = elections.cached.as_ref().is_some_and(|cached| is_candidate(cached.raft_state.1));
         elections.attempts += u64::from(is_candidate(raft_state.1) && !was_candidate);
         elections.leader = leader.or(elections.leader);
 
         let draw = mix(self.config.seed ^ mix(term) ^ mix(elections.attempts << 32));
-        let slot = turn(&self.state.members.voters, elections.leader, self.config.id);
+        let slot = election_slot(&self.state.members.voters, elections.leader, self.config.id);
         let ticks = ticks(timing::ELECTION_MIN_TICKS, timing::ELECTION_MAX_TICKS, slot, draw);
         self.node.raft.set_randomized_election_timeout(ticks);
-        elections.set = Some(Set { ticks, at: raft_state, members: self.state.members.clone() });
+        elections.cached = Some(CachedTimeout { ticks, raft_state, members: self.state.members.clone() });
     }
 }
 
@@ -143,7 +143,7 @@ fn is_candidate(role: StateRole) -> bool {
 }
 
 /// The slot of `me` and the number of slots. `None` for a non-voter or the last leader.
-pub(super) fn turn(voters: &[NodeId], leader: Option<NodeId>, me: NodeId) -> Option<(usize, usize)> {
+pub(super) fn election_slot(voters: &[NodeId], leader: Option<NodeId>, me: NodeId) -> Option<(usize, usize)> {
     let position = |id: NodeId| voters.iter().position(|voter| *voter == id);
     let own_position = position(me)?;
     let count = voters.len();
@@ -182,30 +182,35 @@ mod tests {
     }
 
     #[test]
-    fn voters_have_turns_of_their_own_after_each_leader() {
+    fn voters_get_distinct_slots() {
         for voters in [ids(&[3, 7]), ids(&[1, 2, 9]), ids(&[1, 2, 3, 4, 5])] {
             for leader in &voters {
                 let others = voters.iter().filter(|id| *id != leader);
-                let mut slots: Vec<_> = others.map(|id| turn(&voters, Some(*leader), *id).unwrap()).collect();
+                let mut slots: Vec<_> =
+                    others.map(|id| election_slot(&voters, Some(*leader), *id).unwrap()).collect();
                 slots.sort_unstable();
 
                 let count = voters.len() - 1;
                 assert_eq!(slots, (0..count).map(|slot| (slot, count)).collect::<Vec<_>>());
-                assert_eq!(turn(&voters, Some(*leader), *leader), None);
+                assert_eq!(election_slot(&voters, Some(*leader), *leader), None);
             }
         }
     }
 
     #[test]
-    fn who_knows_no_leader_or_does_not_vote_has_a_time_all_the_same() {
+    fn slots_without_a_leader_or_a_vote() {
         let voters = ids(&[1, 2, 3]);
-        assert_eq!(turn(&voters, None, NodeId(2)), Some((1, 3)));
-        assert_eq!(turn(&voters, Some(NodeId(8)), NodeId(3)), Some((2, 3)), "a leader that was removed");
-        assert_eq!(turn(&voters, Some(NodeId(1)), NodeId(8)), None);
+        assert_eq!(election_slot(&voters, None, NodeId(2)), Some((1, 3)));
+        assert_eq!(
+            election_slot(&voters, Some(NodeId(8)), NodeId(3)),
+            Some((2, 3)),
+            "a leader that was removed"
+        );
+        assert_eq!(election_slot(&voters, Some(NodeId(1)), NodeId(8)), None);
     }
 
     #[test]
-    fn a_tick_lies_between_two_turns() {
+    fn slots_are_one_tick_apart() {
         for slots in 1..=5 {
             let mut next = MIN + 1;
             for slot in 0..slots {
@@ -224,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn no_time_is_outside_of_what_raft_takes() {
+    fn timeouts_are_within_rafts_range() {
         for (min, max) in [(1, 2), (2, 4), (20, 36), (80, 144)] {
             for slots in 1..40 {
                 for draw in 0..40 {

@@ -17,19 +17,19 @@ use crate::timing;
 pub(super) struct Expiry {
     /// The last revision whose changes are tracked. `None` if this replica is not the leader.
     seen: Option<Revision>,
-    looked: Millis,
+    last_check: Millis,
     due: BTreeMap<Key, (Millis, Revision)>,
     queue: BTreeSet<(Millis, Key)>,
 }
 
 impl Expiry {
     /// Tracks new changes, and returns the expired keys with their mod revisions.
-    fn look(&mut self, now: Millis, state: &State) -> Vec<(Key, Revision)> {
-        if now.since(self.looked) < timing::EXPIRY_LOOK_MS && self.seen.is_some() {
+    fn poll(&mut self, now: Millis, state: &State) -> Vec<(Key, Revision)> {
+        if now.since(self.last_check) < timing::EXPIRY_INTERVAL_MS && self.seen.is_some() {
             return Vec::new();
         }
 
-        self.looked = now;
+        self.last_check = now;
         let changed = self.seen.and_then(|seen| {
             let changes = state.history.after(seen).ok()?;
             let has_ttl = |key: &&[u8]| state.ttls.contains_key(*key) || self.due.contains_key(*key);
@@ -40,21 +40,21 @@ impl Expiry {
         let keys = match changed {
             Some(keys) => keys,
             None => {
-                *self = Expiry { looked: now, ..Expiry::default() };
-                let counted = if planted!(OldTimesUncounted) { 0 } else { state.ttls.len() };
+                *self = Expiry { last_check: now, ..Expiry::default() };
+                let counted = if planted!(InheritedTtlsIgnored) { 0 } else { state.ttls.len() };
                 state.ttls.keys().take(counted).cloned().collect()
             }
         };
 
         self.seen = Some(state.revision);
         for key in keys {
-            self.count(now, state, key);
+            self.track(now, state, key);
         }
 
-        self.take_due(now, state)
+        self.expired_keys(now, state)
     }
 
-    fn count(&mut self, now: Millis, state: &State, key: Key) {
+    fn track(&mut self, now: Millis, state: &State, key: Key) {
         let entry = state.ttls.get(&key).zip(state.get(&key.0));
         let known = self.due.get(&key);
         if known.map(|(_, revision)| *revision) == entry.map(|(_, entry)| entry.mod_revision()) {
@@ -68,7 +68,7 @@ impl Expiry {
 
         if let Some((seconds, entry)) = entry {
             let restarted = Millis(now.0 + u64::from(*seconds) * 1_000);
-            let at = if planted!(TimeNotCountedAnew) { before.unwrap_or(restarted) } else { restarted };
+            let at = if planted!(TtlNotRestarted) { before.unwrap_or(restarted) } else { restarted };
             self.due.insert(key.clone(), (at, entry.mod_revision()));
             self.queue.insert((at, key));
         }
@@ -76,13 +76,13 @@ impl Expiry {
 
     /// Returns the expired keys. They stay queued until they are deleted, so a lost proposal is retried at
     /// the next check.
-    fn take_due(&self, now: Millis, state: &State) -> Vec<(Key, Revision)> {
+    fn expired_keys(&self, now: Millis, state: &State) -> Vec<(Key, Revision)> {
         let mut bytes = 0;
         let mut values = 0;
         let fits = |(at, key): &&(Millis, Key)| {
             bytes += key.0.len() + size_of::<Revision>();
             values += state.get(&key.0).map_or(0, |entry| entry.value().len());
-            *at <= now && bytes <= limits::EXPIRED_AT_ONCE && values <= limits::EXPIRED_VALUES
+            *at <= now && bytes <= limits::EXPIRE_KEY_BYTES && values <= limits::EXPIRE_VALUE_BYTES
         };
 
         let due = self.queue.iter().take_while(fits);
@@ -100,13 +100,13 @@ impl<D: Disk> Replica<D> {
             return;
         }
 
-        if self.log.is_disk_full() || self.own_is_under_way() {
+        if self.log.is_disk_full() || self.has_uncommitted_internal() {
             return;
         }
 
-        let keys = self.expiry.look(self.now, &self.state);
+        let keys = self.expiry.poll(self.now, &self.state);
         if !keys.is_empty() {
-            self.propose_own(&Command::Expire { keys, epoch: self.state.epoch });
+            self.propose_internal(&Command::Expire { keys, epoch: self.state.epoch });
         }
     }
 }
@@ -120,7 +120,7 @@ mod tests {
     use crate::ids::{ClusterId, NodeId, ProposalId, SessionId};
     use crate::sim_disk::MemDisk;
 
-    struct Bed {
+    struct Fixture {
         replica: Replica<MemDisk>,
         disk: MemDisk,
         now: u64,
@@ -131,11 +131,11 @@ mod tests {
         Config::new(NodeId(1), ClusterId([1; 16]), 1)
     }
 
-    impl Bed {
-        fn new() -> Bed {
+    impl Fixture {
+        fn new() -> Fixture {
             let disk = MemDisk::new();
             let replica = Replica::create_first(disk.clone(), config()).unwrap();
-            let mut fixture = Bed { replica, disk, now: 0, sequence: 0 };
+            let mut fixture = Fixture { replica, disk, now: 0, sequence: 0 };
             fixture.run(100);
             fixture.propose(Command::OpenSession { session: SessionId(1) });
             fixture
@@ -169,20 +169,20 @@ mod tests {
             }
         }
 
-        fn there(&self) -> bool {
+        fn has_key(&self) -> bool {
             self.replica.view().get(b"k").is_some()
         }
     }
 
     #[test]
-    fn a_key_goes_when_its_time_is_over_and_not_before() {
-        let mut fixture = Bed::new();
+    fn key_expires_after_its_ttl() {
+        let mut fixture = Fixture::new();
         fixture.put("v", Some(10));
         fixture.run(9_000);
-        assert!(fixture.there());
+        assert!(fixture.has_key());
 
         fixture.run(3_000);
-        assert!(!fixture.there());
+        assert!(!fixture.has_key());
 
         let revision = fixture.replica.view().revision();
         fixture.run(60_000);
@@ -190,53 +190,53 @@ mod tests {
     }
 
     #[test]
-    fn a_change_counts_anew_and_a_plain_put_stays() {
-        let mut fixture = Bed::new();
+    fn rewrite_restarts_the_ttl_and_put_clears_it() {
+        let mut fixture = Fixture::new();
         fixture.put("v", Some(10));
         fixture.run(8_000);
         fixture.put("w", Some(10));
         fixture.run(8_000);
-        assert!(fixture.there());
+        assert!(fixture.has_key());
 
         fixture.put("x", None);
         fixture.run(60_000);
-        assert!(fixture.there());
+        assert!(fixture.has_key());
     }
 
     #[test]
-    fn the_same_bytes_count_anew_end_a_time_and_begin_one() {
-        let mut fixture = Bed::new();
+    fn ttl_changes_even_if_the_value_does_not() {
+        let mut fixture = Fixture::new();
         fixture.put("v", Some(10));
         fixture.run(8_000);
         fixture.put("v", Some(10));
         fixture.run(8_000);
-        assert!(fixture.there(), "a repeated write restarts the TTL");
+        assert!(fixture.has_key(), "a repeated write restarts the TTL");
 
         fixture.put("v", None);
         fixture.run(60_000);
-        assert!(fixture.there(), "a plain put was acknowledged: the key stays");
+        assert!(fixture.has_key(), "a plain put was acknowledged: the key stays");
 
         fixture.put("v", Some(10));
         fixture.run(12_000);
-        assert!(!fixture.there(), "a TTL can be added later");
+        assert!(!fixture.has_key(), "a TTL can be added later");
     }
 
     #[test]
-    fn a_new_leader_counts_anew_also_from_a_snapshot() {
-        let mut fixture = Bed::new();
+    fn new_leader_restarts_the_ttl() {
+        let mut fixture = Fixture::new();
         fixture.put("v", Some(10));
         fixture.run(8_000);
         fixture.replica = Replica::open(fixture.disk.image(), config()).unwrap();
         fixture.run(8_000);
-        assert!(fixture.there());
+        assert!(fixture.has_key());
 
         fixture.run(4_000);
-        assert!(!fixture.there());
+        assert!(!fixture.has_key());
     }
 
     #[test]
-    fn thousands_that_are_due_at_once_are_gone_within_seconds() {
-        let mut fixture = Bed::new();
+    fn thousands_of_keys_expire_within_seconds() {
+        let mut fixture = Fixture::new();
         for round in 0..5 {
             let put = |n: u32| Op::PutFor {
                 key: format!("{round}/{n}").as_str().into(),
@@ -255,8 +255,8 @@ mod tests {
     }
 
     #[test]
-    fn on_a_full_disk_nothing_expires_and_nothing_is_written() {
-        let mut fixture = Bed::new();
+    fn expiry_pauses_on_a_full_disk() {
+        let mut fixture = Fixture::new();
         fixture.put("v", Some(10));
         fixture.disk.set_capacity(Some(fixture.disk.used()));
 
@@ -272,6 +272,6 @@ mod tests {
 
         fixture.disk.set_capacity(None);
         fixture.run(15_000);
-        assert!(!fixture.there());
+        assert!(!fixture.has_key());
     }
 }

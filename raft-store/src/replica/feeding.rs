@@ -8,75 +8,79 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Replica;
 use crate::disk::Disk;
-use crate::feed::follow::{self, Fit, Standing};
-use crate::feed::serve::{Feeder, Said, Stock};
-use crate::feed::{self, Batch, Feed, News, Place};
+use crate::feed::follow::{self, BatchCheck, ReplicaStatus};
+use crate::feed::serve::{Feeder, FeederContext, Outgoing};
+use crate::feed::{self, Batch, FeedMessage, FeederStatus, LogPosition};
 use crate::ids::{Millis, NodeId};
 use crate::replica::reads::ReadContext;
 use crate::{limits, timing, wire};
 
 impl<D: Disk> Replica<D> {
-    pub(super) fn take_feed(&mut self, from: NodeId, stream: u64, message: Feed) {
+    pub(super) fn handle_feed_message(&mut self, from: NodeId, stream: u64, message: FeedMessage) {
         match message {
-            Feed::Subscribe { scope, from: position } => {
-                let would_loop = self.follower.feeds_us(from);
+            FeedMessage::Subscribe { scope, from: position } => {
+                let would_loop = self.follower.is_fed_by(from);
                 let now = self.now;
                 let result = self.with_feeder(|feeder, context| {
                     if would_loop {
-                        Err(feed::Reason::Behind)
+                        Err(feed::RejectReason::Behind)
                     } else {
                         feeder.subscribe(now, (from, stream), (scope, position), context)
                     }
                 });
 
                 if let Err(reason) = result {
-                    let others = self.feeder.better(reason, &self.others(), self.state.applied_index);
-                    self.say(from, stream, &Feed::Refused { reason, others });
+                    let others =
+                        self.feeder.suggestions(reason, &self.other_voters(), self.state.applied_index);
+                    self.send_feed(from, stream, &FeedMessage::Rejected { reason, others });
                 }
             }
-            Feed::Batch(batch) => self.take_batch(from, stream, batch),
-            Feed::Snapshot(_) => self.refuse(from, "single-message snapshots are not supported"),
-            Feed::Piece(chunk) => self.take_piece(from, stream, chunk),
-            Feed::Took { index, pieces: chunks, want: response } => {
-                self.feeder.took(self.now, from, stream, (index, chunks, response));
+            FeedMessage::Batch(batch) => self.handle_batch(from, stream, batch),
+            FeedMessage::Snapshot(_) => self.reject(from, "single-message snapshots are not supported"),
+            FeedMessage::Chunk(chunk) => self.handle_chunk(from, stream, chunk),
+            FeedMessage::ChunkAck { index, chunks, response } => {
+                self.feeder.handle_chunk_ack(self.now, from, stream, (index, chunks, response));
             }
-            Feed::Ack { index, fits } => self.feeder.acknowledged(self.now, from, stream, (index, fits)),
-            Feed::Leave => self.feeder.left(from, stream),
-            Feed::Refused { reason, others } if self.follower.is_from(from, stream) => {
-                if reason == feed::Reason::Diverged {
-                    return self.differs(self.state.applied_index);
+            FeedMessage::Ack { index, fits } => self.feeder.handle_ack(self.now, from, stream, (index, fits)),
+            FeedMessage::Leave => self.feeder.unsubscribe(from, stream),
+            FeedMessage::Rejected { reason, others } if self.follower.is_from(from, stream) => {
+                if reason == feed::RejectReason::Diverged {
+                    return self.report_divergence(self.state.applied_index);
                 }
 
-                self.follower.refused(self.now, reason, others);
-                self.look_for_a_feed();
+                self.follower.handle_rejection(self.now, reason, others);
+                self.update_subscription();
             }
-            Feed::Refused { .. } => {}
-            Feed::AskIndex { boot, counter } => self.ask_index(ReadContext { asker: from, boot, counter }),
-            Feed::Index { boot, counter, index } => {
-                let context = ReadContext { asker: self.config.id, boot, counter };
-                self.reads.confirmed(context, index);
-                self.hurry(index);
+            FeedMessage::Rejected { .. } => {}
+            FeedMessage::ReadIndexRequest { boot, counter } => {
+                self.handle_read_index_request(ReadContext { requester: from, boot, counter })
             }
-            Feed::Hurry { index } => {
-                self.feeder.hurry(from, stream, index);
-                self.hurry(index);
+            FeedMessage::ReadIndexResponse { boot, counter, index } => {
+                let context = ReadContext { requester: self.config.id, boot, counter };
+                self.reads.confirm(context, index);
+                self.request_flush(index);
             }
-            Feed::Lacks { term, base } => self.take_lack(from, term, base),
+            FeedMessage::Flush { index } => {
+                self.feeder.flush(from, stream, index);
+                self.request_flush(index);
+            }
+            FeedMessage::SnapshotNeeded { term, base } => self.handle_snapshot_notice(from, term, base),
         }
     }
 
     /// Notifies the voters and learners that need a snapshot too large for one message, so that they request a feed.
-    pub(super) fn tell_who_lacks(&mut self) {
-        let peers = self.node.mut_store().take_lacking();
-        let notice = Feed::Lacks { term: self.node.raft.term, base: self.node.store().base() };
+    pub(super) fn send_snapshot_notices(&mut self) {
+        let peers = self.node.mut_store().take_snapshot_requests();
+        let notice =
+            FeedMessage::SnapshotNeeded { term: self.node.raft.term, base: self.node.store().base() };
 
-        if !self.leads() {
+        if !self.is_leader() {
             return;
         }
 
         for peer in peers {
-            if self.housekeeping.tells_lack(peer, self.now) {
-                self.say(peer, 0, &notice);
+            if self.housekeeping.claim_snapshot_notice(peer, self.now) {
+                self.send_feed(peer, 0, &notice);
             }
         }
     }
@@ -84,59 +88,60 @@ impl<D: Disk> Replica<D> {
     /// Handles the leader's notice that its log starts after `base`. A replica that is behind that index
     /// requests a feed. Once it has caught up, it passes Raft an empty append from the leader. Raft's
     /// response reports the committed index, and is sent only when that data is durable.
-    fn take_lack(&mut self, from: NodeId, term: u64, base: u64) {
+    fn handle_snapshot_notice(&mut self, from: NodeId, term: u64, base: u64) {
         let raft = &self.node.raft;
-        if self.leader() != Some(from) || raft.term != term || self.leads() {
+        if self.leader() != Some(from) || raft.term != term || self.is_leader() {
             return;
         }
 
         if self.state.applied_index < base {
-            self.follower.lacks(self.now);
-            return self.look_for_a_feed();
+            self.follower.record_snapshot_needed(self.now);
+            return self.update_subscription();
         }
 
         let kind = MessageType::MsgAppend as i32;
         let append = Message { msg_type: kind, from: from.0, to: raft.id, term, ..Message::default() };
         if let Err(error) = self.node.step(append) {
-            self.refuse(from, &error.to_string());
+            self.reject(from, &error.to_string());
         }
     }
 
     /// Leaves the feeder or subscribes to a new one, as needed. Called on every tick.
-    pub(super) fn look_for_a_feed(&mut self) {
-        let status = self.standing();
-        let change = self.follower.look(self.now, status, &self.state.members.voters);
+    pub(super) fn update_subscription(&mut self) {
+        let status = self.replica_status();
+        let change = self.follower.select_feeder(self.now, status, &self.state.members.voters);
         if let Some((feeder, stream)) = change.left {
-            self.say(feeder, stream, &Feed::Leave);
+            self.send_feed(feeder, stream, &FeedMessage::Leave);
         }
 
-        if let Some((feeder, stream)) = change.asked {
+        if let Some((feeder, stream)) = change.subscribed {
             let scope = feed::Scope::Full;
-            let from = self.place();
-            self.say(feeder, stream, &Feed::Subscribe { scope, from });
+            let from = self.applied_position();
+            self.send_feed(feeder, stream, &FeedMessage::Subscribe { scope, from });
         }
 
         // An observer with neither a feed nor recent Raft messages no longer knows the leader.
-        let is_isolated = self.follower.fed().is_none() && status.silent_ms >= timing::FEED_LEADERLESS_MS;
-        if is_isolated && !status.member && !status.leads {
+        let is_isolated =
+            self.follower.feeder_status().is_none() && status.silent_ms >= timing::FEED_LEADERLESS_MS;
+        if is_isolated && !status.is_member && !status.is_leader {
             self.node.raft.leader_id = raft::INVALID_ID;
         }
     }
 
     /// When a round must start even without new input, because messages are being held back until then.
     pub fn due(&self) -> Option<Millis> {
-        [self.feeder.due(), self.telling_due()].into_iter().flatten().min()
+        [self.feeder.due(), self.commit_notice_due()].into_iter().flatten().min()
     }
 
     /// Sends the pending messages to all subscribers.
-    pub(super) fn feed(&mut self) {
+    pub(super) fn serve_subscribers(&mut self) {
         if self.feeder.subscriber_count() == 0 {
             return;
         }
 
         let now = self.now;
-        let messages = self.with_feeder(|feeder, context| feeder.pump(now, context));
-        for Said { to, stream, body } in messages {
+        let messages = self.with_feeder(|feeder, context| feeder.poll(now, context));
+        for Outgoing { to, stream, body } in messages {
             self.effects.push(wire::send_feed(&self.config.cluster, (to, stream), &body));
         }
     }
@@ -144,27 +149,27 @@ impl<D: Disk> Replica<D> {
     /// Turns Raft's response to a feed batch into an acknowledgement. The appended entries are durable by now.
     pub(super) fn acknowledge_feed(&mut self, message: &Message) {
         let target =
-            if message.reject { self.follower.stream() } else { self.follower.acknowledges(self.now) };
+            if message.reject { self.follower.stream() } else { self.follower.take_due_ack(self.now) };
         if let Some((feeder, stream)) = target {
-            self.say(feeder, stream, &Feed::Ack { index: message.index, fits: !message.reject });
+            self.send_feed(feeder, stream, &FeedMessage::Ack { index: message.index, fits: !message.reject });
         }
     }
 
     /// Keeps both ends of a feed from timing out while its messages wait for a slow disk.
-    pub(super) fn keep_feed_alive(&mut self, from: NodeId, stream: u64, message: &Feed) {
+    pub(super) fn keep_feed_alive(&mut self, from: NodeId, stream: u64, message: &FeedMessage) {
         if self.writes.running_ms(self.now) < timing::SLOW_SYNC_MS || !self.follower.is_from(from, stream) {
             return;
         }
         let status = match message {
-            Feed::Batch(batch) if batch.is_sound() => batch.news,
-            Feed::Piece(chunk) if chunk.is_sound() => chunk.news,
+            FeedMessage::Batch(batch) if batch.is_valid() => batch.status,
+            FeedMessage::Chunk(chunk) if chunk.is_valid() => chunk.status,
             _ => return,
         };
 
-        self.follower.heard(self.now, status);
+        self.follower.record_status(self.now, status);
         self.learn_leader(status);
-        if self.follower.acknowledges(self.now).is_some() {
-            self.say(from, stream, &Feed::Ack { index: self.durable_commit(), fits: true });
+        if self.follower.take_due_ack(self.now).is_some() {
+            self.send_feed(from, stream, &FeedMessage::Ack { index: self.durable_commit(), fits: true });
         }
     }
 
@@ -172,43 +177,43 @@ impl<D: Disk> Replica<D> {
     pub(super) fn compare_with_feeder(&mut self) {
         let index = self.state.applied_index;
         let hash = self.state.hash;
-        self.recent.applied(index, hash);
+        self.recent_hashes.record(index, hash);
 
-        if !self.follower.agrees(index, hash) && !planted!(FeedsNotCompared) {
-            self.differs(index);
+        if !self.follower.check_hash(index, hash) && !planted!(FeedsNotCompared) {
+            self.report_divergence(index);
         }
     }
 
     /// Records the time if Raft accepted a message from the current leader.
-    pub(super) fn heard_leader(&mut self, kind: Option<MessageType>, term: u64) {
+    pub(super) fn record_leader_contact(&mut self, kind: Option<MessageType>, term: u64) {
         use MessageType::{MsgAppend, MsgHeartbeat, MsgSnapshot};
         if matches!(kind, Some(MsgAppend | MsgHeartbeat | MsgSnapshot)) && term == self.node.raft.term {
-            self.heard = Some(self.now);
+            self.last_leader_contact = Some(self.now);
         }
     }
 
     /// Requests a read index with a feed message, because Raft would not respond to a non-member.
-    pub(super) fn ask_for_index(&mut self, context: ReadContext) {
+    pub(super) fn request_read_index(&mut self, context: ReadContext) {
         if let Some(leader) = self.leader() {
             let ReadContext { boot, counter, .. } = context;
-            self.say(leader, 0, &Feed::AskIndex { boot, counter });
+            self.send_feed(leader, 0, &FeedMessage::ReadIndexRequest { boot, counter });
         }
     }
 
     /// Asks the feeder to skip batching, because a read here or on a subscriber is waiting for `index`.
-    fn hurry(&mut self, index: u64) {
+    fn request_flush(&mut self, index: u64) {
         if index > self.state.applied_index
-            && let Some((feeder, _, _)) = self.follower.fed()
+            && let Some((feeder, _, _)) = self.follower.feeder_status()
             && let Some((_, stream)) = self.follower.stream()
         {
-            self.say(feeder, stream, &Feed::Hurry { index });
+            self.send_feed(feeder, stream, &FeedMessage::Flush { index });
         }
     }
 
     /// Sends an observer the read index that Raft confirmed for it.
-    pub(super) fn tell_index(&mut self, context: ReadContext, index: u64) {
-        let ReadContext { asker, boot, counter } = context;
-        self.say(asker, 0, &Feed::Index { boot, counter, index });
+    pub(super) fn send_read_index(&mut self, context: ReadContext, index: u64) {
+        let ReadContext { requester: asker, boot, counter } = context;
+        self.send_feed(asker, 0, &FeedMessage::ReadIndexResponse { boot, counter, index });
     }
 
     /// Whether this replica is a voter or learner according to its own log.
@@ -216,48 +221,48 @@ impl<D: Disk> Replica<D> {
         self.state.members.contains(self.config.id)
     }
 
-    fn take_batch(&mut self, from: NodeId, stream: u64, batch: Batch) {
-        if self.leads() || !self.follower.is_from(from, stream) {
-            return self.say(from, stream, &Feed::Leave);
+    fn handle_batch(&mut self, from: NodeId, stream: u64, batch: Batch) {
+        if self.is_leader() || !self.follower.is_from(from, stream) {
+            return self.send_feed(from, stream, &FeedMessage::Leave);
         }
-        if !batch.is_sound() {
-            return self.refuse(from, "invalid replication batch");
+        if !batch.is_valid() {
+            return self.reject(from, "invalid replication batch");
         }
 
-        self.follower.heard(self.now, batch.news);
-        let status = batch.news;
+        self.follower.record_status(self.now, batch.status);
+        let status = batch.status;
         self.learn_leader(status);
 
         if !batch.entries.is_empty() && self.log.is_disk_full() {
-            return self.refuse(from, "the disk is full");
+            return self.reject(from, "the disk is full");
         }
 
         let raft = &self.node.raft;
         let index = self.durable_commit();
 
-        if batch.is_news() {
-            return self.say(from, stream, &Feed::Ack { index, fits: true });
+        if batch.is_status_only() {
+            return self.send_feed(from, stream, &FeedMessage::Ack { index, fits: true });
         }
 
         let expected = batch.hash.map(|hash| (batch.end(), hash));
         let bytes = batch.entries.iter().map(|entry| entry.data.len() as u64).sum();
-        match follow::fit(batch, raft.id, raft.term, &raft.raft_log) {
-            Fit::Step(message) => {
-                self.follower.took(bytes);
+        match follow::check_batch(batch, raft.id, raft.term, &raft.raft_log) {
+            BatchCheck::Step(message) => {
+                self.follower.record_batch(bytes);
                 if let Some((end, hash)) = expected.filter(|(end, _)| *end > self.state.applied_index) {
-                    self.follower.expect(end, hash);
+                    self.follower.expect_hash(end, hash);
                 }
-                self.step_fed(*message, status);
+                self.step_feed_append(*message, status);
             }
-            Fit::Gap => self.say(from, stream, &Feed::Ack { index, fits: false }),
-            Fit::Diverged(index) => self.differs(index),
-            Fit::Nonsense => self.refuse(from, "invalid replication batch"),
+            BatchCheck::Gap => self.send_feed(from, stream, &FeedMessage::Ack { index, fits: false }),
+            BatchCheck::Diverged(index) => self.report_divergence(index),
+            BatchCheck::Invalid => self.reject(from, "invalid replication batch"),
         }
     }
 
     /// Passes a batch to Raft as a leader's append, then restores the leader and election timer, so that Raft
     /// does not mistake the feeder for a leader.
-    pub(super) fn step_fed(&mut self, message: Message, status: News) {
+    pub(super) fn step_feed_append(&mut self, message: Message, status: FeederStatus) {
         let raft = &self.node.raft;
         let term = raft.term;
         let leader = raft.leader_id;
@@ -265,7 +270,7 @@ impl<D: Disk> Replica<D> {
         let was_follower = raft.state == raft::StateRole::Follower;
 
         if let Err(error) = self.node.step(message) {
-            self.refuse(NodeId(feed::FEED), &error.to_string());
+            self.reject(NodeId(feed::FEED_NODE_ID), &error.to_string());
         }
 
         let member = self.is_member();
@@ -277,8 +282,8 @@ impl<D: Disk> Replica<D> {
     }
 
     /// An observer learns the leader's ID from its feed.
-    pub(super) fn learn_leader(&mut self, status: News) {
-        if self.is_member() || self.leads() {
+    pub(super) fn learn_leader(&mut self, status: FeederStatus) {
+        if self.is_member() || self.is_leader() {
             return;
         }
 
@@ -287,12 +292,12 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Reports that this replica and its feeder have diverged, and leaves that feeder.
-    fn differs(&mut self, index: u64) {
-        let Some((feeder, stream)) = self.follower.differs(self.now, index) else { return };
+    fn report_divergence(&mut self, index: u64) {
+        let Some((feeder, stream)) = self.follower.record_divergence(self.now, index) else { return };
         tracing::error!(%feeder, index, "this node's state differs from its replication source, which should never happen; \
             replication from that source has stopped. The leader compares all nodes and reports the \
             one that diverged");
-        self.say(feeder, stream, &Feed::Leave);
+        self.send_feed(feeder, stream, &FeedMessage::Leave);
 
         // The leader that this feeder named may have diverged too, so do not serve reads that it confirmed.
         if !self.is_member() {
@@ -301,21 +306,23 @@ impl<D: Disk> Replica<D> {
         }
     }
 
-    fn ask_index(&mut self, context: ReadContext) {
+    fn handle_read_index_request(&mut self, context: ReadContext) {
         let has_capacity = self.node.raft.pending_read_count() < limits::PENDING_READS;
-        if self.leads() && has_capacity {
+        if self.is_leader() && has_capacity {
             self.node.read_index(context.encode());
         }
     }
 
-    fn standing(&self) -> Standing {
+    fn replica_status(&self) -> ReplicaStatus {
         let id = self.config.id;
         let members = &self.state.members;
         let remaining = [&members.voters, &members.learners, &members.learners_next];
-        Standing {
-            leads: self.leads(),
-            member: remaining.iter().any(|list| list.contains(&id)),
-            silent_ms: self.now.since(self.heard.unwrap_or(self.begun.unwrap_or(self.now))),
+        ReplicaStatus {
+            is_leader: self.is_leader(),
+            is_member: remaining.iter().any(|list| list.contains(&id)),
+            silent_ms: self
+                .now
+                .since(self.last_leader_contact.unwrap_or(self.first_tick.unwrap_or(self.now))),
             leader: self.leader(),
             applied: self.state.applied_index,
         }
@@ -323,68 +330,69 @@ impl<D: Disk> Replica<D> {
 
     /// The number of feeds between this replica and a voter. `None` if its data is not current.
     fn hops(&self) -> Option<u32> {
-        let status = self.standing();
+        let status = self.replica_status();
         let hops_over_feed = || {
-            let (_, status, _) = self.follower.fed()?;
-            let near = status.hops + 1 < limits::FEED_HOPS && !self.follower.lags(self.now);
-            (near && self.has_news()).then_some(status.hops + 1)
+            let (_, status, _) = self.follower.feeder_status()?;
+            let near = status.hops + 1 < limits::FEED_HOPS && !self.follower.is_lagging(self.now);
+            (near && self.is_feeder_current()).then_some(status.hops + 1)
         };
 
         // A member that hears from the leader but needs a snapshot is not current.
-        let needs_snapshot = self.follower.is_lacking(self.now);
-        let has_leader =
-            self.heard.is_some() && status.silent_ms < timing::FEED_SILENCE_MS && !needs_snapshot;
-        if status.leads || (status.member && has_leader) { Some(0) } else { hops_over_feed() }
+        let needs_snapshot = self.follower.needs_snapshot(self.now);
+        let has_leader = self.last_leader_contact.is_some()
+            && status.silent_ms < timing::FEEDER_TIMEOUT_MS
+            && !needs_snapshot;
+        if status.is_leader || (status.is_member && has_leader) { Some(0) } else { hops_over_feed() }
     }
 
     /// Whether the feeder is responsive and knows a leader.
-    fn has_news(&self) -> bool {
-        self.follower.fed().is_some_and(|(_, status, _)| status.leader != 0)
+    fn is_feeder_current(&self) -> bool {
+        self.follower.feeder_status().is_some_and(|(_, status, _)| status.leader != 0)
             && !self.follower.is_silent(self.now)
     }
 
     /// False if the disk is full or has stalled. Subscribers are then better served by another node.
-    fn stores_entries(&self) -> bool {
-        !self.log.is_disk_full() && self.writes.running_ms(self.now) < timing::FEED_LOST_MS
+    fn can_store_entries(&self) -> bool {
+        !self.log.is_disk_full() && self.writes.running_ms(self.now) < timing::SUBSCRIBER_TIMEOUT_MS
     }
 
-    fn place(&self) -> Place {
+    fn applied_position(&self) -> LogPosition {
         let state = &self.state;
-        Place { index: state.applied_index, term: state.applied_term, hash: state.hash }
+        LogPosition { index: state.applied_index, term: state.applied_term, hash: state.hash }
     }
 
-    fn others(&self) -> Vec<NodeId> {
+    fn other_voters(&self) -> Vec<NodeId> {
         let id = self.config.id;
         let leader = self.leader();
         let voters = self.state.members.voters.iter().copied().filter(|voter| *voter != id);
         let (leading, others): (Vec<_>, Vec<_>) = voters.partition(|voter| Some(*voter) == leader);
-        others.into_iter().chain(leading).take(limits::FEED_HINTS).collect()
+        others.into_iter().chain(leading).take(limits::SUGGESTED_FEEDERS).collect()
     }
 
-    fn with_feeder<T>(&mut self, work: impl FnOnce(&mut Feeder, &Stock<'_>) -> T) -> T {
+    fn with_feeder<T>(&mut self, work: impl FnOnce(&mut Feeder, &FeederContext<'_>) -> T) -> T {
         let mut feeder = std::mem::take(&mut self.feeder);
         let hops = self.hops();
-        let is_too_far = hops.is_none() && self.has_news();
+        let is_too_far = hops.is_none() && self.is_feeder_current();
 
         let raft = &self.node.raft;
         let leader = if hops.is_some() { self.leader().map_or(0, |leader| leader.0) } else { 0 };
-        let context = Stock {
+        let context = FeederContext {
             log: self.node.store(),
-            recent: &self.recent,
-            applied: self.place(),
-            news: News {
+            recent: &self.recent_hashes,
+            applied: self.applied_position(),
+            status: FeederStatus {
                 term: raft.term,
                 leader,
                 commit: raft.raft_log.committed,
-                hops: if is_too_far { limits::FEED_HOPS } else { feeder.comes_from(hops) },
+                hops: if is_too_far { limits::FEED_HOPS } else { feeder.advertised_hops(hops) },
             },
-            leads: self.leads(),
-            votes: self.state.members.voters.contains(&self.config.id),
+            is_leader: self.is_leader(),
+            is_voter: self.state.members.voters.contains(&self.config.id),
             // A leader is never behind, even if its disk is full.
-            fresh: hops.is_some() && (self.leads() || self.stores_entries()),
+            is_current: hops.is_some() && (self.is_leader() || self.can_store_entries()),
             members: &self.state.members,
-            others: self.others(),
-            piece_bytes: self.config.feed_piece_bytes,
+            other_voters: self.other_voters(),
+            chunk_bytes: self.config.feed_piece_bytes,
         };
 
         let result = work(&mut feeder, &context);
@@ -392,7 +400,7 @@ impl<D: Disk> Replica<D> {
         result
     }
 
-    pub(super) fn say(&mut self, to: NodeId, stream: u64, message: &Feed) {
+    pub(super) fn send_feed(&mut self, to: NodeId, stream: u64, message: &FeedMessage) {
         self.effects.push(wire::send_feed(&self.config.cluster, (to, stream), &feed::encode(message)));
     }
 }

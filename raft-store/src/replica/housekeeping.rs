@@ -14,7 +14,7 @@ use crate::timing;
 
 /// The in-memory log may grow to the latest snapshot's size divided by this. A node that lags by less gets
 /// entries instead of a snapshot.
-const TRAILING_PART: u64 = 64;
+const TRAILING_DIVISOR: u64 = 64;
 
 /// The state of periodic maintenance.
 pub(super) struct Housekeeping {
@@ -25,13 +25,13 @@ pub(super) struct Housekeeping {
     /// Everything applied before the last stop lies at or below this index.
     applied_before: u64,
     samples: VecDeque<(Millis, Revision)>,
-    snapshots_out: BTreeMap<NodeId, Millis>,
+    snapshots_in_flight: BTreeMap<NodeId, Millis>,
     /// When this leader last notified each peer that it needs a snapshot.
-    lacks_told: BTreeMap<NodeId, Millis>,
+    snapshot_notices: BTreeMap<NodeId, Millis>,
     /// When each of this leader's peers last responded. Raft clears its own activity flag at each quorum check.
-    answered: BTreeMap<u64, Millis>,
+    last_response: BTreeMap<u64, Millis>,
     /// Whether this replica was the leader at the last check.
-    led: bool,
+    was_leader: bool,
 }
 
 impl Housekeeping {
@@ -41,10 +41,10 @@ impl Housekeeping {
             may_step: false,
             applied_before,
             samples: VecDeque::new(),
-            snapshots_out: BTreeMap::new(),
-            lacks_told: BTreeMap::new(),
-            answered: BTreeMap::new(),
-            led: false,
+            snapshots_in_flight: BTreeMap::new(),
+            snapshot_notices: BTreeMap::new(),
+            last_response: BTreeMap::new(),
+            was_leader: false,
         }
     }
 
@@ -67,35 +67,36 @@ impl Housekeeping {
 
     /// Bridges the time from a quorum check to the peer's next heartbeat response.
     pub(super) fn was_just_active(&self, peer: NodeId, now: Millis) -> bool {
-        self.answered.get(&peer.0).is_some_and(|at| now.since(*at) <= timing::HEARTBEAT_MS)
+        self.last_response.get(&peer.0).is_some_and(|at| now.since(*at) <= timing::HEARTBEAT_MS)
     }
 
     pub(super) fn snapshot_sent(&mut self, peer: NodeId, now: Millis) {
-        self.snapshots_out.insert(peer, now);
+        self.snapshots_in_flight.insert(peer, now);
     }
 
     pub(super) fn snapshot_reported(&mut self, peer: NodeId) {
-        self.snapshots_out.remove(&peer);
+        self.snapshots_in_flight.remove(&peer);
     }
 
     pub(super) fn overdue_snapshots(&mut self, now: Millis) -> Vec<NodeId> {
         let is_overdue = |_: &NodeId, sent: &mut Millis| now.since(*sent) >= timing::SNAPSHOT_REPORT_MS;
-        self.snapshots_out.extract_if(.., is_overdue).map(|(peer, _)| peer).collect()
+        self.snapshots_in_flight.extract_if(.., is_overdue).map(|(peer, _)| peer).collect()
     }
 
     /// Whether to notify a peer that it needs a snapshot. Raft requests one at every append, but one notice
     /// per heartbeat is enough.
-    pub(super) fn tells_lack(&mut self, peer: NodeId, now: Millis) -> bool {
-        let due = self.lacks_told.get(&peer).is_none_or(|at| now.since(*at) >= timing::HEARTBEAT_MS / 2);
+    pub(super) fn claim_snapshot_notice(&mut self, peer: NodeId, now: Millis) -> bool {
+        let due =
+            self.snapshot_notices.get(&peer).is_none_or(|at| now.since(*at) >= timing::HEARTBEAT_MS / 2);
         if due {
-            self.lacks_told.insert(peer, now);
+            self.snapshot_notices.insert(peer, now);
         }
         due
     }
 
     /// Whether a peer was recently notified that it needs a snapshot.
-    pub(super) fn lacks(&self, peer: NodeId, now: Millis) -> bool {
-        self.lacks_told.get(&peer).is_some_and(|at| now.since(*at) < timing::FEED_LACKS_MS)
+    pub(super) fn needs_snapshot(&self, peer: NodeId, now: Millis) -> bool {
+        self.snapshot_notices.get(&peer).is_some_and(|at| now.since(*at) < timing::SNAPSHOT_NOTICE_TTL_MS)
     }
 
     /// Samples the current revision, and returns the newest sample that is older than the history's retention.
@@ -138,8 +139,10 @@ impl<D: Disk> Replica<D> {
         }
 
         self.housekeeping.may_step = false;
-        let step =
-            SnapshotStep { bytes: self.config.snapshot_step_bytes, may_be_long: self.slow_disk.is_light() };
+        let step = SnapshotStep {
+            bytes: self.config.snapshot_step_bytes,
+            may_be_long: self.slow_disk.allows_long_steps(),
+        };
         Some(Maintenance {
             commit: stores_commit.then_some(commit),
             restores_reserve,
@@ -150,22 +153,22 @@ impl<D: Disk> Replica<D> {
 
     /// Drops the in-memory entries that no node is expected to need. Call this after subscribers have been
     /// offered the newly applied entries.
-    pub(super) fn forget_entries(&mut self) {
+    pub(super) fn compact_memory_log(&mut self) {
         let applied = self.state.applied_index;
-        let trailing = self.config.trailing_bytes.max(self.log.snapshot_bytes() / TRAILING_PART);
-        if self.node.store().is_over(applied, trailing) {
+        let trailing = self.config.trailing_bytes.max(self.log.snapshot_bytes() / TRAILING_DIVISOR);
+        if self.node.store().needs_compaction(applied, trailing) {
             let needed = self.needed_by_others();
             self.node.mut_store().compact(applied, trailing, needed);
         }
     }
 
-    pub(super) fn see_who_answers(&mut self) {
-        let is_leader = self.leads();
-        let was_leader = std::mem::replace(&mut self.housekeeping.led, is_leader);
+    pub(super) fn track_responsive_peers(&mut self) {
+        let is_leader = self.is_leader();
+        let was_leader = std::mem::replace(&mut self.housekeeping.was_leader, is_leader);
 
         if !is_leader {
-            self.housekeeping.lacks_told.clear();
-            return self.housekeeping.answered.clear();
+            self.housekeeping.snapshot_notices.clear();
+            return self.housekeeping.last_response.clear();
         }
 
         let me = self.config.id.0;
@@ -174,7 +177,7 @@ impl<D: Disk> Replica<D> {
 
         // A new leader does not know which peers were responsive, so it assumes that all were.
         let active = others.filter(|(_, peer)| peer.recent_active || !was_leader);
-        let last_response = &mut self.housekeeping.answered;
+        let last_response = &mut self.housekeeping.last_response;
         last_response.extend(active.map(|(id, _)| (*id, now)));
         last_response.retain(|_, at| now.since(*at) < timing::LAGGARD_MS);
     }
@@ -182,8 +185,9 @@ impl<D: Disk> Replica<D> {
     /// The first entry that a peer or subscriber still needs, either now or after its snapshot.
     fn needed_by_others(&self) -> Option<u64> {
         let base = self.node.store().base();
-        let last_response = &self.housekeeping.answered;
-        let peers = self.node.raft.prs().iter().filter(|(id, _)| self.leads() && **id != self.config.id.0);
+        let last_response = &self.housekeeping.last_response;
+        let peers =
+            self.node.raft.prs().iter().filter(|(id, _)| self.is_leader() && **id != self.config.id.0);
         let needed = peers.filter_map(|(id, peer)| match peer.state {
             // Keep the entries after the snapshot until its result is known. Installing it may take long.
             ProgressState::Snapshot => Some(peer.pending_snapshot + 1),
@@ -194,7 +198,7 @@ impl<D: Disk> Replica<D> {
             _ => Some(peer.matched + 1),
         });
 
-        needed.chain(self.feeder.needs()).filter(|index| *index > base).min()
+        needed.chain(self.feeder.needed_indexes()).filter(|index| *index > base).min()
     }
 
     /// On the leader, proposes compacting the history by age.
@@ -205,8 +209,8 @@ impl<D: Disk> Replica<D> {
 
         let Some(floor) = self.housekeeping.sample(self.now, self.state.revision) else { return };
         let drops_changes = self.state.history.oldest().is_some_and(|oldest| oldest <= floor);
-        if drops_changes && !self.log.is_disk_full() && !self.own_is_under_way() {
-            self.propose_own(&Command::Compact { floor, epoch: self.state.epoch });
+        if drops_changes && !self.log.is_disk_full() && !self.has_uncommitted_internal() {
+            self.propose_internal(&Command::Compact { floor, epoch: self.state.epoch });
         }
     }
 }

@@ -11,15 +11,15 @@ use raft::eraftpb::HardState;
 use super::{Replica, open};
 use crate::disk::Disk;
 use crate::effect::Fatal;
-use crate::feed::growing::Growing;
-use crate::feed::{Feed, Piece, Want, follow};
+use crate::feed::growing::PartialSnapshot;
+use crate::feed::{ChunkResponse, FeedMessage, SnapshotChunk, follow};
 use crate::ids::NodeId;
 use crate::state::State;
-use crate::storage::{Memory, Tail};
+use crate::storage::{MemoryStorage, Tail};
 use crate::{limits, raft_log_drain};
 
 /// A complete snapshot from a feed, already on disk, that waits for Raft to finish its round.
-pub(super) struct Installing {
+pub(super) struct ReceivedSnapshot {
     state: State,
     from: NodeId,
     stream: u64,
@@ -29,149 +29,169 @@ pub(super) struct Installing {
 impl<D: Disk> Replica<D> {
     /// Whether a snapshot is arriving over a feed. No entries are applied meanwhile.
     pub fn is_loading_snapshot(&self) -> bool {
-        self.growing.is_some() || self.installing.is_some()
+        self.partial_snapshot.is_some() || self.received_snapshot.is_some()
     }
 
-    pub(super) fn take_piece(&mut self, from: NodeId, stream: u64, chunk: Piece) {
-        if self.leads() || !self.follower.is_from(from, stream) {
-            return self.say(from, stream, &Feed::Leave);
+    pub(super) fn handle_chunk(&mut self, from: NodeId, stream: u64, chunk: SnapshotChunk) {
+        if self.is_leader() || !self.follower.is_from(from, stream) {
+            return self.send_feed(from, stream, &FeedMessage::Leave);
         }
-        if chunk.data.len() > limits::FEED_PIECE_BYTES || !chunk.is_sound() {
-            return self.refuse(from, "invalid snapshot chunk");
+        if chunk.data.len() > limits::CHUNK_BYTES || !chunk.is_valid() {
+            return self.reject(from, "invalid snapshot chunk");
         }
 
-        self.follower.heard(self.now, chunk.news);
-        self.follower.takes_state(self.now);
-        self.learn_leader(chunk.news);
+        self.follower.record_status(self.now, chunk.status);
+        self.follower.record_chunk(self.now);
+        self.learn_leader(chunk.status);
 
-        let (index, term) = chunk.place;
+        let (index, term) = chunk.last_entry;
         let log = &self.node.raft.raft_log;
         let committed = log.committed;
         if index <= committed {
-            self.say(from, stream, &Feed::Ack { index: self.durable_commit(), fits: true })
+            self.send_feed(from, stream, &FeedMessage::Ack { index: self.durable_commit(), fits: true })
         } else if log.match_term(index, term) {
             // The log already has all of the snapshot's entries. They were only not known to be committed.
-            let current_term = self.node.raft.term.max(chunk.news.term);
+            let current_term = self.node.raft.term.max(chunk.status.term);
             let message = follow::append(self.config.id.0, current_term, (index, term), index, Vec::new());
-            self.step_fed(message, chunk.news);
+            self.step_feed_append(message, chunk.status);
         } else if self.log.is_disk_full() {
-            self.say(from, stream, &Feed::Took { index, pieces: 0, want: Want::Room });
+            self.send_feed(
+                from,
+                stream,
+                &FeedMessage::ChunkAck { index, chunks: 0, response: ChunkResponse::DiskFull },
+            );
         } else {
-            return self.grow(from, stream, chunk);
+            return self.buffer_chunk(from, stream, chunk);
         }
 
-        self.growing = None;
+        self.partial_snapshot = None;
     }
 
-    fn grow(&mut self, from: NodeId, stream: u64, chunk: Piece) {
-        let last_entry = chunk.place;
+    fn buffer_chunk(&mut self, from: NodeId, stream: u64, chunk: SnapshotChunk) {
+        let last_entry = chunk.last_entry;
         let source = (from, stream);
 
         // Ignore a delayed chunk of a snapshot that the feeder has abandoned. The feeder will not resend the
         // acknowledged chunks of the newer one.
-        let is_newer = |partial: &Growing| partial.source() == source && partial.place() > last_entry;
-        if self.growing.as_ref().is_some_and(is_newer) {
+        let is_newer =
+            |partial: &PartialSnapshot| partial.source() == source && partial.last_entry() > last_entry;
+        if self.partial_snapshot.as_ref().is_some_and(is_newer) {
             return;
         }
 
-        let is_same = |partial: &Growing| partial.source() == source && partial.place() == last_entry;
-        let mut partial = match self.growing.take().filter(is_same) {
+        let is_same =
+            |partial: &PartialSnapshot| partial.source() == source && partial.last_entry() == last_entry;
+        let mut partial = match self.partial_snapshot.take().filter(is_same) {
             Some(partial) => partial,
-            None => Growing::new(from, stream, last_entry, self.state.objects.clone()),
+            None => PartialSnapshot::new(from, stream, last_entry, self.state.objects.clone()),
         };
 
-        if let Some(response) = partial.offer(chunk) {
-            self.say(
+        if let Some(response) = partial.receive(chunk) {
+            self.send_feed(
                 from,
                 stream,
-                &Feed::Took { index: last_entry.0, pieces: partial.taken(), want: response },
+                &FeedMessage::ChunkAck { index: last_entry.0, chunks: partial.chunks_written(), response },
             );
         }
 
-        self.growing = Some(partial);
+        self.partial_snapshot = Some(partial);
     }
 
     /// Writes and decodes the chunks that arrived since the last round.
-    pub(super) fn take_in_fed(&mut self) -> Result<(), Fatal> {
+    pub(super) fn process_chunks(&mut self) -> Result<(), Fatal> {
         let current_source = self.follower.stream();
         let Some(mut partial) =
-            self.growing.take().filter(|partial| current_source == Some(partial.source()))
+            self.partial_snapshot.take().filter(|partial| current_source == Some(partial.source()))
         else {
-            return Ok(self.log.blocking().drop_fed()?);
+            return Ok(self.log.blocking().discard_feed_snapshot()?);
         };
-        if !partial.is_waiting() {
-            self.growing = Some(partial);
+        if !partial.has_pending() {
+            self.partial_snapshot = Some(partial);
             return Ok(());
         }
 
         let (from, stream) = partial.source();
-        let (index, _) = partial.place();
-        let written = self.write_pieces(&mut partial)?;
+        let (index, _) = partial.last_entry();
+        let written = self.write_chunks(&mut partial)?;
         if !written {
-            self.refuse(from, "not enough disk space for the replicated snapshot");
-            self.say(from, stream, &Feed::Took { index, pieces: 0, want: Want::Room });
-        } else if partial.is_hopeless() {
-            self.give_up(from)?;
-        } else if partial.is_whole() {
-            self.end_growing(partial)?;
+            self.reject(from, "not enough disk space for the replicated snapshot");
+            self.send_feed(
+                from,
+                stream,
+                &FeedMessage::ChunkAck { index, chunks: 0, response: ChunkResponse::DiskFull },
+            );
+        } else if partial.is_invalid() {
+            self.reject_snapshot(from)?;
+        } else if partial.is_complete() {
+            self.finish_transfer(partial)?;
         } else {
-            self.say(from, stream, &Feed::Took { index, pieces: partial.taken(), want: Want::More });
-            self.growing = Some(partial);
+            self.send_feed(
+                from,
+                stream,
+                &FeedMessage::ChunkAck {
+                    index,
+                    chunks: partial.chunks_written(),
+                    response: ChunkResponse::More,
+                },
+            );
+            self.partial_snapshot = Some(partial);
         }
 
         Ok(())
     }
 
     /// Returns false if the disk has no space for the chunks.
-    fn write_pieces(&mut self, partial: &mut Growing) -> Result<bool, Fatal> {
-        if partial.taken() == 0 && !self.log.blocking().begin_fed(partial.place().0)? {
+    fn write_chunks(&mut self, partial: &mut PartialSnapshot) -> Result<bool, Fatal> {
+        if partial.chunks_written() == 0
+            && !self.log.blocking().begin_feed_snapshot(partial.last_entry().0)?
+        {
             return Ok(false);
         }
 
-        while let Some(chunk) = partial.next() {
-            if !self.log.blocking().write_fed(&chunk, 4 * self.config.snapshot_step_bytes as u64)? {
+        while let Some(chunk) = partial.next_pending() {
+            if !self.log.blocking().write_feed_snapshot(&chunk, 4 * self.config.snapshot_step_bytes as u64)? {
                 return Ok(false);
             }
-            partial.take(&chunk);
+            partial.push_written(&chunk);
         }
 
         Ok(true)
     }
 
-    fn end_growing(&mut self, partial: Growing) -> Result<(), Fatal> {
+    fn finish_transfer(&mut self, partial: PartialSnapshot) -> Result<(), Fatal> {
         let (from, stream) = partial.source();
-        let last_entry = partial.place();
+        let last_entry = partial.last_entry();
         let term = partial.term();
         match partial.finish() {
             Ok(state) if (state.applied_index, state.applied_term) == last_entry => {
-                self.log.blocking().end_fed()?;
-                self.installing = Some(Installing { state, from, stream, term });
+                self.log.blocking().finish_feed_snapshot()?;
+                self.received_snapshot = Some(ReceivedSnapshot { state, from, stream, term });
                 Ok(())
             }
-            _ => self.give_up(from),
+            _ => self.reject_snapshot(from),
         }
     }
 
     /// Discards an invalid snapshot, and avoids its feeder for a long time.
-    fn give_up(&mut self, from: NodeId) -> Result<(), Fatal> {
-        self.refuse(from, "invalid replicated snapshot");
-        if let Some((feeder, stream)) = self.follower.shun(self.now) {
-            self.say(feeder, stream, &Feed::Leave);
+    fn reject_snapshot(&mut self, from: NodeId) -> Result<(), Fatal> {
+        self.reject(from, "invalid replicated snapshot");
+        if let Some((feeder, stream)) = self.follower.ban_feeder(self.now) {
+            self.send_feed(feeder, stream, &FeedMessage::Leave);
         }
-        Ok(self.log.blocking().drop_fed()?)
+        Ok(self.log.blocking().discard_feed_snapshot()?)
     }
 
     /// Installs a received snapshot if it is newer. Call this only while the disk is idle, because it
     /// recreates the Raft node.
-    pub(super) fn install_fed(&mut self) -> Result<(), Fatal> {
-        let Some(received) = self.installing.take() else { return Ok(()) };
-        let Installing { state, from, stream, term } = received;
+    pub(super) fn install_feed_snapshot(&mut self) -> Result<(), Fatal> {
+        let Some(received) = self.received_snapshot.take() else { return Ok(()) };
+        let ReceivedSnapshot { state, from, stream, term } = received;
         let index = state.applied_index;
         let applied_term = state.applied_term;
 
         let log = &self.node.raft.raft_log;
-        if self.leads() || index <= log.committed || log.match_term(index, applied_term) {
-            self.log.blocking().drop_fed()?;
+        if self.is_leader() || index <= log.committed || log.match_term(index, applied_term) {
+            self.log.blocking().discard_feed_snapshot()?;
             return Ok(());
         }
 
@@ -187,9 +207,9 @@ impl<D: Disk> Replica<D> {
         let hard_state = HardState { term, vote, commit: index };
         self.log.blocking().install(&state, hard_state.clone(), Vec::new())?;
 
-        let memory = Memory::new((index, applied_term), Tail::default(), hard_state, state.clone())
-            .in_messages_of(self.config.snapshot_message_bytes);
-        let settings = open::settings(&self.config, index);
+        let memory = MemoryStorage::new((index, applied_term), Tail::default(), hard_state, state.clone())
+            .with_max_snapshot_bytes(self.config.snapshot_message_bytes);
+        let settings = open::raft_config(&self.config, index);
         self.node = RawNode::new(&settings, memory, &raft_log_drain::logger())
             .map_err(|error| Fatal::Consensus(error.to_string()))?;
         self.set_election_timeout();
@@ -197,9 +217,9 @@ impl<D: Disk> Replica<D> {
         self.node.raft.leader_id =
             if self.state.members.is_empty() || !self.is_member() { leader } else { 0 };
         self.replace_state(state);
-        self.incoming = None;
+        self.incoming_state = None;
         self.reads.leader_changed();
-        self.say(from, stream, &Feed::Ack { index, fits: true });
+        self.send_feed(from, stream, &FeedMessage::Ack { index, fits: true });
 
         Ok(())
     }

@@ -27,13 +27,13 @@ struct Change {
 
 impl Membership {
     /// Returns the pending change's ID if it was proposed in a term other than `leading`.
-    pub(super) fn lost(&mut self, leading: Option<u64>) -> Option<ProposalId> {
+    pub(super) fn take_lost(&mut self, leading: Option<u64>) -> Option<ProposalId> {
         self.change.take_if(|change| Some(change.term) != leading).map(|change| change.id)
     }
 }
 
 impl<D: Disk> Replica<D> {
-    pub(super) fn take_change(&mut self, id: ProposalId, changes: &[MemberChange]) {
+    pub(super) fn handle_member_change(&mut self, id: ProposalId, changes: &[MemberChange]) {
         let outcome = match self.validate_change(changes) {
             Ok(true) => match self.propose_change(id, changes) {
                 Ok(()) => return,
@@ -43,30 +43,30 @@ impl<D: Disk> Replica<D> {
             Err(outcome) => outcome,
         };
 
-        self.answer(Some(id), outcome);
+        self.respond(Some(id), outcome);
     }
 
     /// Validates a change, and returns whether it has any effect.
     fn validate_change(&self, changes: &[MemberChange]) -> Result<bool, Outcome> {
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(Outcome::NotLeader { leader: self.leader() });
         }
 
         let members = &self.state.members;
         if !self.is_established()
             || members.is_joint()
-            || (self.node.raft.has_pending_conf() && !planted!(SecondChange))
-            || (self.membership.change.is_some() && !planted!(SecondChange))
+            || (self.node.raft.has_pending_conf() && !planted!(ConcurrentMemberChange))
+            || (self.membership.change.is_some() && !planted!(ConcurrentMemberChange))
         {
             return Err(Outcome::Refused(Refusal::ChangeInProgress));
         }
 
         let named: BTreeSet<NodeId> = changes.iter().map(MemberChange::node).collect();
-        let (voters, learners) = after(&members.voters, &members.learners, changes);
+        let (voters, learners) = members_after(&members.voters, &members.learners, changes);
         if named.len() != changes.len() || named.is_empty() || named.contains(&NodeId(0)) || voters.is_empty()
         {
             Err(Outcome::Refused(Refusal::BadChange))
-        } else if !voters.contains(&self.config.id) && !planted!(LeaderLeaves) {
+        } else if !voters.contains(&self.config.id) && !planted!(LeaderRemovesItself) {
             Err(Outcome::Refused(Refusal::LeaderWouldLeave))
         } else {
             Ok(voters != members.voters || learners != members.learners)
@@ -80,14 +80,14 @@ impl<D: Disk> Replica<D> {
         };
         let change = ConfChangeV2 {
             transition: transition as i32,
-            changes: changes.iter().map(single).collect(),
+            changes: changes.iter().map(to_raft_change).collect(),
             context: Vec::new(),
         };
 
         // Queued proposals were requested earlier, so they go first.
         self.flush_proposals();
 
-        if planted!(SecondChange) {
+        if planted!(ConcurrentMemberChange) {
             self.node.raft.pending_conf_index = 0;
         }
 
@@ -110,7 +110,7 @@ impl<D: Disk> Replica<D> {
             let id = change.id;
             self.membership.change = None;
             let outcome = self.members_changed();
-            self.answer(Some(id), outcome);
+            self.respond(Some(id), outcome);
         }
     }
 
@@ -118,7 +118,7 @@ impl<D: Disk> Replica<D> {
     pub(super) fn change_superseded(&mut self, index: u64, term: u64) {
         let ours = |change: &mut Change| change.index == index && change.term == term;
         if let Some(change) = self.membership.change.take_if(ours) {
-            self.answer(Some(change.id), Outcome::Refused(Refusal::Overtaken));
+            self.respond(Some(change.id), Outcome::Refused(Refusal::Overtaken));
         }
     }
 
@@ -136,7 +136,8 @@ impl<D: Disk> Replica<D> {
 
     /// raft-rs does not step down by itself when the end of a joint configuration removes the leader's vote.
     pub(super) fn step_down_if_removed(&mut self) {
-        if self.leads() && !self.state.members.is_voter(self.config.id) && !planted!(LeaderLeaves) {
+        if self.is_leader() && !self.state.members.is_voter(self.config.id) && !planted!(LeaderRemovesItself)
+        {
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
         }
@@ -148,7 +149,7 @@ impl<D: Disk> Replica<D> {
     }
 }
 
-fn single(change: &MemberChange) -> ConfChangeSingle {
+fn to_raft_change(change: &MemberChange) -> ConfChangeSingle {
     let kind = match change {
         MemberChange::AddVoter(_) => ConfChangeType::AddNode,
         MemberChange::AddLearner(_) => ConfChangeType::AddLearnerNode,
@@ -158,7 +159,11 @@ fn single(change: &MemberChange) -> ConfChangeSingle {
 }
 
 /// The voters and learners after the changes, in ascending order.
-fn after(voters: &[NodeId], learners: &[NodeId], changes: &[MemberChange]) -> (Vec<NodeId>, Vec<NodeId>) {
+fn members_after(
+    voters: &[NodeId],
+    learners: &[NodeId],
+    changes: &[MemberChange],
+) -> (Vec<NodeId>, Vec<NodeId>) {
     let mut voters: BTreeSet<NodeId> = voters.iter().copied().collect();
     let mut learners: BTreeSet<NodeId> = learners.iter().copied().collect();
     for change in changes {
@@ -188,7 +193,7 @@ mod tests {
     use crate::sim_disk::MemDisk;
 
     #[test]
-    fn a_change_that_raft_drops_fails_and_the_next_one_is_accepted() {
+    fn dropped_change_fails_and_the_next_succeeds() {
         let config = Config::new(NodeId(1), ClusterId([1; 16]), 1);
         let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
         replica.advance(Millis(1)).unwrap();
@@ -209,7 +214,7 @@ mod tests {
         assert_eq!(outcomes(&mut replica), [Outcome::Refused(Refusal::Overtaken)]);
         assert_eq!(replica.status().learners, []);
 
-        replica.take_change(ProposalId(2), &[MemberChange::AddLearner(NodeId(2))]);
+        replica.handle_member_change(ProposalId(2), &[MemberChange::AddLearner(NodeId(2))]);
         let voters = vec![NodeId(1)];
         let learners = vec![NodeId(2)];
         assert_eq!(outcomes(&mut replica), [Outcome::MembersChanged { voters, learners }]);

@@ -15,17 +15,17 @@ use crate::consistency::Marks;
 use crate::disk::Disk;
 use crate::effect::Role;
 use crate::feed::follow::Follower;
-use crate::feed::recent::Recent;
+use crate::feed::recent::RecentHashes;
 use crate::feed::serve::Feeder;
 use crate::ids::Millis;
 use crate::limits;
 use crate::log::Log;
 use crate::log::identity::Identity;
 use crate::log::job::LogSlot;
-use crate::log::recover::{self, Found, OpenError};
+use crate::log::recover::{self, OpenError, RecoveredLog};
 use crate::raft_log_drain;
 use crate::state::State;
-use crate::storage::Memory;
+use crate::storage::MemoryStorage;
 use crate::timing;
 
 impl<D: Disk> Replica<D> {
@@ -51,7 +51,7 @@ impl<D: Disk> Replica<D> {
     pub fn open(mut disk: D, config: Config) -> Result<Self, OpenError> {
         let identity = identity(&config)?;
         let mut recovered = recover::recover(&mut disk, &identity)?;
-        if let Some((file, offset)) = &recovered.cut {
+        if let Some((file, offset)) = &recovered.torn_write {
             tracing::warn!(
                 file,
                 offset,
@@ -64,7 +64,7 @@ impl<D: Disk> Replica<D> {
             return Err(OpenError::ClusterVersion { cluster: state.version, supported: config.supported });
         }
 
-        let memory = Memory::new(
+        let memory = MemoryStorage::new(
             recovered.base,
             std::mem::take(&mut recovered.entries),
             recovered.hard_state.clone(),
@@ -81,26 +81,26 @@ impl<D: Disk> Replica<D> {
         recover::expect_empty(&disk)?;
 
         let log = Log::create(disk, identity, config.segment_bytes, config.seed, first.as_ref())?;
-        let mut recovered = Found::nothing();
+        let mut recovered = RecoveredLog::empty();
         let state = first.unwrap_or_default();
         if state.applied_index > 0 {
             recovered.begin_at(&state);
         }
 
-        let memory = Memory::new(recovered.base, recovered.entries, recovered.hard_state, state);
+        let memory = MemoryStorage::new(recovered.base, recovered.entries, recovered.hard_state, state);
         Self::begin(log, memory, config, recovered.last.0)
     }
 
-    fn begin(log: Log<D>, memory: Memory, config: Config, last: u64) -> Result<Self, OpenError> {
-        let memory = memory.in_messages_of(config.snapshot_message_bytes);
+    fn begin(log: Log<D>, memory: MemoryStorage, config: Config, last: u64) -> Result<Self, OpenError> {
+        let memory = memory.with_max_snapshot_bytes(config.snapshot_message_bytes);
         let state = memory.view().state().clone();
 
         let to_open_error = |error: raft::Error| OpenError::Consensus(error.to_string());
-        let raft_settings = settings(&config, state.applied_index);
+        let raft_settings = raft_config(&config, state.applied_index);
         let node = RawNode::new(&raft_settings, memory, &raft_log_drain::logger()).map_err(to_open_error)?;
 
         let mut replica = Replica {
-            shown: state.applied_index,
+            reported_index: state.applied_index,
             reads: Reads::new(config.id, log.boot()),
             proposals: Proposals::default(),
             membership: Membership::default(),
@@ -108,13 +108,13 @@ impl<D: Disk> Replica<D> {
             expiry: Default::default(),
             slow_disk: Default::default(),
             commit_notice: Default::default(),
-            recent: Recent::default(),
+            recent_hashes: RecentHashes::default(),
             follower: Follower::new(config.id, config.seed, log.boot() << 32),
             feeder: Feeder::default(),
-            growing: None,
-            installing: None,
-            heard: None,
-            begun: None,
+            partial_snapshot: None,
+            received_snapshot: None,
+            last_leader_contact: None,
+            first_tick: None,
             marks: Marks { newest: (state.applied_index, state.hash), every: Vec::new() },
             now: Millis(0),
             effects: Vec::new(),
@@ -122,10 +122,10 @@ impl<D: Disk> Replica<D> {
             writes: Writes::new(log.hard_state()),
             outbound: Default::default(),
             unapplied: Vec::new(),
-            incoming: None,
-            reported: (0, Role::Follower, None),
+            incoming_state: None,
+            reported_role: (0, Role::Follower, None),
             elections: Elections::new(log.boot()),
-            refused: 0,
+            rejected_messages: 0,
             wrote: false,
             batches: log.batches(),
             rolled_back: None,
@@ -150,7 +150,7 @@ fn identity(config: &Config) -> Result<Identity, OpenError> {
     }
 }
 
-pub(super) fn settings(config: &Config, applied: u64) -> raft::Config {
+pub(super) fn raft_config(config: &Config, applied: u64) -> raft::Config {
     raft::Config {
         id: config.id.0,
         election_tick: timing::ELECTION_MIN_TICKS,

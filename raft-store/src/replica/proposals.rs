@@ -20,14 +20,14 @@ pub(super) struct Proposals {
     pending: BTreeMap<u64, (u64, ProposalId)>,
     epoch_term: u64,
     /// The last log index after the replica last proposed an internal command.
-    own_end: u64,
+    internal_end: u64,
 }
 
 impl Proposals {
     /// Removes and returns the proposal for an applied entry. `None` if an entry from another term replaced it.
-    pub(super) fn applied(&mut self, index: u64, term: u64) -> Option<ProposalId> {
+    pub(super) fn take_applied(&mut self, index: u64, term: u64) -> Option<ProposalId> {
         match self.pending.get(&index) {
-            Some((proposed, id)) if *proposed == term || planted!(AnswerByIndex) => {
+            Some((proposed, id)) if *proposed == term || planted!(ResultMatchedByIndex) => {
                 let id = *id;
                 self.pending.remove(&index);
                 Some(id)
@@ -37,25 +37,25 @@ impl Proposals {
     }
 
     /// Removes and returns all proposals from terms other than `leading`.
-    fn lost(&mut self, leading: Option<u64>) -> Vec<ProposalId> {
+    fn take_lost(&mut self, leading: Option<u64>) -> Vec<ProposalId> {
         let is_lost = |_: &u64, proposed: &mut (u64, ProposalId)| {
-            Some(proposed.0) != leading && !planted!(AnswerByIndex)
+            Some(proposed.0) != leading && !planted!(ResultMatchedByIndex)
         };
         self.pending.extract_if(.., is_lost).map(|(_, (_, id))| id).collect()
     }
 }
 
 impl<D: Disk> Replica<D> {
-    pub(super) fn take_proposal(&mut self, id: ProposalId, command: Command) {
+    pub(super) fn handle_proposal(&mut self, id: ProposalId, command: Command) {
         let refusal = match &command {
-            _ if !self.leads() => Some(Outcome::NotLeader { leader: self.leader() }),
+            _ if !self.is_leader() => Some(Outcome::NotLeader { leader: self.leader() }),
             Command::Epoch { .. } => Some(Outcome::Refused(Refusal::NotForDrivers)),
             _ if self.log.is_disk_full() => Some(Outcome::Refused(Refusal::DiskFull)),
-            command if !command.fits(self.state.version, &self.config.supported) => {
+            command if !command.is_allowed_at(self.state.version, &self.config.supported) => {
                 Some(Outcome::Refused(Refusal::Version))
             }
             command if !command.within_limits() => Some(Outcome::Refused(Refusal::TooLarge)),
-            command if !command.has_room(&self.state.objects, self.config.state_bytes) => {
+            command if !command.fits_state_limit(&self.state.objects, self.config.state_bytes) => {
                 Some(Outcome::Refused(Refusal::Full))
             }
             _ => None,
@@ -65,24 +65,24 @@ impl<D: Disk> Replica<D> {
             return self.effects.push(Effect::Answer { id, outcome });
         }
 
-        self.commit_notice.comes(self.now, self.config.stream_ms);
+        self.commit_notice.record_proposal(self.now, self.config.stream_ms);
         let data = codec::encode_command(&command);
         if data.len() <= limits::COMMAND_BYTES {
             self.proposals.queue.push((Some(id), data))
         } else {
-            self.answer(Some(id), Outcome::Refused(Refusal::TooLarge))
+            self.respond(Some(id), Outcome::Refused(Refusal::TooLarge))
         }
     }
 
     /// Proposes an internal command, which gets no response.
-    pub(super) fn propose_own(&mut self, command: &Command) {
+    pub(super) fn propose_internal(&mut self, command: &Command) {
         self.proposals.queue.push((None, codec::encode_command(command)));
     }
 
     /// Appends all queued proposals to the log in one Raft step.
     pub(super) fn flush_proposals(&mut self) {
         let term = self.node.raft.term;
-        if self.leads() && self.proposals.epoch_term != term {
+        if self.is_leader() && self.proposals.epoch_term != term {
             self.proposals.epoch_term = term;
             self.proposals.queue.insert(0, (None, codec::encode_command(&Command::Epoch { term })));
         }
@@ -92,12 +92,12 @@ impl<D: Disk> Replica<D> {
         }
 
         let queue = std::mem::take(&mut self.proposals.queue);
-        if self.leads() {
+        if self.is_leader() {
             self.propose_within_budget(queue)
         } else {
             let outcome = Outcome::NotLeader { leader: self.leader() };
             for (id, _) in queue {
-                self.answer(id, outcome.clone());
+                self.respond(id, outcome.clone());
             }
         }
     }
@@ -113,7 +113,7 @@ impl<D: Disk> Replica<D> {
                 used += size;
                 accepted.push((id, data));
             } else {
-                self.answer(id, Outcome::Refused(Refusal::Busy));
+                self.respond(id, Outcome::Refused(Refusal::Busy));
             }
         }
 
@@ -123,15 +123,15 @@ impl<D: Disk> Replica<D> {
         self.propose_entries(ids, entries);
 
         if has_internal {
-            self.proposals.own_end = self.node.raft.raft_log.last_index();
+            self.proposals.internal_end = self.node.raft.raft_log.last_index();
         }
     }
 
     /// Whether the last internal command is still uncommitted. Without this check, a leader that cannot
     /// commit would add another every second or minute, until a disk is full.
-    pub(super) fn own_is_under_way(&self) -> bool {
+    pub(super) fn has_uncommitted_internal(&self) -> bool {
         let log = &self.node.raft.raft_log;
-        log.committed < self.proposals.own_end.min(log.last_index())
+        log.committed < self.proposals.internal_end.min(log.last_index())
     }
 
     fn propose_entries(&mut self, ids: Vec<Option<ProposalId>>, entries: Vec<Entry>) {
@@ -150,13 +150,13 @@ impl<D: Disk> Replica<D> {
                 None => Refusal::Busy,
             };
             for id in ids {
-                self.answer(id, Outcome::Refused(refusal));
+                self.respond(id, Outcome::Refused(refusal));
             }
             return;
         }
 
         // The appends carry the commit index.
-        self.commit_notice.told(self.node.raft.raft_log.committed);
+        self.commit_notice.sent(self.node.raft.raft_log.committed);
 
         let term = self.node.raft.term;
         let first = before + 1;
@@ -165,19 +165,19 @@ impl<D: Disk> Replica<D> {
     }
 
     /// Reports `Lost` for requests that were pending when leadership was lost.
-    pub(super) fn lose_what_is_lost(&mut self) {
-        let leading = self.leads().then_some(self.node.raft.term);
-        for id in self.proposals.lost(leading) {
+    pub(super) fn fail_lost_requests(&mut self) {
+        let leading = self.is_leader().then_some(self.node.raft.term);
+        for id in self.proposals.take_lost(leading) {
             let done = Outcome::Applied { revision: self.state.revision, changed: true };
-            self.answer(Some(id), if planted!(LostAnsweredAsDone) { done } else { Outcome::Lost });
+            self.respond(Some(id), if planted!(LostReportedAsApplied) { done } else { Outcome::Lost });
         }
 
-        if let Some(id) = self.membership.lost(leading) {
-            self.answer(Some(id), Outcome::Lost);
+        if let Some(id) = self.membership.take_lost(leading) {
+            self.respond(Some(id), Outcome::Lost);
         }
     }
 
-    pub(super) fn answer(&mut self, id: Option<ProposalId>, outcome: Outcome) {
+    pub(super) fn respond(&mut self, id: Option<ProposalId>, outcome: Outcome) {
         if let Some(id) = id {
             self.effects.push(Effect::Answer { id, outcome });
         }

@@ -9,31 +9,31 @@ use raft::{INVALID_ID, RawNode, ReadState, StateRole};
 use crate::effect::{Effect, ReadFailure};
 use crate::ids::{Millis, NodeId, ReadId, Revision};
 use crate::log::identity::array;
-use crate::storage::Memory;
+use crate::storage::MemoryStorage;
 use crate::timing;
 
 const CONTEXT_BYTES: usize = 24;
 /// The maximum number of read index requests in flight. Later reads wait for the next one.
-const ROUNDS: usize = 32;
+const MAX_ROUNDS: usize = 32;
 const MAX_BACKOFF: u64 = 8;
 
 /// Identifies one attempt: the requesting node, its log's start count, and a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadContext {
-    pub(crate) asker: NodeId,
+    pub(crate) requester: NodeId,
     pub(crate) boot: u64,
     pub(crate) counter: u64,
 }
 
 impl ReadContext {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        [self.asker.0, self.boot, self.counter].iter().flat_map(|number| number.to_le_bytes()).collect()
+        [self.requester.0, self.boot, self.counter].iter().flat_map(|number| number.to_le_bytes()).collect()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<ReadContext> {
         let number = |n: usize| u64::from_le_bytes(array(&bytes[8 * n..]));
         (bytes.len() == CONTEXT_BYTES).then(|| ReadContext {
-            asker: NodeId(number(0)),
+            requester: NodeId(number(0)),
             boot: number(1),
             counter: number(2),
         })
@@ -43,7 +43,7 @@ impl ReadContext {
 struct Round {
     context: ReadContext,
     reads: Vec<(ReadId, Millis)>,
-    begun: Millis,
+    started: Millis,
     /// The `backoff` at that time.
     backoff: u64,
     index: Option<u64>,
@@ -62,11 +62,11 @@ pub(super) struct Reads {
 
 impl Reads {
     pub(super) fn new(requester: NodeId, boot: u64) -> Reads {
-        let next = ReadContext { asker: requester, boot, counter: 0 };
+        let next = ReadContext { requester, boot, counter: 0 };
         Reads { next, waiting: Vec::new(), rounds: Vec::new(), backoff: 1, now: Millis(0) }
     }
 
-    pub(super) fn ask(&mut self, id: ReadId, now: Millis) {
+    pub(super) fn enqueue(&mut self, id: ReadId, now: Millis) {
         self.waiting.push((id, now));
     }
 
@@ -74,11 +74,11 @@ impl Reads {
     /// this, and sends the returned context to the leader itself.
     pub(super) fn begin_rounds(
         &mut self,
-        node: &mut RawNode<Memory>,
+        node: &mut RawNode<MemoryStorage>,
         now: Millis,
         through_raft: bool,
     ) -> Option<ReadContext> {
-        if self.waiting.is_empty() || self.rounds.len() >= ROUNDS || node.raft.leader_id == INVALID_ID {
+        if self.waiting.is_empty() || self.rounds.len() >= MAX_ROUNDS || node.raft.leader_id == INVALID_ID {
             return None;
         }
 
@@ -93,12 +93,12 @@ impl Reads {
         }
 
         let reads = std::mem::take(&mut self.waiting);
-        self.rounds.push(Round { context, reads, begun: now, backoff: self.backoff, index });
+        self.rounds.push(Round { context, reads, started: now, backoff: self.backoff, index });
         (!through_raft).then_some(context)
     }
 
     /// Handles Raft's read states, and returns those that other nodes requested.
-    pub(super) fn answered(&mut self, states: Vec<ReadState>) -> Vec<(ReadContext, u64)> {
+    pub(super) fn handle_read_states(&mut self, states: Vec<ReadState>) -> Vec<(ReadContext, u64)> {
         if states.is_empty() {
             return Vec::new();
         }
@@ -107,21 +107,21 @@ impl Reads {
         let answers: Vec<(ReadContext, u64)> =
             contexts.filter_map(|(context, index)| Some((context?, index))).collect();
         let (own, others): (Vec<_>, Vec<_>) =
-            answers.into_iter().partition(|(context, _)| context.asker == self.next.asker);
+            answers.into_iter().partition(|(context, _)| context.requester == self.next.requester);
 
         for (context, index) in own {
-            self.confirmed(context, index);
+            self.confirm(context, index);
         }
 
         others
     }
 
     /// Records the read index for the request with this context.
-    pub(super) fn confirmed(&mut self, context: ReadContext, index: u64) {
+    pub(super) fn confirm(&mut self, context: ReadContext, index: u64) {
         if let Some(round) = self.rounds.iter_mut().find(|round| round.context == context) {
             round.index.get_or_insert(index);
             self.backoff =
-                (2 * self.now.since(round.begun)).div_ceil(timing::READ_RETRY_MS).clamp(1, MAX_BACKOFF);
+                (2 * self.now.since(round.started)).div_ceil(timing::READ_RETRY_MS).clamp(1, MAX_BACKOFF);
         }
     }
 
@@ -143,7 +143,7 @@ impl Reads {
         }
 
         let is_due =
-            |round: &Round| now.since(round.begun) >= timing::READ_RETRY_MS * round.backoff.max(factor);
+            |round: &Round| now.since(round.started) >= timing::READ_RETRY_MS * round.backoff.max(factor);
         let due = self.rounds.iter().filter(|round| round.index.is_none() && is_due(round));
         self.backoff =
             due.map(|round| 2 * round.backoff.max(factor)).fold(self.backoff, u64::max).min(MAX_BACKOFF);

@@ -14,19 +14,19 @@ use crate::ids::{Millis, NodeId};
 use crate::timing;
 
 /// An upper bound on the size of a membership entry.
-const OWN_BYTES: usize = 1 << 10;
+const MAX_INTERNAL_ENTRY_BYTES: usize = 1 << 10;
 /// How many times the delay between leadership transfers can double, which makes it about an hour.
-const LONGEST_REST: u32 = 7;
+const MAX_BACKOFF_DOUBLINGS: u32 = 7;
 
 /// Tracks slow syncs, and when the disk last caused a leadership transfer.
 #[derive(Default)]
 pub(super) struct SlowDisk {
     slow_in_a_row: u32,
-    handed_over: Option<Millis>,
+    last_transfer: Option<Millis>,
     /// The number of transfers since this disk last had free space. If all disks are full, transfers do not
     /// help, and each election uses some of the remaining space.
-    in_vain: u32,
-    looked: Millis,
+    transfers_while_full: u32,
+    last_check: Millis,
     /// Whether the next maintenance checks if a full disk has space again.
     pub(super) is_reserve_due: bool,
     sample: Option<Sample>,
@@ -60,12 +60,12 @@ impl SlowDisk {
     /// Whether to write a snapshot in long steps. These slow down rounds by themselves, so one slow round
     /// means little. After two, the next step is short, which shows the disk's speed without them. All slow
     /// rounds count towards a leadership transfer.
-    pub(super) fn is_light(&self) -> bool {
+    pub(super) fn allows_long_steps(&self) -> bool {
         self.slow_in_a_row < 2
     }
 
     /// Records the duration of one round, including its sync.
-    pub(super) fn synced(&mut self, took_ms: u64) {
+    pub(super) fn record_sync(&mut self, took_ms: u64) {
         self.slow_in_a_row = match took_ms {
             0..timing::SLOW_SYNC_MS => 0,
             // One stall is as bad as many slow syncs in a row.
@@ -77,9 +77,9 @@ impl SlowDisk {
 
 /// Whether the entry is needed to establish a leader or to complete a membership change. Such entries are few
 /// and small.
-fn is_a_leaders_own(entry: &Entry) -> bool {
+fn is_internal_entry(entry: &Entry) -> bool {
     let is_epoch = || matches!(codec::decode_command(&entry.data), Ok(Command::Epoch { .. }));
-    entry.data.len() <= OWN_BYTES
+    entry.data.len() <= MAX_INTERNAL_ENTRY_BYTES
         && (entry.data.is_empty() || entry.entry_type != EntryType::EntryNormal as i32 || is_epoch())
 }
 
@@ -92,17 +92,17 @@ impl<D: Disk> Replica<D> {
     /// Trims an append to what a full disk accepts: the leader's internal entries, and the client entries before them
     /// if there is enough headroom. Otherwise two full disks out of three would keep a leader from serving reads and
     /// from replacing those voters. Returns whether to accept the append; one without entries is always accepted.
-    pub(super) fn bears(&self, entries: &mut Vec<Entry>) -> bool {
-        let Some(last) = entries.iter().rposition(is_a_leaders_own) else { return entries.is_empty() };
+    pub(super) fn trim_for_full_disk(&self, entries: &mut Vec<Entry>) -> bool {
+        let Some(last) = entries.iter().rposition(is_internal_entry) else { return entries.is_empty() };
         entries.truncate(last + 1);
         let bytes = entries.iter().map(prost::Message::encoded_len).sum();
-        entries.iter().all(is_a_leaders_own) || self.log.idle().is_some_and(|log| log.has_headroom(bytes))
+        entries.iter().all(is_internal_entry) || self.log.idle().is_some_and(|log| log.has_headroom(bytes))
     }
 
     /// Measures how long a leader's own disk keeps it from applying an entry, and yields if it has stalled.
     pub(super) fn compare_disk_with_quorum(&mut self) {
         let sample = self.slow_disk.sample.take();
-        if !self.leads() {
+        if !self.is_leader() {
             return;
         }
 
@@ -121,7 +121,7 @@ impl<D: Disk> Replica<D> {
                 self.slow_disk.sample = Some(sample);
                 return;
             }
-            self.slow_disk.synced(delay_ms);
+            self.slow_disk.record_sync(delay_ms);
         }
 
         let index = self.node.raft.raft_log.last_index();
@@ -137,7 +137,7 @@ impl<D: Disk> Replica<D> {
             return;
         }
 
-        match self.heir() {
+        match self.successor() {
             Some(successor) if !sample.has_yielded => {
                 tracing::warn!(to = %successor, "the leader's disk has stalled; transferring leadership");
                 sample.has_yielded = true;
@@ -150,28 +150,29 @@ impl<D: Disk> Replica<D> {
 
     /// Checks whether a full disk has space again, and transfers leadership if the disk is full or slow.
     pub(super) fn check_disk(&mut self) {
-        if self.now.since(self.slow_disk.looked) < timing::SLOW_DISK_LOOK_MS {
+        if self.now.since(self.slow_disk.last_check) < timing::DISK_CHECK_INTERVAL_MS {
             return;
         }
 
-        self.slow_disk.looked = self.now;
+        self.slow_disk.last_check = self.now;
         self.slow_disk.is_reserve_due = self.log.is_disk_full();
 
         if !self.log.is_disk_full() {
-            self.slow_disk.in_vain = 0;
+            self.slow_disk.transfers_while_full = 0;
         }
 
         let unfit = self.log.is_disk_full() || self.slow_disk.slow_in_a_row >= timing::SLOW_SYNCS;
-        let backoff_ms = timing::HAND_OVER_REST_MS << self.slow_disk.in_vain.min(LONGEST_REST);
-        let is_backoff_over = self.slow_disk.handed_over.is_none_or(|at| self.now.since(at) >= backoff_ms);
+        let backoff_ms = timing::LEADER_TRANSFER_BACKOFF_MS
+            << self.slow_disk.transfers_while_full.min(MAX_BACKOFF_DOUBLINGS);
+        let is_backoff_over = self.slow_disk.last_transfer.is_none_or(|at| self.now.since(at) >= backoff_ms);
         if unfit
             && is_backoff_over
             && self.is_established()
             && !self.state.members.is_joint()
-            && let Some(successor) = self.heir()
+            && let Some(successor) = self.successor()
         {
-            self.slow_disk.handed_over = Some(self.now);
-            self.slow_disk.in_vain += u32::from(self.log.is_disk_full());
+            self.slow_disk.last_transfer = Some(self.now);
+            self.slow_disk.transfers_while_full += u32::from(self.log.is_disk_full());
             self.slow_disk.slow_in_a_row = 0;
             tracing::warn!(to = %successor, full = self.log.is_disk_full(), "the leader's disk is full or slow; transferring leadership");
             self.node.transfer_leader(successor.0);
@@ -180,7 +181,7 @@ impl<D: Disk> Replica<D> {
 
     /// The responsive voter with the most entries. Ties go to the next ID in round-robin order, so that
     /// leadership moves on to the others if that node's disk is full too.
-    fn heir(&self) -> Option<NodeId> {
+    fn successor(&self) -> Option<NodeId> {
         let progress = self.node.raft.prs().iter();
         let candidates = progress.filter(|(id, progress)| {
             **id != self.config.id.0
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_refuses_writes_loses_nothing_and_goes_on_when_there_is_room() {
+    fn full_disk_rejects_writes_and_recovers() {
         let disk = MemDisk::new();
         disk.set_capacity(Some(128 << 10));
 
@@ -277,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_opens_on_a_full_disk_also_when_its_reserve_is_gone() {
+    fn store_opens_on_a_full_disk_without_a_reserve() {
         let disk = MemDisk::new();
         disk.set_capacity(Some(400 << 10));
 
@@ -309,22 +310,22 @@ mod tests {
     }
 
     #[test]
-    fn one_stall_or_many_slow_syncs_are_too_slow_and_a_fast_one_forgives() {
+    fn slow_syncs_accumulate_until_a_fast_one() {
         let mut slow_disk = SlowDisk::default();
-        slow_disk.synced(200);
-        assert!(slow_disk.is_light());
+        slow_disk.record_sync(200);
+        assert!(slow_disk.allows_long_steps());
 
         for _ in 0..timing::SLOW_SYNCS - 2 {
-            slow_disk.synced(200);
+            slow_disk.record_sync(200);
         }
 
-        assert!(!slow_disk.is_light());
+        assert!(!slow_disk.allows_long_steps());
         assert!(slow_disk.slow_in_a_row < timing::SLOW_SYNCS);
 
-        slow_disk.synced(1);
+        slow_disk.record_sync(1);
         assert_eq!(slow_disk.slow_in_a_row, 0);
 
-        slow_disk.synced(1_200);
+        slow_disk.record_sync(1_200);
         assert!(slow_disk.slow_in_a_row >= timing::SLOW_SYNCS);
     }
 }

@@ -26,9 +26,9 @@ pub(super) fn of<D: Disk>(replica: &Replica<D>) -> Status {
         established: replica.is_established(),
         marks: replica.marks.clone(),
         disk_full: replica.log.is_disk_full(),
-        refused_messages: replica.refused,
-        peers: if replica.leads() { peers(replica) } else { Vec::new() },
-        fed_by: replica.follower.fed().map(|(feeder, status, received_at)| FedBy {
+        refused_messages: replica.rejected_messages,
+        peers: if replica.is_leader() { peers(replica) } else { Vec::new() },
+        fed_by: replica.follower.feeder_status().map(|(feeder, status, received_at)| FedBy {
             feeder,
             hops: status.hops.saturating_add(1),
             commit: status.commit,
@@ -41,8 +41,9 @@ pub(super) fn of<D: Disk>(replica: &Replica<D>) -> Status {
 
 fn peers<D: Disk>(replica: &Replica<D>) -> Vec<PeerStatus> {
     let base = replica.node.store().base();
-    let is_fed =
-        |id: &u64, matched: u64| matched < base && replica.housekeeping.lacks(NodeId(*id), replica.now);
+    let is_fed = |id: &u64, matched: u64| {
+        matched < base && replica.housekeeping.needs_snapshot(NodeId(*id), replica.now)
+    };
     let progress = replica.node.raft.prs().iter().filter(|(id, _)| **id != replica.config.id.0);
     let mut peers: Vec<PeerStatus> = progress
         .map(|(id, progress)| PeerStatus {

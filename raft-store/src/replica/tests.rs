@@ -8,7 +8,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::*;
 use crate::command::{Command, Compare, Expect, Op, Outcome, Refusal, Transaction};
 use crate::effect::MemberChange;
-use crate::feed::Feed;
+use crate::feed::FeedMessage;
 use crate::ids::{ClusterId, Epoch, ProposalId, ReadId, SessionId};
 use crate::replica::reads::ReadContext;
 use crate::sim_disk::MemDisk;
@@ -19,11 +19,11 @@ const PEER: NodeId = NodeId(2);
 
 /// Node 1 as the leader, after this first membership change.
 fn leader(change: MemberChange) -> Replica<MemDisk> {
-    led(change).0
+    leader_with_effects(change).0
 }
 
 /// Like `leader`, but also returns the change's effects.
-fn led(change: MemberChange) -> (Replica<MemDisk>, Vec<Effect>) {
+fn leader_with_effects(change: MemberChange) -> (Replica<MemDisk>, Vec<Effect>) {
     let config = Config::new(NodeId(1), CLUSTER, 3);
     let mut replica = Replica::create_first(MemDisk::new(), config).unwrap();
     replica.advance(Millis(0)).unwrap();
@@ -33,7 +33,7 @@ fn led(change: MemberChange) -> (Replica<MemDisk>, Vec<Effect>) {
 }
 
 /// Delivers a message from node 2, and returns the effects.
-fn says(replica: &mut Replica<MemDisk>, kind: MessageType, fields: Message) -> Vec<Effect> {
+fn deliver(replica: &mut Replica<MemDisk>, kind: MessageType, fields: Message) -> Vec<Effect> {
     let term = if kind == MessageType::MsgReadIndex { 0 } else { replica.status().term };
     let message = Message { msg_type: kind as i32, from: 2, to: 1, term, ..fields };
     let mut bytes = vec![1];
@@ -41,9 +41,9 @@ fn says(replica: &mut Replica<MemDisk>, kind: MessageType, fields: Message) -> V
     message.encode(&mut bytes).unwrap();
 
     let now = replica.now;
-    let refused = replica.refused;
+    let refused = replica.rejected_messages;
     replica.handle(now, Input::Message { from: PEER, bytes });
-    assert_eq!(replica.refused, refused, "{message:?} is valid");
+    assert_eq!(replica.rejected_messages, refused, "{message:?} is valid");
 
     replica.advance(now).unwrap()
 }
@@ -78,7 +78,7 @@ fn put_op(key: &str, length: usize) -> Op {
 }
 
 #[test]
-fn proposals_that_wait_for_their_commit_are_bounded_in_bytes() {
+fn uncommitted_bytes_are_limited() {
     let mut replica = leader(MemberChange::AddVoter(PEER));
     let mut propose = |ids: std::ops::RangeInclusive<u64>, length: usize| {
         for id in ids {
@@ -95,7 +95,7 @@ fn proposals_that_wait_for_their_commit_are_bounded_in_bytes() {
 
     let last = replica.status().last_index;
     let effects =
-        says(&mut replica, MessageType::MsgAppendResponse, Message { index: last, ..Message::default() });
+        deliver(&mut replica, MessageType::MsgAppendResponse, Message { index: last, ..Message::default() });
     let answered = effects.iter().filter(|effect| matches!(effect, Effect::Answer { .. })).count();
     assert_eq!(answered, fit + 1, "they are committed");
 
@@ -104,7 +104,7 @@ fn proposals_that_wait_for_their_commit_are_bounded_in_bytes() {
 }
 
 #[test]
-fn a_state_that_is_as_big_as_it_may_be_takes_changes_deletes_and_decisions_and_no_other_new_keys() {
+fn state_limit_rejects_new_client_keys_first() {
     let mut config = Config::new(NodeId(1), CLUSTER, 3);
     config.state_bytes = 120_000;
 
@@ -159,7 +159,7 @@ fn a_state_that_is_as_big_as_it_may_be_takes_changes_deletes_and_decisions_and_n
 }
 
 #[test]
-fn what_is_too_large_or_not_the_drivers_to_say_does_not_enter_the_log() {
+fn oversized_and_internal_commands_are_rejected() {
     let mut replica = leader(MemberChange::AddLearner(PEER));
     let before = replica.status().last_index;
 
@@ -187,14 +187,14 @@ fn what_is_too_large_or_not_the_drivers_to_say_does_not_enter_the_log() {
 }
 
 #[test]
-fn a_leader_holds_only_so_many_rounds_of_reads_for_its_peers() {
+fn pending_read_indexes_are_limited() {
     let mut replica = leader(MemberChange::AddVoter(PEER));
-    let context = |counter: u64| ReadContext { asker: PEER, boot: 1, counter };
+    let context = |counter: u64| ReadContext { requester: PEER, boot: 1, counter };
 
     for counter in 0..limits::PENDING_READS as u64 {
         let data = context(counter).encode();
         let entries = vec![Entry { data, ..Entry::default() }];
-        says(&mut replica, MessageType::MsgReadIndex, Message { entries, ..Message::default() });
+        deliver(&mut replica, MessageType::MsgReadIndex, Message { entries, ..Message::default() });
     }
 
     assert_eq!(replica.node.raft.pending_read_count(), limits::PENDING_READS);
@@ -202,14 +202,14 @@ fn a_leader_holds_only_so_many_rounds_of_reads_for_its_peers() {
     let kind = MessageType::MsgReadIndex;
     let message = Message { msg_type: kind as i32, from: 2, to: 1, entries, ..Message::default() };
     let verdict = gate::validate(&replica.node, PEER, &message);
-    assert!(matches!(verdict, Verdict::Refuse(_)), "one more of a member");
+    assert!(matches!(verdict, Verdict::Reject(_)), "one more of a member");
 
-    replica.take_feed(NodeId(3), 0, Feed::AskIndex { boot: 1, counter: 1 });
+    replica.handle_feed_message(NodeId(3), 0, FeedMessage::ReadIndexRequest { boot: 1, counter: 1 });
     assert_eq!(replica.node.raft.pending_read_count(), limits::PENDING_READS, "one more of an observer");
 }
 
 #[test]
-fn all_reads_that_wait_share_one_round() {
+fn waiting_reads_share_one_round() {
     let mut replica = leader(MemberChange::AddVoter(PEER));
     let mut read = |ids: std::ops::Range<u64>| {
         for id in ids {
@@ -229,7 +229,7 @@ fn all_reads_that_wait_share_one_round() {
 
     let mut ready = |context: &Vec<u8>| {
         let message = Message { context: context.clone(), ..Message::default() };
-        let effects = says(&mut replica, MessageType::MsgHeartbeatResponse, message);
+        let effects = deliver(&mut replica, MessageType::MsgHeartbeatResponse, message);
         effects.iter().filter(|effect| matches!(effect, Effect::ReadReady { .. })).count()
     };
     assert_eq!(ready(&first[0]), 200, "one answer serves all that it was asked for, and no other");
@@ -237,8 +237,8 @@ fn all_reads_that_wait_share_one_round() {
 }
 
 #[test]
-fn a_snapshot_that_nobody_reports_on_is_given_up_after_its_time_and_sent_again() {
-    let (mut replica, effects) = led(MemberChange::AddLearner(PEER));
+fn unreported_snapshot_times_out_and_is_resent() {
+    let (mut replica, effects) = leader_with_effects(MemberChange::AddLearner(PEER));
     // The peer has none of the entries before the first append.
     let rejected = sent(&effects, MessageType::MsgAppend)[0].index;
     let nothing = Message { reject: true, index: rejected, ..Message::default() };
@@ -246,14 +246,14 @@ fn a_snapshot_that_nobody_reports_on_is_given_up_after_its_time_and_sent_again()
     let bulk = |effects: &[Effect]| {
         effects.iter().filter(|effect| matches!(effect, Effect::Send { bulk: true, .. })).count()
     };
-    let effects = says(&mut replica, MessageType::MsgAppendResponse, nothing);
+    let effects = deliver(&mut replica, MessageType::MsgAppendResponse, nothing);
     assert_eq!(bulk(&effects), 1, "it is sent a snapshot");
 
     let in_snapshot = |replica: &Replica<MemDisk>| replica.status().peers[0].in_snapshot;
     let wait = |replica: &mut Replica<MemDisk>, now: u64| {
         replica.handle(Millis(now), Input::Tick);
         replica.advance(Millis(now)).unwrap();
-        let effects = says(replica, MessageType::MsgHeartbeatResponse, Message::default());
+        let effects = deliver(replica, MessageType::MsgHeartbeatResponse, Message::default());
         bulk(&effects)
     };
     assert_eq!(wait(&mut replica, 1 + timing::SNAPSHOT_REPORT_MS - 1), 0);

@@ -197,7 +197,7 @@ impl<D: Disk> Replica<D> {
         self.writes = Writes::new(self.log.hard_state());
 
         self.marks = Marks::default();
-        self.marks.applied(self.state.applied_index, self.state.hash);
+        self.marks.record(self.state.applied_index, self.state.hash);
         self.compare_with_feeder();
     }
 
@@ -213,8 +213,8 @@ impl<D: Disk> Replica<D> {
     fn finish_ready(&mut self, mut ready: Ready) {
         self.outbound.take_from(&mut ready);
         self.unapplied.extend(ready.take_committed_entries());
-        for (context, index) in self.reads.answered(ready.take_read_states()) {
-            self.tell_index(context, index);
+        for (context, index) in self.reads.handle_read_states(ready.take_read_states()) {
+            self.send_read_index(context, index);
         }
 
         let number = ready.number();
@@ -226,7 +226,7 @@ impl<D: Disk> Replica<D> {
 
     fn state_of_snapshot(&mut self, ready: &Ready) -> Result<State, Fatal> {
         let index = ready.snapshot().get_metadata().index;
-        let state = match self.incoming.take() {
+        let state = match self.incoming_state.take() {
             Some(state) if state.applied_index == index => *state,
             _ => snapshot::decode(&ready.snapshot().data)
                 .map_err(|error| Fatal::Consensus(error.to_string()))?,

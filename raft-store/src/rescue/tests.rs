@@ -43,7 +43,7 @@ fn store() -> (MemDisk, View) {
 }
 
 #[test]
-fn a_rescued_store_has_the_objects_and_nothing_that_binds_it_to_the_old_one() {
+fn recovered_store_keeps_only_the_objects() {
     let (mut disk, before) = store();
     let rescued = Rescued::read(&mut disk, &config(1, OLD)).unwrap();
     let (committed, (last, _)) = rescued.extent();
@@ -77,7 +77,7 @@ fn a_rescued_store_has_the_objects_and_nothing_that_binds_it_to_the_old_one() {
 }
 
 #[test]
-fn the_tail_that_was_not_confirmed_is_kept() {
+fn uncommitted_tail_is_kept() {
     // A voter with an uncommitted entry that reached only its own disk.
     let mut disk = MemDisk::new();
     let mut replica = Replica::create_first(disk.clone(), config(1, OLD)).unwrap();
@@ -98,7 +98,7 @@ fn the_tail_that_was_not_confirmed_is_kept() {
 }
 
 #[test]
-fn files_of_the_old_epoch_are_refused_by_the_new_one_and_the_other_way_round() {
+fn epochs_reject_each_others_files() {
     let (disk, _) = store();
     let new = config(1, epoch_id(OLD, 1));
     assert!(matches!(Replica::open(disk.clone(), new.clone()), Err(OpenError::OtherCluster { .. })));
@@ -110,7 +110,7 @@ fn files_of_the_old_epoch_are_refused_by_the_new_one_and_the_other_way_round() {
 }
 
 #[test]
-fn a_backup_is_the_state_and_any_damage_shows() {
+fn backup_round_trips_and_detects_damage() {
     let (_, view) = store();
     let bytes = backup(&view, OLD);
     assert_eq!(Backup::new(&view, OLD).length(), bytes.len() as u64);
@@ -135,7 +135,7 @@ fn a_backup_is_the_state_and_any_damage_shows() {
 }
 
 #[test]
-fn a_joined_machine_without_state_and_changes_that_do_not_fit_are_refused() {
+fn recovery_fails_without_state_or_on_a_conflict() {
     let mut disk = MemDisk::new();
     Replica::create_joining(disk.clone(), config(2, OLD)).unwrap();
     assert!(matches!(Rescued::read(&mut disk, &config(2, OLD)), Err(RescueError::Nothing)));
@@ -149,7 +149,7 @@ fn a_joined_machine_without_state_and_changes_that_do_not_fit_are_refused() {
 }
 
 #[test]
-fn a_backup_holds_no_overwritten_value() {
+fn backup_holds_no_overwritten_value() {
     let mut state = store().1.state().clone();
     state.transact(&put("k1", "outdated"));
     state.transact(&put("k1", "current"));

@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use super::{CHECKSUM_BYTES, FORM, Head, SnapshotError};
-use crate::codec::{self, CodecError, Part};
+use super::{CHECKSUM_BYTES, FORMAT_VERSION, Head, SnapshotError};
+use crate::codec::{self, CodecError, Decoded};
 use crate::command::Key;
 use crate::ids::SessionId;
-use crate::state::content::Content;
+use crate::state::content::ContentChecksum;
 use crate::state::history::History;
 use crate::state::objects::Objects;
 use crate::state::sessions::{Session, SessionRecord};
@@ -26,46 +26,46 @@ enum List {
 }
 
 impl List {
-    fn next(self) -> Place {
+    fn next(self) -> Position {
         match self {
-            List::Objects => Place::Length(List::History),
-            List::History => Place::Length(List::Sessions),
-            List::Sessions => Place::Length(List::Ttls),
-            List::Ttls => Place::Over,
+            List::Objects => Position::Length(List::History),
+            List::History => Position::Length(List::Sessions),
+            List::Sessions => Position::Length(List::Ttls),
+            List::Ttls => Position::End,
         }
     }
 }
 
 /// The next item to decode.
 #[derive(Clone, Copy)]
-enum Place {
-    Form,
+enum Position {
+    FormatVersion,
     Version,
     Head,
     Length(List),
     /// This many items of the list remain.
     Items(List, usize),
-    Over,
+    End,
 }
 
 /// The objects decoded so far, in key order, with their checksum.
 #[derive(Default)]
-pub(super) struct Summed {
+pub(super) struct ObjectsBuilder {
     ordered: Objects,
-    content: Content,
+    content: ContentChecksum,
     /// The objects of another state. Entries that are equal in both share memory.
     others: Objects,
 }
 
-impl Summed {
+impl ObjectsBuilder {
     pub(super) fn add(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
             let same = self.others.get(entry.key()).filter(|other| **other == entry);
             let entry = same.cloned().unwrap_or(entry);
-            self.content.put(&entry);
+            self.content.insert(&entry);
 
             if let Some(duplicate) = self.ordered.insert(entry) {
-                self.content.take(&duplicate);
+                self.content.remove(&duplicate);
             }
         }
     }
@@ -73,12 +73,12 @@ impl Summed {
 
 /// The running checksum of all bytes except the last four, which should contain it.
 #[derive(Default)]
-pub(super) struct Seal {
+pub(super) struct TrailingChecksum {
     checksum: u32,
     last: Vec<u8>,
 }
 
-impl Seal {
+impl TrailingChecksum {
     /// Adds the next bytes.
     pub(super) fn add(&mut self, bytes: &[u8]) {
         let before = (self.last.len() + bytes.len()).saturating_sub(CHECKSUM_BYTES);
@@ -91,7 +91,7 @@ impl Seal {
         self.last.extend_from_slice(last);
     }
 
-    fn is_right(&self) -> bool {
+    fn is_valid(&self) -> bool {
         self.last == self.checksum.to_le_bytes()
     }
 }
@@ -99,15 +99,15 @@ impl Seal {
 /// Builds a state from the chunks of a snapshot.
 pub(crate) struct Decoder {
     state: State,
-    objects: Summed,
+    objects: ObjectsBuilder,
     /// Decoded entries that have not been added to `objects` yet.
-    fresh: Vec<Entry>,
-    place: Place,
+    new_entries: Vec<Entry>,
+    position: Position,
     /// Undecoded bytes: the start of an incomplete item, and the last bytes, which may be the checksum.
     buffer: Vec<u8>,
     /// The buffer length at which decoding is worth trying again.
     wanted: usize,
-    seal: Seal,
+    checksum: TrailingChecksum,
     trailing: usize,
     error: Option<CodecError>,
 }
@@ -116,34 +116,34 @@ impl Decoder {
     pub(crate) fn new() -> Decoder {
         Decoder {
             state: State::default(),
-            objects: Summed::default(),
-            fresh: Vec::new(),
-            place: Place::Form,
+            objects: ObjectsBuilder::default(),
+            new_entries: Vec::new(),
+            position: Position::FormatVersion,
             buffer: Vec::new(),
             wanted: 0,
-            seal: Seal::default(),
+            checksum: TrailingChecksum::default(),
             trailing: 0,
             error: None,
         }
     }
 
     /// Like `new`, but shares memory with `others`, which probably contains much of the state already.
-    pub(crate) fn beside(others: Objects) -> Decoder {
-        Decoder { objects: Summed { others, ..Summed::default() }, ..Decoder::new() }
+    pub(crate) fn sharing_with(others: Objects) -> Decoder {
+        Decoder { objects: ObjectsBuilder { others, ..ObjectsBuilder::default() }, ..Decoder::new() }
     }
 
     /// Decodes the next bytes.
-    pub(crate) fn take(&mut self, bytes: &[u8]) {
-        self.seal.add(bytes);
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
+        self.checksum.add(bytes);
         self.parse(bytes);
-        self.objects.add(self.fresh.drain(..));
+        self.objects.add(self.new_entries.drain(..));
     }
 
     /// Decodes the next bytes and returns their objects. The caller accumulates the objects and the checksum
     /// for `finish_with`.
-    pub(super) fn take_apart(&mut self, bytes: &[u8]) -> Vec<Entry> {
+    pub(super) fn push_for_entries(&mut self, bytes: &[u8]) -> Vec<Entry> {
         self.parse(bytes);
-        std::mem::take(&mut self.fresh)
+        std::mem::take(&mut self.new_entries)
     }
 
     /// Copies the bytes before decoding them, because data written by another CPU is faster to read in bulk
@@ -152,7 +152,7 @@ impl Decoder {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(bytes);
         let end = buffer.len().saturating_sub(CHECKSUM_BYTES);
-        let used = if buffer.len() < self.wanted { 0 } else { self.take_parts(&buffer[..end]) };
+        let used = if buffer.len() < self.wanted { 0 } else { self.consume_items(&buffer[..end]) };
         buffer.drain(..used);
         self.buffer = buffer;
     }
@@ -162,46 +162,50 @@ impl Decoder {
         self.error.as_ref()
     }
 
-    /// Like `finish`, with the objects and checksum that the caller of `take_apart` accumulated.
-    pub(super) fn finish_with(self, objects: Summed, checksum: Seal) -> Result<State, SnapshotError> {
-        Decoder { objects, seal: checksum, ..self }.finish()
+    /// Like `finish`, with the objects and checksum that the caller of `push_for_entries` accumulated.
+    pub(super) fn finish_with(
+        self,
+        objects: ObjectsBuilder,
+        checksum: TrailingChecksum,
+    ) -> Result<State, SnapshotError> {
+        Decoder { objects, checksum, ..self }.finish()
     }
 
     /// Returns the state after the last chunk.
     pub(crate) fn finish(mut self) -> Result<State, SnapshotError> {
         // Report a checksum mismatch first, because it explains any decoding error.
-        if !self.seal.is_right() {
+        if !self.checksum.is_valid() {
             return Err(SnapshotError::Checksum);
         }
         if let Some(error) = self.error.take() {
             return Err(error.into());
         }
 
-        match self.place {
-            Place::Over if self.trailing > 0 => Err(CodecError::Trailing(self.trailing).into()),
-            Place::Over if self.state.members.is_sound() => {
+        match self.position {
+            Position::End if self.trailing > 0 => Err(CodecError::Trailing(self.trailing).into()),
+            Position::End if self.state.members.is_valid() => {
                 Ok(State { objects: self.objects.ordered, content: self.objects.content, ..self.state })
             }
-            Place::Over => Err(SnapshotError::Members),
+            Position::End => Err(SnapshotError::Members),
             _ => Err(CodecError::Malformed("UnexpectedEnd: the snapshot is truncated".into()).into()),
         }
     }
 
     /// Decodes all complete items, and returns the number of bytes consumed.
-    fn take_parts(&mut self, bytes: &[u8]) -> usize {
+    fn consume_items(&mut self, bytes: &[u8]) -> usize {
         // Reset the threshold, so that even a few trailing bytes are detected.
         self.wanted = 0;
 
         let mut at = 0;
         while self.error.is_none() {
-            match self.part(&bytes[at..]) {
-                Ok(Part::Whole((), used)) if used > 0 => at += used,
-                Ok(Part::Whole((), _)) if matches!(self.place, Place::Over) => {
+            match self.consume_item(&bytes[at..]) {
+                Ok(Decoded::Complete((), used)) if used > 0 => at += used,
+                Ok(Decoded::Complete((), _)) if matches!(self.position, Position::End) => {
                     self.trailing += bytes.len() - at;
                     return bytes.len();
                 }
-                Ok(Part::Whole((), _)) => {}
-                Ok(Part::Short(missing)) => {
+                Ok(Decoded::Complete((), _)) => {}
+                Ok(Decoded::Incomplete(missing)) => {
                     self.wanted = bytes.len() - at + missing + CHECKSUM_BYTES;
                     return at;
                 }
@@ -213,35 +217,37 @@ impl Decoder {
     }
 
     /// Decodes one item.
-    fn part(&mut self, bytes: &[u8]) -> Result<Part<()>, CodecError> {
-        Ok(match self.place {
-            Place::Form => codec::part::<u8>(bytes)?.try_map(|format| self.begin(format))?,
-            Place::Version => codec::part::<Version>(bytes)?.map(|version| {
+    fn consume_item(&mut self, bytes: &[u8]) -> Result<Decoded<()>, CodecError> {
+        Ok(match self.position {
+            Position::FormatVersion => {
+                codec::next_item::<u8>(bytes)?.try_map(|format| self.check_format(format))?
+            }
+            Position::Version => codec::next_item::<Version>(bytes)?.map(|version| {
                 self.state.version = version;
-                self.place = Place::Head;
+                self.position = Position::Head;
             }),
-            Place::Head => codec::part::<Head>(bytes)?.map(|head| self.head(head)),
-            Place::Length(list) => {
-                codec::part::<usize>(bytes)?.map(|length| self.place = Place::Items(list, length))
+            Position::Head => codec::next_item::<Head>(bytes)?.map(|head| self.head(head)),
+            Position::Length(list) => {
+                codec::next_item::<usize>(bytes)?.map(|length| self.position = Position::Items(list, length))
             }
-            Place::Items(list, 0) => {
-                self.place = list.next();
-                Part::Whole((), 0)
+            Position::Items(list, 0) => {
+                self.position = list.next();
+                Decoded::Complete((), 0)
             }
-            Place::Items(list, remaining) => {
+            Position::Items(list, remaining) => {
                 let part = self.item(list, bytes)?;
-                if let Part::Whole(..) = part {
-                    self.place = Place::Items(list, remaining - 1);
+                if let Decoded::Complete(..) = part {
+                    self.position = Position::Items(list, remaining - 1);
                 }
                 part
             }
-            Place::Over => Part::Whole((), 0),
+            Position::End => Decoded::Complete((), 0),
         })
     }
 
-    fn begin(&mut self, format: u8) -> Result<(), CodecError> {
-        self.place = match format {
-            FORM => Place::Version,
+    fn check_format(&mut self, format: u8) -> Result<(), CodecError> {
+        self.position = match format {
+            FORMAT_VERSION => Position::Version,
             format => return Err(CodecError::Version(format)),
         };
         Ok(())
@@ -261,18 +267,18 @@ impl Decoder {
             ..State::default()
         };
 
-        self.place = Place::Length(List::Objects);
+        self.position = Position::Length(List::Objects);
     }
 
-    fn item(&mut self, list: List, bytes: &[u8]) -> Result<Part<()>, CodecError> {
+    fn item(&mut self, list: List, bytes: &[u8]) -> Result<Decoded<()>, CodecError> {
         let state = &mut self.state;
         Ok(match list {
-            List::Objects => codec::part::<Entry>(bytes)?.map(|entry| self.fresh.push(entry)),
-            List::History => codec::part::<Change>(bytes)?.map(|change| state.history.push(change)),
-            List::Sessions => codec::part::<(SessionId, SessionRecord)>(bytes)?.map(|(id, record)| {
+            List::Objects => codec::next_item::<Entry>(bytes)?.map(|entry| self.new_entries.push(entry)),
+            List::History => codec::next_item::<Change>(bytes)?.map(|change| state.history.push(change)),
+            List::Sessions => codec::next_item::<(SessionId, SessionRecord)>(bytes)?.map(|(id, record)| {
                 state.sessions.insert(id, Session::from_record(record));
             }),
-            List::Ttls => codec::part::<(Key, u32)>(bytes)?.map(|(key, seconds)| {
+            List::Ttls => codec::next_item::<(Key, u32)>(bytes)?.map(|(key, seconds)| {
                 state.ttls.insert(key, seconds);
             }),
         })

@@ -42,7 +42,7 @@ impl State {
     }
 
     fn close_session(&mut self, session: SessionId) -> Outcome {
-        if !planted!(ClosedSessionLives) {
+        if !planted!(ClosedSessionStaysOpen) {
             self.sessions.remove(&session);
         }
         self.unchanged()
@@ -114,7 +114,7 @@ impl State {
     }
 
     pub(crate) fn transact(&mut self, transaction: &Transaction) -> Outcome {
-        let fails = |compare: &Compare| !self.holds(compare) && !planted!(ComparesHold);
+        let fails = |compare: &Compare| !self.holds(compare) && !planted!(ComparesIgnored);
         if let Some(failed) = transaction.compares.iter().position(fails) {
             let key = transaction.compares[failed].key.clone();
             let actual = self.get(&key.0).map(Entry::mod_revision);
@@ -182,10 +182,10 @@ impl State {
 
         let after = Entry::new(&key.0, &value.0, create_revision, revision);
         if let Some(before) = &before {
-            self.content.take(before);
+            self.content.remove(before);
         }
 
-        self.content.put(&after);
+        self.content.insert(&after);
         self.objects.insert(after.clone());
         self.history.push(Change { revision, before, after: Some(after) });
     }
@@ -193,7 +193,7 @@ impl State {
     fn delete(&mut self, key: &Key, revision: Revision) {
         self.ttls.remove(key);
         if let Some(before) = self.objects.remove(&key.0) {
-            self.content.take(&before);
+            self.content.remove(&before);
             if planted!(DeleteNotWatched) {
                 return;
             }

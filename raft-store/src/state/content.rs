@@ -10,25 +10,25 @@ use super::Entry;
 
 /// The wrapping sum of all entries' hashes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Content(u128);
+pub(crate) struct ContentChecksum(u128);
 
-impl Content {
+impl ContentChecksum {
     /// The checksum of these entries.
     #[cfg(test)]
-    pub(crate) fn of<'a>(objects: impl IntoIterator<Item = &'a Entry>) -> Content {
-        let mut content = Content::default();
+    pub(crate) fn of<'a>(objects: impl IntoIterator<Item = &'a Entry>) -> ContentChecksum {
+        let mut content = ContentChecksum::default();
         for entry in objects {
-            content.put(entry);
+            content.insert(entry);
         }
         content
     }
 
-    pub(crate) fn put(&mut self, entry: &Entry) {
-        self.0 = self.0.wrapping_add(number(entry));
+    pub(crate) fn insert(&mut self, entry: &Entry) {
+        self.0 = self.0.wrapping_add(entry_hash(entry));
     }
 
-    pub(crate) fn take(&mut self, entry: &Entry) {
-        self.0 = self.0.wrapping_sub(number(entry));
+    pub(crate) fn remove(&mut self, entry: &Entry) {
+        self.0 = self.0.wrapping_sub(entry_hash(entry));
     }
 
     pub(crate) fn to_bytes(self) -> [u8; 16] {
@@ -36,7 +36,7 @@ impl Content {
     }
 }
 
-fn number(entry: &Entry) -> u128 {
+fn entry_hash(entry: &Entry) -> u128 {
     let mut revisions = [0; 16];
     revisions[..8].copy_from_slice(&entry.create_revision().0.to_le_bytes());
     revisions[8..].copy_from_slice(&entry.mod_revision().0.to_le_bytes());
@@ -54,24 +54,28 @@ mod tests {
     }
 
     #[test]
-    fn the_sum_knows_contents_and_no_order() {
+    fn checksum_depends_on_contents_but_not_order() {
         let one = entry("a", "one", 2);
         let two = entry("b", "two", 3);
-        let both = Content::of([&one, &two]);
-        assert_eq!(Content::of([&two, &one]), both);
-        assert_ne!(Content::of([&entry("a", "two", 3), &entry("b", "one", 2)]), both, "whose value it is");
-        assert_ne!(Content::of([&entry("a", "one", 3), &two]), both, "revisions");
-        assert_ne!(Content::of([&entry("a", "onf", 2), &two]), both, "one bit of a value");
+        let both = ContentChecksum::of([&one, &two]);
+        assert_eq!(ContentChecksum::of([&two, &one]), both);
+        assert_ne!(
+            ContentChecksum::of([&entry("a", "two", 3), &entry("b", "one", 2)]),
+            both,
+            "whose value it is"
+        );
+        assert_ne!(ContentChecksum::of([&entry("a", "one", 3), &two]), both, "revisions");
+        assert_ne!(ContentChecksum::of([&entry("a", "onf", 2), &two]), both, "one bit of a value");
 
         let mut changed = both;
-        changed.put(&two);
-        changed.take(&two);
+        changed.insert(&two);
+        changed.remove(&two);
         assert_eq!(changed, both);
     }
 
     #[test]
-    fn the_numbers_are_the_same_on_every_machine_and_in_every_version() {
-        let content = Content::of([&entry("key", "value", 7)]);
+    fn content_checksum_is_stable() {
+        let content = ContentChecksum::of([&entry("key", "value", 7)]);
         assert_eq!(content.to_bytes(), [75, 212, 66, 188, 33, 98, 109, 84, 75, 63, 41, 11, 125, 6, 160, 134]);
     }
 }

@@ -13,11 +13,11 @@ use crate::ids::Revision;
 
 /// The size of the short header: the key's length in two bytes, then both revisions in six bytes each. The size is the
 /// same whether or not the revisions are equal, so a key's first update fits in a slot of the same size.
-const SHORT: usize = 14;
+const SHORT_HEADER_BYTES: usize = 14;
 /// The size of the long header, used if the key has 65,535 bytes or more, or a revision is 2^48 or more: the
-/// marker `IS_LONG`, the key's length in four bytes, then both revisions in eight bytes each.
-const LONG: usize = 22;
-const IS_LONG: u16 = u16::MAX;
+/// marker `LONG_MARKER`, the key's length in four bytes, then both revisions in eight bytes each.
+const LONG_HEADER_BYTES: usize = 22;
+const LONG_MARKER: u16 = u16::MAX;
 
 /// A key with its value and revisions. Cloning copies a pointer.
 #[derive(Clone, PartialEq, Eq)]
@@ -27,15 +27,16 @@ impl Entry {
     /// An entry that was created at revision `create` and last changed at `modified`.
     pub fn new(key: &[u8], value: &[u8], create: Revision, modified: Revision) -> Entry {
         let length = u32::try_from(key.len()).expect("a key is far shorter than 4 GiB");
-        let short =
-            u16::try_from(length).ok().filter(|short| *short < IS_LONG && (create.0 | modified.0) >> 48 == 0);
-        let mut header = [0; LONG];
-        header[..2].copy_from_slice(&short.unwrap_or(IS_LONG).to_le_bytes());
+        let short = u16::try_from(length)
+            .ok()
+            .filter(|short| *short < LONG_MARKER && (create.0 | modified.0) >> 48 == 0);
+        let mut header = [0; LONG_HEADER_BYTES];
+        header[..2].copy_from_slice(&short.unwrap_or(LONG_MARKER).to_le_bytes());
 
         let header = if short.is_some() {
             header[2..8].copy_from_slice(&create.0.to_le_bytes()[..6]);
-            header[8..SHORT].copy_from_slice(&modified.0.to_le_bytes()[..6]);
-            &header[..SHORT]
+            header[8..SHORT_HEADER_BYTES].copy_from_slice(&modified.0.to_le_bytes()[..6]);
+            &header[..SHORT_HEADER_BYTES]
         } else {
             header[2..6].copy_from_slice(&length.to_le_bytes());
             header[6..14].copy_from_slice(&create.0.to_le_bytes());
@@ -71,13 +72,13 @@ impl Entry {
     /// The lengths of the header and the key.
     fn lengths(&self) -> (usize, usize) {
         match self.number::<2>(0) {
-            long if long == u64::from(IS_LONG) => (LONG, self.number::<4>(2) as usize),
-            short => (SHORT, short as usize),
+            long if long == u64::from(LONG_MARKER) => (LONG_HEADER_BYTES, self.number::<4>(2) as usize),
+            short => (SHORT_HEADER_BYTES, short as usize),
         }
     }
 
     fn is_long(&self) -> bool {
-        self.number::<2>(0) == u64::from(IS_LONG)
+        self.number::<2>(0) == u64::from(LONG_MARKER)
     }
 
     /// Reads a little-endian number of `BYTES` bytes at offset `at`.
@@ -108,28 +109,28 @@ impl std::fmt::Debug for Entry {
 impl Encode for Entry {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         self.key().encode(encoder)?;
-        Held(self).encode(encoder)
+        KeylessEntry(self).encode(encoder)
     }
 }
 
 impl<C> Decode<C> for Entry {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Entry, DecodeError> {
         let key = codec::shared_bytes(decoder)?;
-        decode_held(&key, decoder)
+        decode_keyless(&key, decoder)
     }
 }
 
 impl<'de, C> BorrowDecode<'de, C> for Entry {
     fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(decoder: &mut D) -> Result<Entry, DecodeError> {
         let key = <&[u8]>::borrow_decode(decoder)?;
-        borrow_held(key, decoder)
+        borrow_keyless(key, decoder)
     }
 }
 
 /// Encodes an entry without its key: value, create revision, mod revision.
-struct Held<'a>(&'a Entry);
+struct KeylessEntry<'a>(&'a Entry);
 
-impl Encode for Held<'_> {
+impl Encode for KeylessEntry<'_> {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         self.0.value().encode(encoder)?;
         self.0.create_revision().encode(encoder)?;
@@ -137,12 +138,12 @@ impl Encode for Held<'_> {
     }
 }
 
-fn decode_held<D: Decoder>(key: &[u8], decoder: &mut D) -> Result<Entry, DecodeError> {
+fn decode_keyless<D: Decoder>(key: &[u8], decoder: &mut D) -> Result<Entry, DecodeError> {
     let value = codec::shared_bytes(decoder)?;
     Ok(Entry::new(key, &value, Revision::decode(decoder)?, Revision::decode(decoder)?))
 }
 
-fn borrow_held<'de, D: BorrowDecoder<'de>>(key: &[u8], decoder: &mut D) -> Result<Entry, DecodeError> {
+fn borrow_keyless<'de, D: BorrowDecoder<'de>>(key: &[u8], decoder: &mut D) -> Result<Entry, DecodeError> {
     let value = <&[u8]>::borrow_decode(decoder)?;
     Ok(Entry::new(key, value, Revision::decode(decoder)?, Revision::decode(decoder)?))
 }
@@ -170,8 +171,8 @@ impl Encode for Change {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         self.revision.encode(encoder)?;
         self.key().encode(encoder)?;
-        self.before.as_ref().map(Held).encode(encoder)?;
-        self.after.as_ref().map(Held).encode(encoder)
+        self.before.as_ref().map(KeylessEntry).encode(encoder)?;
+        self.after.as_ref().map(KeylessEntry).encode(encoder)
     }
 }
 
@@ -181,7 +182,7 @@ impl<'de, C> BorrowDecode<'de, C> for Change {
         let key = <&[u8]>::borrow_decode(decoder)?;
         let mut entry = || match u8::decode(decoder)? {
             0 => Ok(None),
-            1 => borrow_held(key, decoder).map(Some),
+            1 => borrow_keyless(key, decoder).map(Some),
             _ => Err(DecodeError::Other("invalid option tag")),
         };
 
@@ -199,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_what_it_was_made_of_and_differs_in_each_part() {
+    fn entry_preserves_and_compares_all_fields() {
         let entry = |key: &str, value: &str, create, modified| {
             Entry::new(key.as_bytes(), value.as_bytes(), Revision(create), Revision(modified))
         };

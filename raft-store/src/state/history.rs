@@ -69,7 +69,7 @@ impl History {
     }
 
     /// Drops all changes and raises the floor, which may be beyond the last change.
-    pub(crate) fn forget(&mut self, floor: Revision) {
+    pub(crate) fn reset_to(&mut self, floor: Revision) {
         *self = History { floor: floor.max(self.floor), ..History::default() };
     }
 
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_begin_right_after_the_asked_revision() {
+    fn changes_start_after_the_given_revision() {
         let history = history(&[1, 2, 2, 2, 5, 6]);
         assert_eq!(seen(&history, 0), [1, 2, 2, 2, 5, 6]);
         assert_eq!(seen(&history, 1), [2, 2, 2, 5, 6]);
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn trimming_by_bytes_drops_whole_revisions_too_and_counts_before_and_after() {
+    fn trimming_by_size_counts_old_and_new_values() {
         let entry = Entry::new(b"k", &[7; 1 << 20], Revision(1), Revision(1));
         let change = |n: u64| Change {
             revision: Revision(n / 3 + 1),

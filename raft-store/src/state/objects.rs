@@ -14,9 +14,9 @@ use super::Entry;
 use super::sys::Shared;
 
 /// The maximum number of entries in a leaf.
-const ENTRIES: usize = 32;
+const LEAF_CAPACITY: usize = 32;
 /// The maximum number of children of a branch.
-const CHILDREN: usize = 16;
+const BRANCH_CAPACITY: usize = 16;
 
 /// Entries by key. Cloning copies a pointer, and later changes are copy-on-write.
 #[derive(Clone, Default)]
@@ -33,14 +33,14 @@ enum Node {
     Branch(Arc<Branch>),
 }
 
-type Leaf = Chunk<Entry, ENTRIES>;
+type Leaf = Chunk<Entry, LEAF_CAPACITY>;
 
 #[derive(Clone)]
 struct Branch {
     /// The lower bound of each child except the first: its keys are at least this, and the previous child's
     /// are less. Only the key's bytes are stored, so that no old value is kept alive.
-    lows: Chunk<Shared, CHILDREN>,
-    children: Chunk<Node, CHILDREN>,
+    lower_bounds: Chunk<Shared, BRANCH_CAPACITY>,
+    children: Chunk<Node, BRANCH_CAPACITY>,
 }
 
 /// The result of an insertion.
@@ -95,7 +95,7 @@ impl Objects {
             Inserted::Added => {}
             Inserted::Split(low, right) => {
                 let children = Chunk::pair(root.clone(), right);
-                *root = Node::Branch(Arc::new(Branch { lows: Chunk::unit(low), children }));
+                *root = Node::Branch(Arc::new(Branch { lower_bounds: Chunk::unit(low), children }));
             }
         }
 
@@ -203,10 +203,10 @@ impl<'a> Iterator for Range<'a> {
 
 impl Node {
     /// The node's number of entries or children, and its capacity.
-    fn filled(&self) -> (usize, usize) {
+    fn occupancy(&self) -> (usize, usize) {
         match self {
-            Node::Leaf(leaf) => (leaf.len(), ENTRIES),
-            Node::Branch(branch) => (branch.children.len(), CHILDREN),
+            Node::Leaf(leaf) => (leaf.len(), LEAF_CAPACITY),
+            Node::Branch(branch) => (branch.children.len(), BRANCH_CAPACITY),
         }
     }
 
@@ -217,11 +217,11 @@ impl Node {
         };
         match position(leaf, entry.key()) {
             Ok(at) => return Inserted::Replaced(std::mem::replace(&mut Arc::make_mut(leaf)[at], entry)),
-            Err(at) if leaf.len() < ENTRIES => Arc::make_mut(leaf).insert(at, entry),
+            Err(at) if leaf.len() < LEAF_CAPACITY => Arc::make_mut(leaf).insert(at, entry),
             // Split at the edge, so that ascending or descending inserts leave full leaves. The lower bound
             // is chosen so that the next such key goes to the new leaf.
-            Err(ENTRIES) => {
-                let low = right_after(leaf[ENTRIES - 1].key());
+            Err(LEAF_CAPACITY) => {
+                let low = successor_key(leaf[LEAF_CAPACITY - 1].key());
                 return Inserted::Split(low, Node::Leaf(Arc::new(Chunk::unit(entry))));
             }
             Err(0) => {
@@ -230,7 +230,7 @@ impl Node {
                 return Inserted::Split(low, Node::Leaf(right));
             }
             Err(at) => {
-                let middle = if ascends(leaf, at) { at } else { ENTRIES / 2 };
+                let middle = if is_ascending_insert(leaf, at) { at } else { LEAF_CAPACITY / 2 };
                 let left = Arc::make_mut(leaf);
                 let mut right = left.split_off(middle);
                 let low = Shared::concat([right[0].key()]);
@@ -258,7 +258,7 @@ impl Node {
                 let branch = Arc::make_mut(branch);
                 let at = branch.child_of(key);
                 let removed = branch.children[at].remove(key);
-                branch.join(at);
+                branch.merge_if_sparse(at);
                 removed
             }
         }
@@ -270,8 +270,8 @@ impl Node {
             (Node::Leaf(left), Node::Leaf(right)) => Arc::make_mut(left).extend(right.iter().cloned()),
             (Node::Branch(left), Node::Branch(right)) => {
                 let left = Arc::make_mut(left);
-                left.lows.push_back(low);
-                left.lows.extend(right.lows.iter().cloned());
+                left.lower_bounds.push_back(low);
+                left.lower_bounds.extend(right.lower_bounds.iter().cloned());
                 left.children.extend(right.children.iter().cloned());
             }
             _ => unreachable!("sibling nodes have the same depth"),
@@ -282,11 +282,11 @@ impl Node {
 impl Branch {
     /// The index of the child that `key` belongs to.
     fn child_of(&self, key: &[u8]) -> usize {
-        match self.lows.last() {
+        match self.lower_bounds.last() {
             // Check the last child first: ascending inserts, such as loading a snapshot, go there, and each
             // comparison reads a separate allocation.
-            Some(low) if **low <= *key => self.lows.len(),
-            _ => self.lows.partition_point(|low| **low <= *key),
+            Some(low) if **low <= *key => self.lower_bounds.len(),
+            _ => self.lower_bounds.partition_point(|low| **low <= *key),
         }
     }
 
@@ -300,21 +300,23 @@ impl Branch {
 
     /// Inserts a child at `at`, which must not be zero.
     fn add(&mut self, at: usize, low: Shared, child: Node) -> Inserted {
-        if self.children.len() < CHILDREN {
-            self.lows.insert(at - 1, low);
+        if self.children.len() < BRANCH_CAPACITY {
+            self.lower_bounds.insert(at - 1, low);
             self.children.insert(at, child);
             return Inserted::Added;
         }
 
-        if at == CHILDREN {
-            let right = Branch { lows: Chunk::new(), children: Chunk::unit(child) };
+        if at == BRANCH_CAPACITY {
+            let right = Branch { lower_bounds: Chunk::new(), children: Chunk::unit(child) };
             return Inserted::Split(low, Node::Branch(Arc::new(right)));
         }
 
-        let middle = CHILDREN / 2;
-        let mut right =
-            Branch { lows: self.lows.split_off(middle), children: self.children.split_off(middle) };
-        let between = self.lows.pop_back();
+        let middle = BRANCH_CAPACITY / 2;
+        let mut right = Branch {
+            lower_bounds: self.lower_bounds.split_off(middle),
+            children: self.children.split_off(middle),
+        };
+        let between = self.lower_bounds.pop_back();
 
         if at <= middle {
             self.add(at, low, child);
@@ -327,20 +329,20 @@ impl Branch {
 
     /// Removes the child if it is empty. If it is less than a quarter full, merges it with a sibling,
     /// provided that the result is at most three quarters full.
-    fn join(&mut self, at: usize) {
-        let (length, capacity) = self.children[at].filled();
+    fn merge_if_sparse(&mut self, at: usize) {
+        let (length, capacity) = self.children[at].occupancy();
         if length == 0 {
             self.children.remove(at);
-            if !self.lows.is_empty() {
-                self.lows.remove(at.saturating_sub(1));
+            if !self.lower_bounds.is_empty() {
+                self.lower_bounds.remove(at.saturating_sub(1));
             }
         } else if length < capacity / 4 {
             let can_merge = |left: &usize| match self.children.get(left + 1) {
-                Some(right) => self.children[*left].filled().0 + right.filled().0 <= capacity / 4 * 3,
+                Some(right) => self.children[*left].occupancy().0 + right.occupancy().0 <= capacity / 4 * 3,
                 None => false,
             };
             if let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(can_merge) {
-                let low = self.lows.remove(left);
+                let low = self.lower_bounds.remove(left);
                 let right = self.children.remove(left + 1);
                 self.children[left].append(low, right);
             }
@@ -351,7 +353,7 @@ impl Branch {
 /// Whether an insert at `at` continues one writer's ascending keys, which precede another writer's keys. That
 /// is the case if the two entries before it are the newest, and all entries after it are older. Keys from one
 /// transaction, in any order, or a single recent key do not qualify.
-fn ascends(entries: &[Entry], at: usize) -> bool {
+fn is_ascending_insert(entries: &[Entry], at: usize) -> bool {
     let (before, after) = entries.split_at(at);
     let [older @ .., last_but_one, last] = before else { return false };
     let since = last_but_one.create_revision();
@@ -375,7 +377,7 @@ fn position(entries: &[Entry], key: &[u8]) -> Result<usize, usize> {
 }
 
 /// The smallest key that is greater than `key`.
-fn right_after(key: &[u8]) -> Shared {
+fn successor_key(key: &[u8]) -> Shared {
     Shared::concat([key, &[0]])
 }
 

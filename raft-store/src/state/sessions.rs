@@ -67,14 +67,14 @@ impl Session {
     pub(crate) fn seen(&self, sequence: u64) -> Seen {
         match self.answers.get(&sequence) {
             Some(answer) => Seen::Answered(answer.outcome()),
-            None if sequence <= self.forgotten && !planted!(AnswerForgotten) => Seen::Forgotten,
+            None if sequence <= self.forgotten && !planted!(ResultDroppedEarly) => Seen::Forgotten,
             None => Seen::Never,
         }
     }
 
     pub(crate) fn record(&mut self, sequence: u64, answer: Outcome) {
         self.answers.insert(sequence, answer.into());
-        let window = if planted!(AnswerForgotten) { 2 } else { limits::SESSION_WINDOW };
+        let window = if planted!(ResultDroppedEarly) { 2 } else { limits::SESSION_WINDOW };
         while self.answers.len() > window {
             if let Some(&(oldest, _)) = self.answers.get_min() {
                 self.answers.remove(&oldest);

@@ -19,11 +19,11 @@ use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 /// Slot sizes are multiples of this many bytes, called a step.
 const STEP: usize = 4;
 /// The largest slot size; fifteen fill a page. Anything larger gets its own allocation.
-const LONGEST: usize = 544;
+const MAX_SLOT_BYTES: usize = 544;
 /// Pages are aligned to their size, so a slot's address identifies its page.
 const PAGE_BYTES: usize = 8 << 10;
 /// The number of pages in an extent, which is mapped from the kernel at once.
-const PAGES: usize = u128::BITS as usize;
+const PAGES_PER_EXTENT: usize = u128::BITS as usize;
 
 /// Immutable, reference-counted bytes. Cloning copies a pointer, or the bytes if there are over two million owners.
 pub(crate) struct Shared(NonNull<Head>);
@@ -35,16 +35,17 @@ struct Head(AtomicU32);
 const HEAD: usize = size_of::<Head>();
 /// The mask of the header's length bits. All are set if the bytes have their own allocation, and the length
 /// then follows the header in four bytes.
-const LENGTH: u32 = (1 << 10) - 1;
+const LENGTH_MASK: u32 = (1 << 10) - 1;
 const LONG_HEAD: usize = HEAD + size_of::<u32>();
 /// One reference in the header's count.
-const OWNER: u32 = LENGTH + 1;
+const OWNER: u32 = LENGTH_MASK + 1;
 /// A header above this value, about two million owners, accepts no more. The count therefore cannot overflow
 /// unless that many threads clone at once.
-const CROWDED: u32 = u32::MAX / 2;
+const MAX_SHARED_HEAD: u32 = u32::MAX / 2;
 
-const _: () = assert!(LONGEST - HEAD < LENGTH as usize, "lengths of slots fit into a head");
-const _: () = assert!(STEP >= align_of::<Head>() && STEP >= size_of::<u16>() && LONGEST.is_multiple_of(STEP));
+const _: () = assert!(MAX_SLOT_BYTES - HEAD < LENGTH_MASK as usize, "lengths of slots fit into a head");
+const _: () =
+    assert!(STEP >= align_of::<Head>() && STEP >= size_of::<u16>() && MAX_SLOT_BYTES.is_multiple_of(STEP));
 const _: () = assert!(PAGE_BYTES / STEP <= u16::MAX as usize, "a page's offsets have two bytes");
 
 // SAFETY: the bytes are written before the first owner exists and never again, the count is atomic, and the
@@ -58,15 +59,15 @@ impl Shared {
     pub(crate) fn concat<const PARTS: usize>(parts: [&[u8]; PARTS]) -> Shared {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         let counted = u32::try_from(length).expect("a key and its value are far shorter than 4 GiB");
-        let in_slot = HEAD + length <= LONGEST;
+        let in_slot = HEAD + length <= MAX_SLOT_BYTES;
         let begin = if in_slot { HEAD } else { LONG_HEAD };
-        let memory = POOL.take(begin + length);
+        let memory = POOL.allocate(begin + length);
 
         // SAFETY: `memory` is exclusively ours, aligned to at least four, and large enough for the header and
         // `length` bytes. All of them are initialized here, and the parts cannot overlap a new allocation.
         unsafe {
             let head = memory.cast::<Head>();
-            head.write(Head(AtomicU32::new(OWNER | if in_slot { counted } else { LENGTH })));
+            head.write(Head(AtomicU32::new(OWNER | if in_slot { counted } else { LENGTH_MASK })));
 
             if !in_slot {
                 memory.add(HEAD).cast::<u32>().write(counted);
@@ -94,9 +95,11 @@ impl Shared {
 
     /// The offset of the bytes from the start of the header, and their length.
     fn span(&self) -> (usize, usize) {
-        match self.head().0.load(Ordering::Relaxed) & LENGTH {
+        match self.head().0.load(Ordering::Relaxed) & LENGTH_MASK {
             // SAFETY: `concat` wrote the length there, and it is never written again.
-            LENGTH => (LONG_HEAD, unsafe { self.0.cast::<u8>().add(HEAD).cast::<u32>().read() } as usize),
+            LENGTH_MASK => {
+                (LONG_HEAD, unsafe { self.0.cast::<u8>().add(HEAD).cast::<u32>().read() } as usize)
+            }
             length => (HEAD, length as usize),
         }
     }
@@ -116,7 +119,7 @@ impl Deref for Shared {
 impl Clone for Shared {
     fn clone(&self) -> Shared {
         // `Relaxed` is enough, as in `Arc`: the caller is an owner, so the memory cannot be freed meanwhile.
-        if self.head().0.fetch_add(OWNER, Ordering::Relaxed) > CROWDED {
+        if self.head().0.fetch_add(OWNER, Ordering::Relaxed) > MAX_SHARED_HEAD {
             self.head().0.fetch_sub(OWNER, Ordering::Relaxed);
             return Shared::concat([self]);
         }
@@ -130,8 +133,8 @@ impl Drop for Shared {
         if self.head().0.fetch_sub(OWNER, Ordering::Release) / OWNER == 1 {
             // All reads by other owners must happen before the memory is reused.
             fence(Ordering::Acquire);
-            // SAFETY: the memory came from `take` with the same size, and no other pointer to it remains.
-            unsafe { POOL.give(self.0.cast(), begin + length) }
+            // SAFETY: the memory came from `allocate` with the same size, and no other pointer to it remains.
+            unsafe { POOL.free(self.0.cast(), begin + length) }
         }
     }
 }
@@ -148,14 +151,14 @@ static POOL: Pool = Pool::new();
 
 /// The allocator for all slot sizes.
 struct Pool {
-    classes: [Mutex<Class>; LONGEST / STEP],
+    classes: [Mutex<Class>; MAX_SLOT_BYTES / STEP],
     extents: Mutex<Extents>,
 }
 
 /// A size class: the pages with slots of one size.
 struct Class {
     /// Pages with a free slot. The last one is used next.
-    roomy: Vec<NonNull<Page>>,
+    available: Vec<NonNull<Page>>,
 }
 
 // SAFETY: the class owns its pages, and they are accessed only under its lock.
@@ -171,20 +174,20 @@ struct Page {
     /// The offset of the first slot that has never been allocated.
     fresh: u16,
     /// The number of allocated slots.
-    taken: u16,
+    allocated: u16,
     /// Its number within its extent.
     number: u16,
     /// Its extent's number.
     extent: u32,
-    /// The page's index in `Class::roomy`, or `FULL` if it has no free slot.
-    place: u32,
+    /// The page's index in `Class::available`, or `FULL` if it has no free slot.
+    available_index: u32,
 }
 
 const FULL: u32 = u32::MAX;
 /// The first slot's offset.
 const FIRST: u16 = size_of::<Page>().div_ceil(STEP) as u16;
 
-const EXTENT_BYTES: usize = PAGES * PAGE_BYTES;
+const EXTENT_BYTES: usize = PAGES_PER_EXTENT * PAGE_BYTES;
 
 const EXTENT: Layout = match Layout::from_size_align(EXTENT_BYTES, PAGE_BYTES) {
     Ok(layout) => layout,
@@ -195,7 +198,7 @@ const EXTENT: Layout = match Layout::from_size_align(EXTENT_BYTES, PAGE_BYTES) {
 struct Extents {
     all: Vec<Extent>,
     /// The indexes in `all` of extents with an empty page. `unused` lists those that have been unmapped.
-    roomy: Vec<u32>,
+    available: Vec<u32>,
     unused: Vec<u32>,
 }
 
@@ -204,8 +207,8 @@ struct Extent {
     begin: NonNull<u8>,
     /// A bit for each page that is empty.
     empty: u128,
-    /// The extent's index in `Extents::roomy`, or `FULL` if it has no empty page.
-    place: u32,
+    /// The extent's index in `Extents::available`, or `FULL` if it has no empty page.
+    available_index: u32,
 }
 
 // SAFETY: `Extents` owns the extents. Their empty pages are accessed under its lock, and the other pages
@@ -214,15 +217,15 @@ unsafe impl Send for Extents {}
 
 /// The slot size, in steps, for `size` bytes, which must be at least a header. `None` if it is too large for a slot.
 fn steps(size: usize) -> Option<usize> {
-    (size <= LONGEST).then(|| size.div_ceil(STEP))
+    (size <= MAX_SLOT_BYTES).then(|| size.div_ceil(STEP))
 }
 
 /// The layout of an allocation that is too large for a slot.
-fn alone(size: usize) -> Layout {
+fn large_layout(size: usize) -> Layout {
     Layout::from_size_align(size, align_of::<u64>()).expect("no more than 4 GiB and a head")
 }
 
-fn allocated(layout: Layout) -> NonNull<u8> {
+fn allocate_large(layout: Layout) -> NonNull<u8> {
     // SAFETY: no layout here has size zero.
     let memory = unsafe { alloc(layout) };
     NonNull::new(memory).unwrap_or_else(|| handle_alloc_error(layout))
@@ -231,7 +234,7 @@ fn allocated(layout: Layout) -> NonNull<u8> {
 /// Maps an extent directly from the kernel. Once a larger block has been freed, glibc raises its `mmap` threshold and
 /// puts blocks of this size on the heap, where their neighbours keep them from being returned to the system.
 #[cfg(not(miri))]
-fn mapped() -> NonNull<u8> {
+fn map_extent() -> NonNull<u8> {
     let all = EXTENT_BYTES + PAGE_BYTES;
     // SAFETY: a new private mapping without a fixed address aliases nothing. The trimmed ends lie within it
     // and are unused.
@@ -256,7 +259,7 @@ fn mapped() -> NonNull<u8> {
 
 /// # Safety
 ///
-/// `begin` must come from `mapped` and not have been unmapped, and nothing in the extent may still be in use.
+/// `add_extent` must come from `map_extent` and not have been unmapped, and nothing in the extent may still be in use.
 #[cfg(not(miri))]
 unsafe fn unmap(begin: NonNull<u8>) {
     // SAFETY: guaranteed by the caller. If unmapping fails (too many mappings), the addresses stay reserved
@@ -270,7 +273,7 @@ unsafe fn unmap(begin: NonNull<u8>) {
 
 /// Uses the global allocator, because Miri does not support these mappings.
 #[cfg(miri)]
-fn mapped() -> NonNull<u8> {
+fn map_extent() -> NonNull<u8> {
     allocated(EXTENT)
 }
 
@@ -290,40 +293,40 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Pool {
     const fn new() -> Pool {
         Pool {
-            classes: [const { Mutex::new(Class { roomy: Vec::new() }) }; LONGEST / STEP],
-            extents: Mutex::new(Extents { all: Vec::new(), roomy: Vec::new(), unused: Vec::new() }),
+            classes: [const { Mutex::new(Class { available: Vec::new() }) }; MAX_SLOT_BYTES / STEP],
+            extents: Mutex::new(Extents { all: Vec::new(), available: Vec::new(), unused: Vec::new() }),
         }
     }
 
     /// Allocates `size` uninitialized bytes, aligned to four.
-    fn take(&self, size: usize) -> NonNull<u8> {
+    fn allocate(&self, size: usize) -> NonNull<u8> {
         match steps(size) {
-            Some(steps) => locked(&self.classes[steps - 1]).take(steps, &self.extents),
-            None => allocated(alone(size)),
+            Some(steps) => locked(&self.classes[steps - 1]).allocate(steps, &self.extents),
+            None => allocate_large(large_layout(size)),
         }
     }
 
     /// # Safety
     ///
-    /// `memory` must come from this pool's `take` with the same size, must not have been freed, and must not
+    /// `memory` must come from this pool's `allocate` with the same size, must not have been freed, and must not
     /// be used again.
-    unsafe fn give(&self, memory: NonNull<u8>, size: usize) {
+    unsafe fn free(&self, memory: NonNull<u8>, size: usize) {
         match steps(size) {
             // SAFETY: guaranteed by the caller.
-            Some(steps) => unsafe { locked(&self.classes[steps - 1]).give(memory, &self.extents) },
-            // SAFETY: it was allocated with this layout in `take`.
-            None => unsafe { dealloc(memory.as_ptr(), alone(size)) },
+            Some(steps) => unsafe { locked(&self.classes[steps - 1]).free(memory, &self.extents) },
+            // SAFETY: it was allocated with this layout in `allocate`.
+            None => unsafe { dealloc(memory.as_ptr(), large_layout(size)) },
         }
     }
 }
 
 impl Class {
-    fn take(&mut self, steps: usize, extents: &Mutex<Extents>) -> NonNull<u8> {
-        let page = match self.roomy.last() {
+    fn allocate(&mut self, steps: usize, extents: &Mutex<Extents>) -> NonNull<u8> {
+        let page = match self.available.last() {
             Some(page) => *page,
             None => {
-                let page = locked(extents).take();
-                self.roomy.push(page);
+                let page = locked(extents).allocate();
+                self.available.push(page);
                 page
             }
         };
@@ -342,10 +345,10 @@ impl Class {
                 slot
             };
 
-            fields.taken += 1;
+            fields.allocated += 1;
             if fields.free == 0 && STEP * (usize::from(fields.fresh) + steps) > PAGE_BYTES {
-                fields.place = FULL;
-                self.roomy.pop();
+                fields.available_index = FULL;
+                self.available.pop();
             }
 
             slot
@@ -354,8 +357,8 @@ impl Class {
 
     /// # Safety
     ///
-    /// `slot` must come from this class's `take`, must not have been freed, and must not be used again.
-    unsafe fn give(&mut self, slot: NonNull<u8>, extents: &Mutex<Extents>) {
+    /// `slot` must come from this class's `allocate`, must not have been freed, and must not be used again.
+    unsafe fn free(&mut self, slot: NonNull<u8>, extents: &Mutex<Extents>) {
         let within = slot.as_ptr().addr() % PAGE_BYTES;
         // SAFETY: pages are aligned to their size, so the slot's page starts `within` bytes before it, in the same
         // allocation. Its header is accessed under the class's lock. The slot is unused and has at least two bytes.
@@ -364,21 +367,21 @@ impl Class {
             let fields = &mut *page.as_ptr();
             slot.cast::<u16>().write(fields.free);
             fields.free = (within / STEP) as u16;
-            fields.taken -= 1;
+            fields.allocated -= 1;
 
-            if fields.place == FULL {
-                fields.place = self.roomy.len() as u32;
-                self.roomy.push(page);
+            if fields.available_index == FULL {
+                fields.available_index = self.available.len() as u32;
+                self.available.push(page);
             }
 
-            if fields.taken == 0 {
-                let index = fields.place;
-                self.roomy.swap_remove(index as usize);
+            if fields.allocated == 0 {
+                let index = fields.available_index;
+                self.available.swap_remove(index as usize);
 
-                if let Some(moved) = self.roomy.get(index as usize) {
-                    (*moved.as_ptr()).place = index;
+                if let Some(moved) = self.available.get(index as usize) {
+                    (*moved.as_ptr()).available_index = index;
                 }
-                locked(extents).give(page);
+                locked(extents).free(page);
             }
         }
     }
@@ -386,8 +389,8 @@ impl Class {
 
 impl Extents {
     /// Allocates an empty page, for a class that has no other page with a free slot.
-    fn take(&mut self) -> NonNull<Page> {
-        let number = self.roomy.last().copied().unwrap_or_else(|| self.begin());
+    fn allocate(&mut self) -> NonNull<Page> {
+        let number = self.available.last().copied().unwrap_or_else(|| self.add_extent());
         let extent = &mut self.all[number as usize];
         let page = extent.empty.trailing_zeros() as u16;
         extent.empty &= extent.empty - 1;
@@ -396,19 +399,21 @@ impl Extents {
         let begin = unsafe { extent.begin.add(PAGE_BYTES * usize::from(page)).cast::<Page>() };
 
         if extent.empty == 0 {
-            extent.place = FULL;
-            self.roomy.pop();
+            extent.available_index = FULL;
+            self.available.pop();
         }
 
-        let fields = Page { free: 0, fresh: FIRST, taken: 0, number: page, extent: number, place: 0 };
+        let fields =
+            Page { free: 0, fresh: FIRST, allocated: 0, number: page, extent: number, available_index: 0 };
         // SAFETY: as above. The start of a page is aligned for its header.
         unsafe { begin.write(fields) };
 
         begin
     }
 
-    fn begin(&mut self) -> u32 {
-        let extent = Extent { begin: mapped(), empty: u128::MAX, place: self.roomy.len() as u32 };
+    fn add_extent(&mut self) -> u32 {
+        let extent =
+            Extent { begin: map_extent(), empty: u128::MAX, available_index: self.available.len() as u32 };
         let number = match self.unused.pop() {
             Some(number) => {
                 self.all[number as usize] = extent;
@@ -420,37 +425,37 @@ impl Extents {
             }
         };
 
-        self.roomy.push(number);
+        self.available.push(number);
         number
     }
 
     /// # Safety
     ///
-    /// `page` must come from `take` on these extents, must not have been freed, and must not be used again.
-    unsafe fn give(&mut self, page: NonNull<Page>) {
-        // SAFETY: guaranteed by the caller. These fields still hold what `take` wrote.
+    /// `page` must come from `allocate` on these extents, must not have been freed, and must not be used again.
+    unsafe fn free(&mut self, page: NonNull<Page>) {
+        // SAFETY: guaranteed by the caller. These fields still hold what `allocate` wrote.
         let (number, page) = unsafe { (page.as_ref().extent, page.as_ref().number) };
         let extent = &mut self.all[number as usize];
         extent.empty |= 1 << page;
 
-        if extent.place == FULL {
-            extent.place = self.roomy.len() as u32;
-            self.roomy.push(number);
+        if extent.available_index == FULL {
+            extent.available_index = self.available.len() as u32;
+            self.available.push(number);
         }
 
         // Unmap an empty extent, unless no other extent has an empty page.
-        if extent.empty == u128::MAX && self.roomy.len() > 1 {
+        if extent.empty == u128::MAX && self.available.len() > 1 {
             let begin = extent.begin;
-            let index = extent.place;
-            self.roomy.swap_remove(index as usize);
+            let index = extent.available_index;
+            self.available.swap_remove(index as usize);
 
-            if let Some(moved) = self.roomy.get(index as usize) {
-                self.all[*moved as usize].place = index;
+            if let Some(moved) = self.available.get(index as usize) {
+                self.all[*moved as usize].available_index = index;
             }
 
             self.unused.push(number);
 
-            // SAFETY: the extent was mapped in `begin`, and all of its pages have been freed.
+            // SAFETY: the extent was mapped in `add_extent`, and all of its pages have been freed.
             unsafe { unmap(begin) };
         }
     }
@@ -464,14 +469,14 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
-    /// Bytes with a pattern that `is_whole` can verify.
-    fn made(length: usize, seed: u8) -> Shared {
+    /// Bytes with a pattern that `has_pattern` can verify.
+    fn patterned(length: usize, seed: u8) -> Shared {
         let bytes: Vec<u8> = (0..length).map(|at| seed.wrapping_add(at as u8)).collect();
         let (one, other) = bytes.split_at(length / 3);
         Shared::concat([one, &[], other])
     }
 
-    fn is_whole(shared: &Shared, length: usize, seed: u8) -> bool {
+    fn has_pattern(shared: &Shared, length: usize, seed: u8) -> bool {
         shared.len() == length && (0..length).all(|at| shared[at] == seed.wrapping_add(at as u8))
     }
 
@@ -485,7 +490,7 @@ mod tests {
                     let most = if rng.random_bool(0.1) { 5_000 } else { 400 };
                     let length = rng.random_range(0..most);
                     let seed = rng.random();
-                    kept.push((made(length, seed), length, seed));
+                    kept.push((patterned(length, seed), length, seed));
                 }
                 5 if !kept.is_empty() => {
                     let at = rng.random_range(0..kept.len());
@@ -494,17 +499,17 @@ mod tests {
                 _ if !kept.is_empty() => {
                     let at = rng.random_range(0..kept.len());
                     let (shared, length, seed) = kept.swap_remove(at);
-                    assert!(is_whole(&shared, length, seed));
+                    assert!(has_pattern(&shared, length, seed));
                 }
                 _ => {}
             }
         }
 
-        assert!(kept.iter().all(|(shared, length, seed)| is_whole(shared, *length, *seed)));
+        assert!(kept.iter().all(|(shared, length, seed)| has_pattern(shared, *length, *seed)));
     }
 
     #[test]
-    fn bytes_stay_what_they_are_until_the_last_owner_goes_whatever_others_do() {
+    fn bytes_survive_concurrent_churn() {
         let turns = if cfg!(miri) { 300 } else { 20_000 };
         let threads: Vec<_> = (0..4).map(|seed| std::thread::spawn(move || churn(seed, turns))).collect();
         for thread in threads {
@@ -513,9 +518,9 @@ mod tests {
     }
 
     #[test]
-    fn what_too_many_own_is_copied() {
+    fn clone_copies_at_the_owner_limit() {
         for length in [100, 5_000] {
-            let shared = made(length, 5);
+            let shared = patterned(length, 5);
             let before = shared.head().0.fetch_or(1 << 31, Ordering::Relaxed);
             let copy = shared.clone();
             assert_ne!(copy.as_ptr(), shared.as_ptr());
@@ -523,42 +528,42 @@ mod tests {
 
             shared.head().0.store(before, Ordering::Relaxed);
             drop(shared);
-            assert!(is_whole(&copy, length, 5) && copy.owners() == 1);
+            assert!(has_pattern(&copy, length, 5) && copy.owners() == 1);
         }
     }
 
     #[test]
-    fn an_owner_in_another_thread_keeps_the_bytes() {
-        let first = made(300, 7);
+    fn owner_on_another_thread_keeps_the_bytes() {
+        let first = patterned(300, 7);
         let others: Vec<Shared> = (0..8).map(|_| first.clone()).collect();
         drop(first);
         let threads: Vec<_> =
-            others.into_iter().map(|other| std::thread::spawn(move || is_whole(&other, 300, 7))).collect();
+            others.into_iter().map(|other| std::thread::spawn(move || has_pattern(&other, 300, 7))).collect();
         assert!(threads.into_iter().all(|thread| thread.join().unwrap()));
     }
 
     /// The number of pages in use, and the number of mapped extents.
-    fn held(pool: &Pool) -> (usize, usize) {
+    fn usage(pool: &Pool) -> (usize, usize) {
         let extents = locked(&pool.extents);
         let count = extents.all.len() - extents.unused.len();
         let live = (0..).zip(&extents.all).filter(|(number, _)| !extents.unused.contains(number));
         let empty: u32 = live.map(|(_, extent)| extent.empty.count_ones()).sum();
-        (count * PAGES - empty as usize, count)
+        (count * PAGES_PER_EXTENT - empty as usize, count)
     }
 
     fn allocate_many(pool: &Pool, count: usize, size: usize) -> Vec<NonNull<u8>> {
-        (0..count).map(|_| pool.take(size)).collect()
+        (0..count).map(|_| pool.allocate(size)).collect()
     }
 
-    fn give_all(pool: &Pool, slots: impl IntoIterator<Item = NonNull<u8>>, size: usize) {
+    fn free_all(pool: &Pool, slots: impl IntoIterator<Item = NonNull<u8>>, size: usize) {
         for slot in slots {
             // SAFETY: the tests free each slot once, with its original size.
-            unsafe { pool.give(slot, size) };
+            unsafe { pool.free(slot, size) };
         }
     }
 
     #[test]
-    fn pages_are_filled_and_what_is_empty_serves_other_lengths_and_goes() {
+    fn empty_pages_are_reused_and_unmapped() {
         // Static like the real pool, because it never unmaps its last extent.
         static OWN: Pool = Pool::new();
 
@@ -566,44 +571,44 @@ mod tests {
         let size = 320;
         let other = 100;
         let per_page = (PAGE_BYTES - STEP * usize::from(FIRST)) / size;
-        let full = 2 * PAGES;
+        let full = 2 * PAGES_PER_EXTENT;
         let mut slots = allocate_many(pool, full * per_page, size);
-        assert_eq!(held(pool), (full, 2), "so many pages are full");
+        assert_eq!(usage(pool), (full, 2), "so many pages are full");
 
         let one = slots.pop();
-        give_all(pool, one, size);
-        slots.push(pool.take(size));
-        assert_eq!(held(pool), (full, 2), "the slot that was given back is taken again");
+        free_all(pool, one, size);
+        slots.push(pool.allocate(size));
+        assert_eq!(usage(pool), (full, 2), "the slot that was given back is taken again");
 
         // Free all but one slot of each page, so that none is empty. Then empty every other page.
         let (kept, freed): (Vec<_>, Vec<_>) =
             slots.into_iter().enumerate().partition(|(at, _)| at % per_page == 0);
-        give_all(pool, freed.into_iter().map(|(_, slot)| slot), size);
-        assert_eq!(held(pool), (full, 2));
+        free_all(pool, freed.into_iter().map(|(_, slot)| slot), size);
+        assert_eq!(usage(pool), (full, 2));
 
         let (kept, freed): (Vec<_>, Vec<_>) =
             kept.into_iter().partition(|(at, _)| (at / per_page).is_multiple_of(2));
-        give_all(pool, freed.into_iter().map(|(_, slot)| slot), size);
-        assert_eq!(held(pool), (full / 2, 2));
+        free_all(pool, freed.into_iter().map(|(_, slot)| slot), size);
+        assert_eq!(usage(pool), (full / 2, 2));
 
         // Another size class reuses the empty pages, and the first one refills its remaining pages.
         let others =
             allocate_many(pool, full / 2 * ((PAGE_BYTES - STEP * usize::from(FIRST)) / other), other);
         let again = allocate_many(pool, full / 2 * (per_page - 1), size);
-        assert_eq!(held(pool), (full, 2));
+        assert_eq!(usage(pool), (full, 2));
 
-        give_all(pool, others, other);
-        give_all(pool, again, size);
-        give_all(pool, kept.into_iter().map(|(_, slot)| slot), size);
-        assert_eq!(held(pool), (0, 1), "one extent is kept");
+        free_all(pool, others, other);
+        free_all(pool, again, size);
+        free_all(pool, kept.into_iter().map(|(_, slot)| slot), size);
+        assert_eq!(usage(pool), (0, 1), "one extent is kept");
     }
 
     #[test]
-    fn the_longest_slot_the_first_bytes_beyond_it_and_none_at_all() {
-        for length in [0, 1, 7, 8, 9, LONGEST - HEAD, LONGEST - HEAD + 1, 100_000] {
-            let shared = made(length, 3);
+    fn boundary_lengths_round_trip() {
+        for length in [0, 1, 7, 8, 9, MAX_SLOT_BYTES - HEAD, MAX_SLOT_BYTES - HEAD + 1, 100_000] {
+            let shared = patterned(length, 3);
             assert_eq!(shared.as_ptr().addr() % align_of::<u32>(), 0);
-            assert!(is_whole(&shared, length, 3) && shared == shared.clone());
+            assert!(has_pattern(&shared, length, 3) && shared == shared.clone());
         }
         assert_eq!(size_of::<Option<Shared>>(), size_of::<usize>());
     }

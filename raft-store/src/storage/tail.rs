@@ -7,25 +7,25 @@ use std::collections::VecDeque;
 use raft::eraftpb::Entry;
 
 /// The size of a block. A larger entry gets its own block.
-const BLOCK: usize = 256 << 10;
+const BLOCK_BYTES: usize = 256 << 10;
 
-/// The capacity up to which `marks` is never shrunk.
-const SPARE: usize = 4_096;
+/// The capacity up to which `slots` is never shrunk.
+const MIN_SLOT_CAPACITY: usize = 4_096;
 
 /// An entry's location and metadata.
 #[derive(Clone)]
-struct Mark {
+struct Slot {
     term: u64,
     kind: i32,
     block: u64,
-    at: usize,
-    data: usize,
-    context: usize,
+    offset: usize,
+    data_len: usize,
+    context_len: usize,
 }
 
-impl Mark {
+impl Slot {
     fn weight(&self) -> u64 {
-        (self.data + self.context) as u64 + 64
+        (self.data_len + self.context_len) as u64 + 64
     }
 }
 
@@ -33,21 +33,21 @@ impl Mark {
 #[derive(Clone, Default)]
 pub(crate) struct Tail {
     /// The first entry's index.
-    index: u64,
-    marks: VecDeque<Mark>,
+    first_index: u64,
+    slots: VecDeque<Slot>,
     blocks: VecDeque<Vec<u8>>,
     /// The first block's number.
-    block: u64,
+    first_block: u64,
     bytes: u64,
 }
 
 impl Tail {
     pub(crate) fn len(&self) -> usize {
-        self.marks.len()
+        self.slots.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.marks.is_empty()
+        self.slots.is_empty()
     }
 
     /// The total size of the entries, including a fixed overhead for each.
@@ -55,78 +55,78 @@ impl Tail {
         self.bytes
     }
 
-    /// The size of the entries from position `at` on.
+    /// The size of the entries from position `offset` on.
     pub(crate) fn bytes_from(&self, at: usize) -> u64 {
-        self.marks.range(at.min(self.marks.len())..).map(Mark::weight).sum()
+        self.slots.range(at.min(self.slots.len())..).map(Slot::weight).sum()
     }
 
     /// Appends an entry. Its index follows from its position, except for the first entry.
     pub(crate) fn push(&mut self, entry: &Entry) {
-        if self.marks.is_empty() {
-            self.index = entry.index;
+        if self.slots.is_empty() {
+            self.first_index = entry.index;
         }
 
         let length = entry.data.len() + entry.context.len();
         let has_room = |block: &Vec<u8>| block.capacity() - block.len() >= length;
         if !self.blocks.back().is_some_and(has_room) {
-            self.blocks.push_back(Vec::with_capacity(BLOCK.max(length)));
+            self.blocks.push_back(Vec::with_capacity(BLOCK_BYTES.max(length)));
         }
 
-        let block = self.block + self.blocks.len() as u64 - 1;
+        let block = self.first_block + self.blocks.len() as u64 - 1;
         let Some(bytes) = self.blocks.back_mut() else { return };
 
-        let slot = Mark {
+        let slot = Slot {
             term: entry.term,
             kind: entry.entry_type,
             block,
-            at: bytes.len(),
-            data: entry.data.len(),
-            context: entry.context.len(),
+            offset: bytes.len(),
+            data_len: entry.data.len(),
+            context_len: entry.context.len(),
         };
 
         bytes.extend_from_slice(&entry.data);
         bytes.extend_from_slice(&entry.context);
         self.bytes += slot.weight();
-        self.marks.push_back(slot);
+        self.slots.push_back(slot);
     }
 
     /// Removes the first entry, and returns its index and term.
     pub(crate) fn pop_front(&mut self) -> Option<(u64, u64)> {
-        let slot = self.marks.pop_front()?;
+        let slot = self.slots.pop_front()?;
         self.bytes -= slot.weight();
 
-        let first = self.marks.front().map_or(self.block + self.blocks.len() as u64, |slot| slot.block);
-        while self.block < first && self.blocks.pop_front().is_some() {
-            self.block += 1;
+        let first = self.slots.front().map_or(self.first_block + self.blocks.len() as u64, |slot| slot.block);
+        while self.first_block < first && self.blocks.pop_front().is_some() {
+            self.first_block += 1;
         }
 
-        self.index += 1;
-        if self.marks.capacity() > SPARE && self.marks.len() < self.marks.capacity() / 4 {
-            self.marks.shrink_to(self.marks.len() * 2);
+        self.first_index += 1;
+        if self.slots.capacity() > MIN_SLOT_CAPACITY && self.slots.len() < self.slots.capacity() / 4 {
+            self.slots.shrink_to(self.slots.len() * 2);
         }
 
-        Some((self.index - 1, slot.term))
+        Some((self.first_index - 1, slot.term))
     }
 
     /// Keeps the first `length` entries.
     pub(crate) fn truncate(&mut self, length: usize) {
-        while self.marks.len() > length
-            && let Some(slot) = self.marks.pop_back()
+        while self.slots.len() > length
+            && let Some(slot) = self.slots.pop_back()
         {
             self.bytes -= slot.weight();
 
             // If this entry starts a block, drop the block too, because the next entry may not fit in it.
-            self.blocks.truncate((slot.block - self.block) as usize + usize::from(slot.at > 0));
+            self.blocks.truncate((slot.block - self.first_block) as usize + usize::from(slot.offset > 0));
 
-            if slot.at > 0
+            if slot.offset > 0
                 && let Some(block) = self.blocks.back_mut()
             {
-                block.truncate(slot.at);
+                block.truncate(slot.offset);
             }
         }
 
-        if self.marks.is_empty() {
-            self.block += self.blocks.len() as u64;
+        if self.slots.is_empty() {
+            self.first_block += self.blocks.len() as u64;
             self.blocks.clear();
         }
     }
@@ -135,32 +135,33 @@ impl Tail {
         *self = Tail::default();
     }
 
-    /// The term of the entry at position `at`.
+    /// The term of the entry at position `offset`.
     pub(crate) fn term(&self, at: usize) -> Option<u64> {
-        self.marks.get(at).map(|slot| slot.term)
+        self.slots.get(at).map(|slot| slot.term)
     }
 
-    /// The entries from position `at` on.
+    /// The entries from position `offset` on.
     pub(crate) fn from(&self, at: usize) -> impl Iterator<Item = Entry> + '_ {
-        let slots = self.marks.range(at.min(self.marks.len())..);
-        slots.zip(self.index + at as u64..).map(|(slot, index)| self.entry(slot, index))
+        let slots = self.slots.range(at.min(self.slots.len())..);
+        slots.zip(self.first_index + at as u64..).map(|(slot, index)| self.entry(slot, index))
     }
 
     /// How many of the entries in `at..end` fit in `limit` bytes. At least one, unless the range is empty.
-    pub(crate) fn fit(&self, at: usize, end: usize, limit: u64) -> usize {
+    pub(crate) fn count_within(&self, at: usize, end: usize, limit: u64) -> usize {
         let mut size = 0u64;
-        let fits = |slot: &&Mark| {
+        let fits = |slot: &&Slot| {
             let first = size == 0;
             size = size.saturating_add(slot.weight());
             first || size <= limit
         };
 
-        self.marks.range(at..end).take_while(fits).count()
+        self.slots.range(at..end).take_while(fits).count()
     }
 
-    fn entry(&self, slot: &Mark, index: u64) -> Entry {
-        let block = self.blocks.get((slot.block - self.block) as usize).map_or(&[][..], Vec::as_slice);
-        let (data, context) = block[slot.at..][..slot.data + slot.context].split_at(slot.data);
+    fn entry(&self, slot: &Slot, index: u64) -> Entry {
+        let block = self.blocks.get((slot.block - self.first_block) as usize).map_or(&[][..], Vec::as_slice);
+        let (data, context) =
+            block[slot.offset..][..slot.data_len + slot.context_len].split_at(slot.data_len);
         Entry {
             entry_type: slot.kind,
             term: slot.term,
@@ -230,15 +231,15 @@ mod tests {
                 prop_assert_eq!(tail.bytes(), list.iter().map(|entry| (entry.data.len() + entry.context.len()) as u64 + 64).sum::<u64>());
                 let held: usize = tail.blocks.iter().map(Vec::capacity).sum();
                 let needed: usize = list.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
-                let spare = tail.marks.capacity();
-                prop_assert!(spare <= SPARE.max(8 * list.len()), "room for {} slots of {}", spare, list.len());
-                prop_assert!(held <= 2 * needed + 3 * BLOCK + 400_000, "{} for {}", held, needed);
+                let spare = tail.slots.capacity();
+                prop_assert!(spare <= MIN_SLOT_CAPACITY.max(8 * list.len()), "room for {} slots of {}", spare, list.len());
+                prop_assert!(held <= 2 * needed + 3 * BLOCK_BYTES + 400_000, "{} for {}", held, needed);
             }
         }
     }
 
     #[test]
-    fn blocks_go_with_the_entries_that_are_cut_off() {
+    fn truncation_frees_blocks() {
         let mut tail = Tail::default();
         for length in [0, 300_193, 307_810, 316_283, 5] {
             tail.push(&entry(7, 1, length));
@@ -276,23 +277,23 @@ mod tests {
     }
 
     #[test]
-    fn room_for_many_goes_with_them() {
+    fn capacity_shrinks_with_the_entries() {
         let mut tail: Tail = (1..=100_000).map(|index| entry(index, 1, 3)).collect();
         while tail.len() > 10 {
             tail.pop_front();
         }
 
-        assert!(tail.marks.capacity() <= SPARE, "{}", tail.marks.capacity());
+        assert!(tail.slots.capacity() <= MIN_SLOT_CAPACITY, "{}", tail.slots.capacity());
         assert_eq!(tail.from(0).next().map(|entry| entry.index), Some(99_991));
     }
 
     #[test]
-    fn as_many_fit_as_the_limit_allows_and_one_always() {
+    fn size_limit_admits_at_least_one_entry() {
         let tail: Tail = (1..=5).map(|index| entry(index, 1, 36)).collect();
         assert_eq!(tail.bytes_from(3), 200);
-        assert_eq!(tail.fit(0, 5, 300), 3);
-        assert_eq!(tail.fit(0, 2, 300), 2);
-        assert_eq!(tail.fit(1, 5, 0), 1);
-        assert_eq!(tail.fit(5, 5, 300), 0);
+        assert_eq!(tail.count_within(0, 5, 300), 3);
+        assert_eq!(tail.count_within(0, 2, 300), 2);
+        assert_eq!(tail.count_within(1, 5, 0), 1);
+        assert_eq!(tail.count_within(5, 5, 300), 0);
     }
 }

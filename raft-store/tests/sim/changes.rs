@@ -8,24 +8,24 @@ use prost::Message as _;
 use raft::eraftpb::{EntryType, Message, MessageType};
 use raft_store::{MemberChange, NodeId, Replica, View};
 
-use crate::world::{ENVELOPE, World};
+use crate::world::{ENVELOPE_BYTES, World};
 
 /// A joint configuration must end within this time, provided that one leader and a majority of both voter
 /// sets are healthy and connected.
 const JOINT_MS: u64 = 3_000;
 /// Fewer voters than this cannot tolerate a failure.
-const SAFE: usize = 3;
+const MIN_SAFE_VOTERS: usize = 3;
 /// The first bytes of an encoded append: the tag of the message type field, and its value.
 const APPEND: [u8; 2] = [0x08, MessageType::MsgAppend as u8];
 
 #[derive(Default)]
-pub struct Changes {
+pub struct MembershipChecker {
     /// The last entry that is known to be committed.
     committed: u64,
     /// The indexes of membership changes that are not known to be committed, by the leader's term.
-    open: BTreeMap<u64, BTreeSet<u64>>,
+    uncommitted: BTreeMap<u64, BTreeSet<u64>>,
     /// The voters whose removal or demotion was explicitly requested.
-    asked: BTreeSet<NodeId>,
+    requested: BTreeSet<NodeId>,
     /// The highest index that any node has applied, and the voters at that index.
     voters: (u64, Vec<NodeId>),
     /// The leader and term that could end the current joint configuration, and since when.
@@ -34,24 +34,24 @@ pub struct Changes {
     pub longest_joint_ms: u64,
 }
 
-impl Changes {
+impl MembershipChecker {
     /// Records changes that were requested explicitly, not by the autopilot.
-    pub fn ask(&mut self, changes: &[MemberChange]) {
+    pub fn record_request(&mut self, changes: &[MemberChange]) {
         let removes_vote = |change: &&MemberChange| !matches!(change, MemberChange::AddVoter(_));
-        self.asked.extend(changes.iter().filter(removes_vote).map(MemberChange::node));
+        self.requested.extend(changes.iter().filter(removes_vote).map(MemberChange::node));
     }
 
     /// Checks that each leader's log has at most one uncommitted membership change.
-    pub fn sent(&mut self, bytes: &[u8]) {
+    pub fn check_message(&mut self, bytes: &[u8]) {
         // Envelope version 1 holds a Raft message.
-        if bytes[0] != 1 || !bytes[ENVELOPE..].starts_with(&APPEND) {
+        if bytes[0] != 1 || !bytes[ENVELOPE_BYTES..].starts_with(&APPEND) {
             return;
         }
 
-        let Ok(message) = Message::decode(&bytes[ENVELOPE..]) else { return };
+        let Ok(message) = Message::decode(&bytes[ENVELOPE_BYTES..]) else { return };
         self.committed = self.committed.max(message.commit);
 
-        let uncommitted = self.open.entry(message.term).or_default();
+        let uncommitted = self.uncommitted.entry(message.term).or_default();
         let changes =
             message.entries.iter().filter(|entry| entry.entry_type != EntryType::EntryNormal as i32);
         uncommitted.extend(changes.map(|entry| entry.index));
@@ -64,7 +64,7 @@ impl Changes {
     }
 
     /// Checks that three voters shrink to fewer only on request, or if fewer than three nodes remain in the cluster.
-    fn applied(&mut self, view: &View, nodes: usize) {
+    fn check_view(&mut self, view: &View, nodes: usize) {
         let (newest, before) = &self.voters;
         let members = view.members();
 
@@ -74,28 +74,28 @@ impl Changes {
         }
 
         let removed: Vec<NodeId> = before.iter().copied().filter(|id| !members.voters.contains(id)).collect();
-        let is_requested = removed.iter().all(|id| self.asked.contains(id));
-        let shrinks = before.len() >= SAFE && members.voters.len() < SAFE;
+        let is_requested = removed.iter().all(|id| self.requested.contains(id));
+        let shrinks = before.len() >= MIN_SAFE_VOTERS && members.voters.len() < MIN_SAFE_VOTERS;
         assert!(
-            !shrinks || is_requested || nodes < SAFE,
+            !shrinks || is_requested || nodes < MIN_SAFE_VOTERS,
             "C6: the voters shrank from {before:?} to {:?} with {nodes} nodes, without a request",
             members.voters
         );
 
-        self.asked.retain(|id| before.contains(id) || !members.voters.contains(id));
+        self.requested.retain(|id| before.contains(id) || !members.voters.contains(id));
         self.voters = (index, members.voters.clone());
     }
 }
 
 /// Checks a view that a replica has just applied.
-pub fn applied(world: &mut World, view: &View) {
+pub fn check_view(world: &mut World, view: &View) {
     // Permanently broken nodes count as removed by an operator.
     let nodes = world.nodes.values().filter(|node| !node.broken).count();
-    world.checks.membership.applied(view, nodes);
+    world.checks.membership.check_view(view, nodes);
 }
 
 /// Checks that a joint configuration does not last too long.
-pub fn look(world: &mut World) {
+pub fn check_joint_duration(world: &mut World) {
     let since = leader_able_to_leave(world).map(|(leader, term)| match world.checks.membership.could_leave {
         Some((before, at, since)) if (before, at) == (leader, term) => (leader, term, since),
         _ => (leader, term, world.now),
@@ -121,12 +121,12 @@ fn leader_able_to_leave(world: &World) -> Option<(u64, u64)> {
     }
 
     let leader = world.leader()?;
-    let term = world.nodes[&leader].replica.as_ref().and_then(Replica::leads_since)?;
+    let term = world.nodes[&leader].replica.as_ref().and_then(Replica::established_term)?;
 
     let is_healthy = |id: &u64| {
         let slow = world.nodes.get(id).is_none_or(|node| {
             let until = node.slow_until.max(node.starved_until);
-            until > world.now || node.clock.stands_until(world.now).is_some()
+            until > world.now || node.clock.stopped_until(world.now).is_some()
         });
         !slow && world.is_awake(*id) && world.status(*id).is_some_and(|status| !status.disk_full)
     };

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use raft_store::*;
 use rand::Rng;
 
-use crate::harm::{Mix, SLOTS, change_members};
+use crate::harm::{FaultMix, NODES, change_members};
 use crate::world::{Event, World};
 
 /// The default virtual duration of the first phase. The environment can override it.
@@ -19,29 +19,29 @@ const CHAOS_MS: u64 = 60_000;
 const HEAL_MS: u64 = 20_000;
 /// After healing, keys with a TTL must expire within this time. The current leader counts up to 3 s, and
 /// checks once a second.
-const GONE_MS: u64 = 10_000;
+const EXPIRY_MS: u64 = 10_000;
 
 pub fn run(seed: u64, chaos_ms: u64) -> World {
-    let mut world = World::of_binaries(seed, SLOTS, older_binaries(seed));
+    let mut world = World::with_binaries(seed, NODES, older_binaries(seed));
     world.run_until(2_000, |w| w.leader().is_some());
 
     // The other nodes are observers.
     world.grow(&[2, 3], &[]);
-    world.at(world.now, Event::Client);
+    world.schedule(world.now, Event::Client);
 
-    let mix = Mix::draw(&mut world);
+    let mix = FaultMix::draw(&mut world);
     world.faults = mix.faults;
-    world.piloted = mix.autopilot;
-    world.at(world.now, Event::Pilot);
+    world.uses_autopilot = mix.autopilot;
+    world.schedule(world.now, Event::Autopilot);
 
     let end = world.now + chaos_ms;
     while world.now < end {
-        mix.strike(&mut world);
+        mix.inject_random(&mut world);
         let pause = world.rng.random_range(20..mix.pause_ms);
         world.run_for(pause);
     }
 
-    heal_a_core(&mut world);
+    heal_a_quorum(&mut world);
     heal_all(&mut world);
     world
 }
@@ -50,25 +50,25 @@ pub fn run(seed: u64, chaos_ms: u64) -> World {
 /// second restart.
 fn older_binaries(seed: u64) -> BTreeMap<u64, Version> {
     let is_old = |id: &u64| seed.is_multiple_of(3) && (id % 2 == 1 || seed.is_multiple_of(2));
-    (1..=SLOTS).filter(is_old).map(|id| (id, version::OLDEST)).collect()
+    (1..=NODES).filter(is_old).map(|id| (id, version::OLDEST)).collect()
 }
 
 /// L1: heals only a quorum (the core), while the other nodes stay faulty. If a membership change in progress
 /// makes that quorum insufficient, another one is healed.
-fn heal_a_core(world: &mut World) {
+fn heal_a_quorum(world: &mut World) {
     for _ in 0..5 {
         let members = world.members();
-        let (core, has_progressed) = try_a_core(world);
+        let (core, has_progressed) = try_a_quorum(world);
         if has_progressed {
             return;
         }
-        assert_ne!(members, world.members(), "L1: the core {core:?} makes no progress: {}", states(world));
+        assert_ne!(members, world.members(), "L1: the core {core:?} makes no progress: {}", statuses(world));
     }
 
-    panic!("L1: the membership keeps changing without progress: {}", states(world));
+    panic!("L1: the membership keeps changing without progress: {}", statuses(world));
 }
 
-fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
+fn try_a_quorum(world: &mut World) -> (Vec<u64>, bool) {
     let members = world.members();
     // Restart the voters that can be restarted, because the applied state of a stopped node is unknown.
     for id in members.voters.iter().chain(&members.voters_outgoing).map(|id| id.0) {
@@ -132,7 +132,7 @@ fn try_a_core(world: &mut World) -> (Vec<u64>, bool) {
         core = smaller;
     }
 
-    let has_progressed = crate::outsiders::core_gets_on(world, &core);
+    let has_progressed = crate::outsiders::core_makes_progress(world, &core);
     (core, has_progressed)
 }
 
@@ -143,45 +143,45 @@ fn heal_all(world: &mut World) {
     world.clients.stopping = true;
 
     let deadline = world.now + HEAL_MS;
-    while world.now < deadline && !converged(world) {
-        if !whole(world) && !world.piloted {
+    while world.now < deadline && !has_converged(world) {
+        if !has_no_broken_members(world) && !world.uses_autopilot {
             change_members(world);
         }
         world.run_for(50);
     }
 
-    assert!(converged(world), "L1: it did not converge: {}", states(world));
-    let deadline = world.now + GONE_MS;
-    while world.now < deadline && !(converged(world) && all_times_are_over(world)) {
+    assert!(has_converged(world), "L1: it did not converge: {}", statuses(world));
+    let deadline = world.now + EXPIRY_MS;
+    while world.now < deadline && !(has_converged(world) && have_all_keys_expired(world)) {
         world.run_for(50);
     }
 
-    assert!(converged(world), "L1: it did not stay converged: {}", states(world));
+    assert!(has_converged(world), "L1: it did not stay converged: {}", statuses(world));
     let leader = world.leader().unwrap();
     let view = world.view(leader);
 
     let undecided = world.clients.verify(world, &view);
     for _ in 0..undecided {
-        world.count(GIVEN_UP);
+        world.count(UNDECIDED_KEYS);
     }
 
     crate::watchers::verify(world, &view);
-    contents_are_equal(world, leader);
+    assert_equal_contents(world, leader);
 }
 
-fn all_times_are_over(world: &World) -> bool {
-    world.leader().is_some_and(|leader| crate::times::left(&world.view(leader)).is_empty())
+fn have_all_keys_expired(world: &World) -> bool {
+    world.leader().is_some_and(|leader| crate::times::unexpired(&world.view(leader)).is_empty())
 }
 
 /// Whether there is a leader, and none of its voters or learners is broken.
-fn whole(world: &World) -> bool {
+fn has_no_broken_members(world: &World) -> bool {
     let Some(leader) = world.leader() else { return false };
     let members = world.view(leader).members().clone();
     let broken = |id: &NodeId| world.nodes.get(&id.0).is_none_or(|node| node.broken);
     !members.voters.iter().chain(&members.learners).any(broken)
 }
 
-fn converged(world: &World) -> bool {
+fn has_converged(world: &World) -> bool {
     let Some(leader) = world.leader() else { return false };
     let first = world.view(leader);
     let members = first.members();
@@ -191,13 +191,13 @@ fn converged(world: &World) -> bool {
     });
 
     let nodes = world.nodes.values().filter(|node| !node.broken).count();
-    let settled = !world.piloted || members.voters.len() == autopilot::wanted_voters(nodes, None);
+    let settled = !world.uses_autopilot || members.voters.len() == autopilot::wanted_voters(nodes, None);
 
-    world.clients.open() == 0 && equal && settled && !members.is_joint() && whole(world)
+    world.clients.open() == 0 && equal && settled && !members.is_joint() && has_no_broken_members(world)
 }
 
 /// C7: compares the states themselves, not just their hashes, whether they came from the log or a snapshot.
-fn contents_are_equal(world: &World, leader: u64) {
+fn assert_equal_contents(world: &World, leader: u64) {
     let first = world.view(leader);
     for id in world.nodes.iter().filter(|(_, node)| !node.broken).map(|(id, _)| id) {
         let view = world.view(*id);
@@ -210,7 +210,7 @@ fn contents_are_equal(world: &World, leader: u64) {
     }
 }
 
-fn states(world: &World) -> String {
+fn statuses(world: &World) -> String {
     let status = |id: &u64| match world.status(*id) {
         Some(status) => format!("{status:?}"),
         None => format!("{id} is down"),
@@ -233,8 +233,8 @@ struct Report {
     snapshots: u64,
     watches: u64,
     longest_joint_ms: u64,
-    done: BTreeMap<String, u64>,
-    fed: BTreeMap<&'static str, u64>,
+    counters: BTreeMap<String, u64>,
+    feed_messages: BTreeMap<&'static str, u64>,
 }
 
 impl Report {
@@ -244,7 +244,7 @@ impl Report {
         self.writes += world.clients.acked();
         self.swaps += world.clients.swaps;
         self.deletes += world.clients.deletes;
-        self.expired += world.times.expired;
+        self.expired += world.ttls.expired;
 
         self.closed += world.clients.closed();
         self.reads += world.clients.reads_served;
@@ -253,12 +253,12 @@ impl Report {
         self.watches += world.watchers.resumed;
         self.longest_joint_ms = self.longest_joint_ms.max(world.checks.membership.longest_joint_ms);
 
-        for (kind, count) in &world.fed {
-            *self.fed.entry(kind).or_default() += count;
+        for (kind, count) in &world.feed_messages {
+            *self.feed_messages.entry(kind).or_default() += count;
         }
 
-        for (kind, count) in &world.done {
-            *self.done.entry(kind.clone()).or_default() += count;
+        for (kind, count) in &world.counters {
+            *self.counters.entry(kind.clone()).or_default() += count;
         }
     }
 
@@ -276,10 +276,10 @@ impl Report {
         );
         println!("{} deletes, {} keys expired, {} sessions closed", self.deletes, self.expired, self.closed);
         println!("joint states that could be left lasted up to {} ms", self.longest_joint_ms);
-        println!("feeds: {:?}", self.fed);
+        println!("feeds: {:?}", self.feed_messages);
 
         let (points, faults): (Vec<_>, Vec<_>) =
-            self.done.iter().partition(|(kind, _)| kind.starts_with(DEATH));
+            self.counters.iter().partition(|(kind, _)| kind.starts_with(FAILPOINT_PREFIX));
         println!("faults and events, by kind:");
 
         for (kind, count) in &faults {
@@ -291,7 +291,9 @@ impl Report {
             println!("  {count:>8} {kind}");
         }
 
-        let missed = FAILPOINTS.iter().filter(|point| !self.done.contains_key(&format!("{DEATH}{point}")));
+        let missed = FAILPOINTS
+            .iter()
+            .filter(|point| !self.counters.contains_key(&format!("{FAILPOINT_PREFIX}{point}")));
         println!("never hit: {:?}", missed.collect::<Vec<_>>());
     }
 }
@@ -301,8 +303,8 @@ fn clock() -> std::time::Instant {
     std::time::Instant::now()
 }
 
-const DEATH: &str = "death before ";
-const GIVEN_UP: &str = "hot key with an undecided linearizability search";
+const FAILPOINT_PREFIX: &str = "death before ";
+const UNDECIDED_KEYS: &str = "hot key with an undecided linearizability search";
 
 /// The disk operations at which a failure can be injected: all that 1,000 seeds have reached.
 const FAILPOINTS: [&str; 28] = [
@@ -349,11 +351,11 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, repeat_every: u64, threads: usize) {
                 return;
             }
 
-            let world = one(seed, chaos_ms);
+            let world = run_seed(seed, chaos_ms);
             report.lock().add(&world);
 
             if seed.is_multiple_of(repeat_every) {
-                assert_eq!(world.trace, one(seed, chaos_ms).trace, "seed {seed} is not deterministic");
+                assert_eq!(world.trace, run_seed(seed, chaos_ms).trace, "seed {seed} is not deterministic");
             }
         }
     };
@@ -371,7 +373,7 @@ fn sweep(seeds: Range<u64>, chaos_ms: u64, repeat_every: u64, threads: usize) {
     assert!(report.writes > 10 * runs && report.reads as usize > 5 * runs, "the runs do too little");
     assert!(runs < 20 || report.leaders > 2 * runs, "the runs do too little");
 
-    let undecided = report.done.get(GIVEN_UP).copied().unwrap_or_default();
+    let undecided = report.counters.get(UNDECIDED_KEYS).copied().unwrap_or_default();
     assert!(
         undecided <= 1 + report.runs / 50,
         "{undecided} keys without an order: too many for correct histories"
@@ -396,10 +398,10 @@ impl Drop for StopAll<'_> {
 }
 
 /// Runs one seed, and prints how to reproduce it if it fails.
-fn one(seed: u64, chaos_ms: u64) -> World {
-    struct Say(u64, u64);
+fn run_seed(seed: u64, chaos_ms: u64) -> World {
+    struct ReproductionHint(u64, u64);
 
-    impl Drop for Say {
+    impl Drop for ReproductionHint {
         fn drop(&mut self) {
             if std::thread::panicking() {
                 eprintln!("repeat it: make sim FROM={} SEEDS=1 SECONDS_EACH={}", self.0, self.1 / 1_000);
@@ -407,14 +409,14 @@ fn one(seed: u64, chaos_ms: u64) -> World {
         }
     }
 
-    let hint = Say(seed, chaos_ms);
+    let hint = ReproductionHint(seed, chaos_ms);
     let world = run(seed, chaos_ms);
     drop(hint);
 
     world
 }
 
-fn number(variable: &str, default: u64) -> u64 {
+fn env_number(variable: &str, default: u64) -> u64 {
     let parsed =
         |text: String| text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not an integer"));
     std::env::var(variable).map_or(default, parsed)
@@ -427,30 +429,30 @@ fn cores() -> usize {
 /// Seeds per test. `.ci/run long` runs fresh seeds, and fifteen times as many.
 const QUARTER: u64 = 25;
 /// Every tenth seed is run twice.
-const TWICE: u64 = 10;
+const REPEAT_EVERY: u64 = 10;
 
 #[test]
 fn safety_and_progress_hold_under_chaos_first_quarter() {
-    sweep(0..QUARTER, CHAOS_MS, TWICE, 1);
+    sweep(0..QUARTER, CHAOS_MS, REPEAT_EVERY, 1);
 }
 
 #[test]
 fn safety_and_progress_hold_under_chaos_second_quarter() {
-    sweep(QUARTER..2 * QUARTER, CHAOS_MS, TWICE, 1);
+    sweep(QUARTER..2 * QUARTER, CHAOS_MS, REPEAT_EVERY, 1);
 }
 
 #[test]
 fn safety_and_progress_hold_under_chaos_third_quarter() {
-    sweep(2 * QUARTER..3 * QUARTER, CHAOS_MS, TWICE, 1);
+    sweep(2 * QUARTER..3 * QUARTER, CHAOS_MS, REPEAT_EVERY, 1);
 }
 
 #[test]
 fn safety_and_progress_hold_under_chaos_fourth_quarter() {
-    sweep(3 * QUARTER..4 * QUARTER, CHAOS_MS, TWICE, 1);
+    sweep(3 * QUARTER..4 * QUARTER, CHAOS_MS, REPEAT_EVERY, 1);
 }
 
 #[test]
-fn another_seed_gives_another_run() {
+fn different_seeds_give_different_runs() {
     assert_ne!(run(1, 1_000).trace, run(2, 1_000).trace);
 }
 
@@ -458,9 +460,9 @@ fn another_seed_gives_another_run() {
 #[test]
 #[ignore = "open-ended: make sim"]
 fn as_many_seeds_as_asked_for() {
-    let from = number("SKEIN_SIM_FROM", 1_000);
-    let seeds = from..from + number("SKEIN_SIM_SEEDS", 100);
-    sweep(seeds, number("SKEIN_SIM_SECONDS", CHAOS_MS / 1_000) * 1_000, TWICE, cores());
+    let from = env_number("SKEIN_SIM_FROM", 1_000);
+    let seeds = from..from + env_number("SKEIN_SIM_SEEDS", 100);
+    sweep(seeds, env_number("SKEIN_SIM_SECONDS", CHAOS_MS / 1_000) * 1_000, REPEAT_EVERY, cores());
 }
 
 /// `make sim-long HOURS=…`: runs fresh seeds until the time is up or one fails. The first seed is derived
@@ -469,12 +471,12 @@ fn as_many_seeds_as_asked_for() {
 #[ignore = "hours: make sim-long"]
 fn for_hours() {
     let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
-    let mut from = number("SKEIN_SIM_FROM", since_1970 * 1_000);
-    let time = Duration::from_secs(number("SKEIN_SIM_HOURS", 1) * 3_600);
+    let mut from = env_number("SKEIN_SIM_FROM", since_1970 * 1_000);
+    let time = Duration::from_secs(env_number("SKEIN_SIM_HOURS", 1) * 3_600);
     let began = clock();
     while began.elapsed() < time {
         println!("seeds from {from}, {:.2} hours so far", began.elapsed().as_secs_f64() / 3_600.0);
-        sweep(from..from + 200, CHAOS_MS, TWICE, cores());
+        sweep(from..from + 200, CHAOS_MS, REPEAT_EVERY, cores());
         from += 200;
     }
 }

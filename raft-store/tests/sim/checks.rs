@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::changes::Changes;
+use crate::changes::MembershipChecker;
 use raft_store::{Change, Effect, Entry, Key, Members, NodeId, Revision, Role, Status, View};
 
 /// How long a node may report itself as the leader while it is not a voter in its own membership.
 const LEADS_WITHOUT_VOTE_MS: u64 = 2_000;
 /// How often a node's status is checked when nothing seems to have changed.
-const LOOK_MS: u64 = 200;
+const STATUS_CHECK_MS: u64 = 200;
 
 #[derive(Default)]
 pub struct Checks {
@@ -20,29 +20,29 @@ pub struct Checks {
     changes: BTreeMap<Revision, Vec<(Key, Option<Entry>)>>,
     watched: BTreeMap<NodeId, Revision>,
     last_served: BTreeMap<NodeId, Revision>,
-    voteless: BTreeMap<NodeId, u64>,
-    looked: BTreeMap<NodeId, u64>,
+    leading_without_vote_since: BTreeMap<NodeId, u64>,
+    last_checked: BTreeMap<NodeId, u64>,
     epoch_written: u64,
     /// The membership that each node applied last.
-    held: BTreeMap<NodeId, Members>,
+    applied_members: BTreeMap<NodeId, Members>,
     /// The commit index and applied index of each running process.
-    places: BTreeMap<NodeId, (u64, u64)>,
+    positions: BTreeMap<NodeId, (u64, u64)>,
     /// The checker for membership changes.
-    pub membership: Changes,
-    newest: u64,
+    pub membership: MembershipChecker,
+    highest_applied: u64,
     /// The membership at the highest index that any node has applied.
     pub members: Members,
 }
 
 impl Checks {
     /// C1: at most one leader per term.
-    pub fn leads(&mut self, node: NodeId, term: u64) {
+    pub fn check_leader(&mut self, node: NodeId, term: u64) {
         let known = *self.leaders.entry(term).or_insert(node);
         assert_eq!(known, node, "C1: two leaders in term {term}");
     }
 
     /// C4, C5: a node votes once in a term, across its restarts, and never forgets the term that it voted in.
-    pub fn voted(&mut self, node: NodeId, term: u64, candidate: NodeId) {
+    pub fn check_vote(&mut self, node: NodeId, term: u64, candidate: NodeId) {
         let highest_term = self.terms.entry(node).or_insert(0);
         *highest_term = term.max(*highest_term);
         let known = *self.votes.entry((node, term)).or_insert(candidate);
@@ -51,10 +51,10 @@ impl Checks {
 
     /// Whether to check a node's status: it applied entries, its role changed, or enough time has passed.
     pub fn is_due(&mut self, node: NodeId, effects: &[Effect], now: u64) -> bool {
-        let last_checked = self.looked.entry(node).or_default();
+        let last_checked = self.last_checked.entry(node).or_default();
         let changes_status =
             |effect: &Effect| matches!(effect, Effect::Applied { .. } | Effect::RoleChanged { .. });
-        let due = effects.iter().any(changes_status) || now >= *last_checked + LOOK_MS;
+        let due = effects.iter().any(changes_status) || now >= *last_checked + STATUS_CHECK_MS;
         if due {
             *last_checked = now;
         }
@@ -63,62 +63,62 @@ impl Checks {
     }
 
     /// Forgets a dead process's state. The next one restarts from the commit index on its disk.
-    pub fn died(&mut self, node: NodeId) {
-        self.places.remove(&node);
-        self.held.remove(&node);
+    pub fn forget_process(&mut self, node: NodeId) {
+        self.positions.remove(&node);
+        self.applied_members.remove(&node);
     }
 
     pub fn members_of(&self, node: NodeId) -> Option<&Members> {
-        self.held.get(&node)
+        self.applied_members.get(&node)
     }
 
     /// C4: a reported term never decreases, nor do the commit and applied indexes while a process runs. C6: a
     /// leader that loses its vote steps down.
-    pub fn status(&mut self, node: NodeId, status: &Status, now: u64) {
+    pub fn check_status(&mut self, node: NodeId, status: &Status, now: u64) {
         let before = self.terms.insert(node, status.term).unwrap_or(0);
         assert!(status.term >= before, "C4: {node} went from term {before} back to {}", status.term);
 
         let position = (status.commit, status.applied);
-        let (commit, applied) = self.places.insert(node, position).unwrap_or_default();
+        let (commit, applied) = self.positions.insert(node, position).unwrap_or_default();
         assert!(
             position.0 >= commit && position.1 >= applied,
             "C4: {node} went from commit {commit} and applied {applied} back to {position:?}"
         );
 
         if status.role == Role::Leader && !status.joint && !status.voters.contains(&node) {
-            let since = *self.voteless.entry(node).or_insert(now);
+            let since = *self.leading_without_vote_since.entry(node).or_insert(now);
             assert!(now - since < LEADS_WITHOUT_VOTE_MS, "C6: {node} leads and has no vote");
         } else {
-            self.voteless.remove(&node);
+            self.leading_without_vote_since.remove(&node);
         }
     }
 
     /// C2: replicas at the same applied index have the same state. A4: watchers see every revision once and
     /// in full, and all see the same changes.
-    pub fn applied(&mut self, node: NodeId, view: &View) {
+    pub fn check_view(&mut self, node: NodeId, view: &View) {
         let (index, _) = view.applied();
-        if index > self.newest {
-            self.newest = index;
+        if index > self.highest_applied {
+            self.highest_applied = index;
             self.members = view.members().clone();
         }
 
-        if self.held.get(&node) != Some(view.members()) {
-            self.held.insert(node, view.members().clone());
+        if self.applied_members.get(&node) != Some(view.members()) {
+            self.applied_members.insert(node, view.members().clone());
         }
 
         let hash = *self.hashes.entry(index).or_insert_with(|| view.hash());
         assert_eq!(hash, view.hash(), "C2: {node} differs from others at index {index}");
 
-        self.watch(node, view);
+        self.check_watch(node, view);
     }
 
     /// A6: what may be served locally is never older than what was served before, restarts included.
-    pub fn served(&mut self, node: NodeId, revision: Revision) {
+    pub fn check_served(&mut self, node: NodeId, revision: Revision) {
         let before = self.last_served.insert(node, revision).unwrap_or_default();
         assert!(revision >= before, "A6: {node} served revision {before}, now {revision}");
     }
 
-    fn watch(&mut self, node: NodeId, view: &View) {
+    fn check_watch(&mut self, node: NodeId, view: &View) {
         let last = self.watched.get(&node).copied().unwrap_or_default();
         if view.revision() <= last {
             return;
@@ -149,10 +149,10 @@ impl Checks {
                 continue;
             }
 
-            let new: Vec<_> = of_revision.inspect(|change| revisions_fit(change)).collect();
+            let new: Vec<_> = of_revision.inspect(|change| check_revisions(change)).collect();
             let new: Vec<_> =
                 new.iter().map(|change| (Key::from(change.key()), change.after.clone())).collect();
-            self.epochs_in(&new);
+            self.check_epochs(&new);
             self.changes.insert(revision, new);
         }
 
@@ -160,7 +160,7 @@ impl Checks {
     }
 
     /// Checks that no leader's decision takes effect after a decision from a newer epoch.
-    fn epochs_in(&mut self, changes: &[(Key, Option<Entry>)]) {
+    fn check_epochs(&mut self, changes: &[(Key, Option<Entry>)]) {
         for (key, after) in changes {
             if let Some(entry) = after
                 && &*key.0 == b"decision"
@@ -200,7 +200,7 @@ impl Checks {
 
 /// A4: a created object gets a new create revision, even if the key existed before. An updated object keeps
 /// its create revision, and only existing objects are deleted. (`watchers` checks the old values.)
-fn revisions_fit(change: &Change) {
+fn check_revisions(change: &Change) {
     let Change { revision, before, after } = change;
     let created = before.as_ref().map_or(*revision, Entry::create_revision);
     let fits = match after {

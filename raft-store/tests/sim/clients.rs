@@ -18,7 +18,7 @@ enum Intent {
     Open,
     Close,
     /// Writes a unique key and a shared key in one transaction. Every third request deletes the shared key instead.
-    Own,
+    Unique,
     Write {
         hot: u64,
         deletes: bool,
@@ -31,8 +31,8 @@ enum Intent {
         deletes: bool,
     },
     /// Writes a key with a TTL of `seconds`, or without one if that is 0.
-    Brief {
-        brief: u64,
+    Expiring {
+        number: u64,
         seconds: u32,
     },
     /// A decision by a controller of this epoch.
@@ -46,11 +46,11 @@ struct Request {
     intent: Intent,
     attempt: u64,
     node: u64,
-    at: u64,
+    sent_at: u64,
     called: u64,
     floor: Revision,
     /// The session was closed before this request started, but the client does not know that.
-    late: bool,
+    is_after_close: bool,
     waiting: Option<ProposalId>,
 }
 
@@ -89,14 +89,14 @@ pub struct Clients {
     last_session: u64,
     sessions: Vec<Session>,
     /// The revision at which each session was closed.
-    ended: BTreeMap<SessionId, Revision>,
+    closed_at_revision: BTreeMap<SessionId, Revision>,
     open: Vec<Request>,
     by_proposal: BTreeMap<ProposalId, (SessionId, u64)>,
     /// Requests that had no result when their session was closed. They may or may not have taken effect.
     undecided: Vec<Request>,
     acked: Vec<Acked>,
     /// The last acknowledged write of each TTL key: its revision, a lower bound on the key's mod revision, and the TTL.
-    brief: BTreeMap<u64, (Revision, Revision, u32)>,
+    expiring: BTreeMap<u64, (Revision, Revision, u32)>,
     newest: Revision,
     reads: BTreeMap<ReadId, PendingRead>,
     hot: BTreeMap<u64, Vec<Operation>>,
@@ -109,16 +109,16 @@ pub struct Clients {
 }
 
 const SESSIONS: usize = 3;
-const HOT: u64 = 4;
-const BRIEF: u64 = 6;
+const HOT_KEYS: u64 = 4;
+const EXPIRING_KEYS: u64 = 6;
 /// A read that a paused replica serves later than this is checked only by its revision. It would fit almost
 /// anywhere in its key's history, which makes the linearizability search expensive.
-const PATIENCE_MS: u64 = 5_000;
+const LATE_READ_MS: u64 = 5_000;
 /// The longest TTL.
-const BRIEF_SECONDS: u32 = 3;
+const MAX_TTL_SECONDS: u32 = 3;
 
 impl Clients {
-    pub fn fresh_proposal(&mut self) -> ProposalId {
+    pub fn next_proposal_id(&mut self) -> ProposalId {
         self.next_id += 1;
         ProposalId(self.next_id)
     }
@@ -133,14 +133,14 @@ impl Clients {
 
     /// The number of closed sessions.
     pub fn closed(&self) -> usize {
-        self.ended.len()
+        self.closed_at_revision.len()
     }
 
     pub fn epoch_began(&mut self, epoch: Epoch) {
         self.epochs.push(epoch);
     }
 
-    pub fn answered(&mut self, proposal: ProposalId, outcome: &Outcome, now: u64) {
+    pub fn handle_outcome(&mut self, proposal: ProposalId, outcome: &Outcome, now: u64) {
         let Some((session, sequence)) = self.by_proposal.remove(&proposal) else { return };
         let Some(at) = self.open.iter().position(|r| r.session == session && r.sequence == sequence) else {
             return;
@@ -156,15 +156,15 @@ impl Clients {
                 let request = self.open.remove(at);
                 match outcome {
                     Outcome::UnknownSession => self.unknown_session(request),
-                    outcome => self.done(&request, intent, outcome, now),
+                    outcome => self.complete(&request, intent, outcome, now),
                 }
             }
         }
     }
 
-    fn done(&mut self, request: &Request, intent: Intent, outcome: &Outcome, now: u64) {
+    fn complete(&mut self, request: &Request, intent: Intent, outcome: &Outcome, now: u64) {
         assert!(
-            !request.late,
+            !request.is_after_close,
             "A3: {request:?} was answered {outcome:?} in a session that was closed before"
         );
 
@@ -172,35 +172,35 @@ impl Clients {
         let (hot, act) = match (intent, outcome) {
             (Intent::Open, Outcome::Applied { .. }) => return self.opened(request.session),
             (Intent::Close, Outcome::Applied { revision, .. }) => {
-                return self.closed_at(request, *revision, now);
+                return self.handle_closed(request, *revision, now);
             }
             (Intent::Decide(_), Outcome::Applied { .. } | Outcome::StaleEpoch { .. }) => return,
-            (Intent::Own, Outcome::Applied { revision, changed: true }) => {
+            (Intent::Unique, Outcome::Applied { revision, changed: true }) => {
                 let changes = if request.deletes_shared() { 1 } else { 2 };
                 self.acked.push(Acked { key: request.key(), revision: *revision, changes });
-                return self.newer(request, *revision, true);
+                return self.check_revision(request, *revision, true);
             }
-            (Intent::Brief { brief, seconds }, Outcome::Applied { revision, changed }) => {
+            (Intent::Expiring { number: brief, seconds }, Outcome::Applied { revision, changed }) => {
                 assert!(*changed || seconds == 0, "setting a TTL is a change");
-                let newest = self.brief.entry(brief).or_default();
+                let newest = self.expiring.entry(brief).or_default();
 
                 // Writing the same value again without a TTL is not a change.
                 let min_mod_revision = if *changed { *revision } else { Revision(0) };
                 *newest = (*newest).max((*revision, min_mod_revision, seconds));
 
-                return self.newer(request, *revision, *changed);
+                return self.check_revision(request, *revision, *changed);
             }
             (Intent::Write { hot, deletes }, Outcome::Applied { revision, changed })
                 if *changed || deletes =>
             {
-                self.newer(request, *revision, *changed);
+                self.check_revision(request, *revision, *changed);
                 self.deletes += u64::from(deletes && *changed);
                 (hot, Act::Write(value))
             }
             (Intent::Swap { hot, expected, deletes, .. }, Outcome::Applied { revision, changed })
                 if *changed || (deletes && expected == 0) =>
             {
-                self.newer(request, *revision, *changed);
+                self.check_revision(request, *revision, *changed);
                 self.swaps += 1;
                 self.deletes += u64::from(deletes && *changed);
                 (hot, Act::Swap(expected, value, true))
@@ -224,18 +224,18 @@ impl Clients {
 
     /// Moves the client to a new session. It also sends one more request in the closed session, like a task
     /// that has not noticed yet.
-    fn closed_at(&mut self, request: &Request, revision: Revision, now: u64) {
-        self.ended.insert(request.session, revision);
-        let fresh = self.fresh_session();
+    fn handle_closed(&mut self, request: &Request, revision: Revision, now: u64) {
+        self.closed_at_revision.insert(request.session, revision);
+        let fresh = self.new_session();
         let ended = self.sessions.iter_mut().find(|session| session.id == request.session);
         *ended.unwrap() = fresh;
 
         let late = Request {
             sequence: request.sequence + 1,
-            intent: Intent::Own,
+            intent: Intent::Unique,
             called: now,
             floor: self.newest,
-            late: true,
+            is_after_close: true,
             attempt: 0,
             waiting: None,
             ..*request
@@ -244,7 +244,7 @@ impl Clients {
         self.open.push(late);
     }
 
-    fn fresh_session(&mut self) -> Session {
+    fn new_session(&mut self) -> Session {
         self.last_session += 1;
         Session { id: SessionId(self.last_session), phase: Phase::New, sequence: 0 }
     }
@@ -262,7 +262,7 @@ impl Clients {
     }
 
     /// A1, by revision: a write that starts after an acknowledgement gets a later revision.
-    fn newer(&mut self, request: &Request, revision: Revision, changed: bool) {
+    fn check_revision(&mut self, request: &Request, revision: Revision, changed: bool) {
         assert!(
             revision > request.floor || (!changed && revision == request.floor),
             "A1: revision {revision} for a write begun after {} was acknowledged or read",
@@ -286,12 +286,12 @@ impl Clients {
         self.newest = self.newest.max(view.revision());
         self.reads_served += 1;
 
-        if now > pending.called + PATIENCE_MS {
+        if now > pending.called + LATE_READ_MS {
             return;
         }
 
         let operation =
-            Operation { act: Act::Read(shown(view, pending.hot)), called: pending.called, returned: now };
+            Operation { act: Act::Read(hot_value(view, pending.hot)), called: pending.called, returned: now };
         self.hot.entry(pending.hot).or_default().push(operation);
     }
 
@@ -331,7 +331,7 @@ impl Request {
     }
 
     /// The request's write to a contended key.
-    fn to_hot(&self, hot: u64) -> Op {
+    fn hot_op(&self, hot: u64) -> Op {
         match self.value() {
             0 => Op::Delete { key: hot_key(hot) },
             value => put(hot_key(hot), value.to_string()),
@@ -354,7 +354,7 @@ impl Request {
         let ops = match self.intent {
             Intent::Open => return Command::OpenSession { session },
             Intent::Close => return Command::CloseSession { session },
-            Intent::Own => {
+            Intent::Unique => {
                 let text = format!("{session:?} {sequence} attempt {attempt} {}", "x".repeat(100));
                 let shared = Key::from(format!("shared/{}", sequence % 5));
                 let to_shared = if self.deletes_shared() {
@@ -365,13 +365,13 @@ impl Request {
 
                 vec![put(self.key(), text), to_shared]
             }
-            Intent::Write { hot, .. } => vec![self.to_hot(hot)],
+            Intent::Write { hot, .. } => vec![self.hot_op(hot)],
             Intent::Swap { hot, revision, .. } => {
                 let expect = revision.map_or(Expect::Absent, Expect::ModRevision);
                 compares.push(Compare { key: hot_key(hot), expect });
-                vec![self.to_hot(hot)]
+                vec![self.hot_op(hot)]
             }
-            Intent::Brief { brief, seconds } => vec![crate::times::write(brief, seconds)],
+            Intent::Expiring { number: brief, seconds } => vec![crate::times::write(brief, seconds)],
             Intent::Decide(decided) => {
                 epoch = Some(decided);
                 vec![put(Key::from("decision"), decided.0.to_string())]
@@ -391,32 +391,32 @@ fn hot_key(hot: u64) -> Key {
 }
 
 /// A contended key's value in a view, or 0 if it is absent.
-fn shown(view: &View, hot: u64) -> u64 {
+fn hot_value(view: &View, hot: u64) -> u64 {
     let entry = view.get(&hot_key(hot).0);
     entry.map_or(0, |entry| String::from_utf8_lossy(entry.value()).parse().unwrap_or(0))
 }
 
 /// One turn of the clients: start a request, retry, read and watch. It also schedules the next turn.
-pub fn turn(world: &mut World) {
+pub fn step(world: &mut World) {
     let pause = world.rng.random_range(5..60);
     let time = world.now + pause;
-    world.at(time, Event::Client);
+    world.schedule(time, Event::Client);
 
-    begin(world);
-    repeat(world);
+    start_request(world);
+    send_pending(world);
     read(world);
-    crate::watchers::turn(world);
+    crate::watchers::step(world);
     compact(world);
 }
 
-fn begin(world: &mut World) {
+fn start_request(world: &mut World) {
     if world.clients.stopping {
         return;
     }
 
     let clients = &mut world.clients;
     while clients.sessions.len() < SESSIONS {
-        let fresh = clients.fresh_session();
+        let fresh = clients.new_session();
         clients.sessions.push(fresh);
     }
 
@@ -441,35 +441,35 @@ fn begin(world: &mut World) {
         intent,
         attempt: 0,
         node: 0,
-        at: 0,
+        sent_at: 0,
         called: world.now,
         floor: world.clients.newest,
-        late: false,
+        is_after_close: false,
         waiting: None,
     };
     world.clients.open.push(request);
 }
 
 fn intent(world: &mut World) -> Intent {
-    let hot = world.rng.random_range(0..HOT);
+    let hot = world.rng.random_range(0..HOT_KEYS);
     let deletes = world.rng.random_bool(0.4);
     match world.rng.random_range(0..20) {
-        0..=6 => Intent::Own,
+        0..=6 => Intent::Unique,
         7..=9 => Intent::Write { hot, deletes },
         10..=12 => {
             let epochs = &world.clients.epochs;
             let recent = epochs.len().saturating_sub(3)..epochs.len();
             if recent.is_empty() {
-                Intent::Own
+                Intent::Unique
             } else {
                 Intent::Decide(world.clients.epochs[world.rng.random_range(recent)])
             }
         }
         13..=15 => {
-            let brief = world.rng.random_range(0..BRIEF);
+            let brief = world.rng.random_range(0..EXPIRING_KEYS);
             let is_permanent = world.rng.random_bool(0.2);
-            let seconds = if is_permanent { 0 } else { world.rng.random_range(1..=BRIEF_SECONDS) };
-            Intent::Brief { brief, seconds }
+            let seconds = if is_permanent { 0 } else { world.rng.random_range(1..=MAX_TTL_SECONDS) };
+            Intent::Expiring { number: brief, seconds }
         }
         _ => swap(world, hot, deletes),
     }
@@ -486,31 +486,31 @@ fn swap(world: &mut World, hot: u64, deletes: bool) -> Intent {
     let view = world.view(node);
     let revision = view.get(&hot_key(hot).0).map(|entry| entry.mod_revision());
 
-    Intent::Swap { hot, expected: shown(&view, hot), revision, deletes }
+    Intent::Swap { hot, expected: hot_value(&view, hot), revision, deletes }
 }
 
 /// Sends each request that is not in flight, or has timed out, to some node.
-fn repeat(world: &mut World) {
+fn send_pending(world: &mut World) {
     let ids: Vec<u64> = world.nodes.keys().copied().collect();
     let leader = world.leader();
     for at in 0..world.clients.open.len() {
         let request = &world.clients.open[at];
-        if request.waiting.is_some() && world.now < request.at + 700 {
+        if request.waiting.is_some() && world.now < request.sent_at + 700 {
             continue;
         }
 
         let guess = leader.filter(|_| world.rng.random_bool(0.8));
         let node = guess.unwrap_or(ids[world.rng.random_range(0..ids.len())]);
-        if !world.runs(node) {
+        if !world.is_running(node) {
             continue;
         }
 
-        let id = world.clients.fresh_proposal();
+        let id = world.clients.next_proposal_id();
         let now = world.now;
         let request = &mut world.clients.open[at];
         let stale = request.waiting.replace(id);
         request.node = node;
-        request.at = now;
+        request.sent_at = now;
         request.attempt += 1;
 
         let command = request.command();
@@ -528,13 +528,13 @@ fn repeat(world: &mut World) {
 fn read(world: &mut World) {
     let ids: Vec<u64> = world.nodes.keys().copied().collect();
     let node = ids[world.rng.random_range(0..ids.len())];
-    if !world.runs(node) || world.rng.random_bool(0.5) {
+    if !world.is_running(node) || world.rng.random_bool(0.5) {
         return;
     }
 
     world.clients.next_id += 1;
     let id = ReadId(world.clients.next_id);
-    let hot = world.rng.random_range(0..HOT);
+    let hot = world.rng.random_range(0..HOT_KEYS);
     let pending = PendingRead { node, floor: world.clients.newest, hot, called: world.now };
     world.clients.reads.insert(id, pending);
     world.input(node, Input::Read { id });
@@ -550,6 +550,6 @@ fn compact(world: &mut World) {
     let view = world.view(leader);
     let keep = world.rng.random_range(1..60);
     let floor = Revision(view.revision().0.saturating_sub(keep));
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     world.input(leader, Input::Propose { id, command: Command::Compact { floor, epoch: view.epoch() } });
 }

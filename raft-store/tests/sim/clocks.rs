@@ -2,13 +2,13 @@
 
 use raft_store::*;
 
-use crate::scenarios::{answer, is_applied, propose, put, settle, world};
+use crate::scenarios::{await_outcome, is_applied, propose, put, settle, world};
 use crate::world::World;
 
 /// Much longer than an election timeout.
 const STALL_MS: u64 = 5_000;
 
-fn rested() -> (World, u64, u64) {
+fn settled_cluster() -> (World, u64, u64) {
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
     let leader = world.leader().unwrap();
@@ -18,13 +18,13 @@ fn rested() -> (World, u64, u64) {
 
 fn stop_clock(world: &mut World, id: u64) {
     let now = world.now;
-    world.nodes.get_mut(&id).unwrap().clock.stand_still(now, STALL_MS);
+    world.nodes.get_mut(&id).unwrap().clock.stop(now, STALL_MS);
 }
 
 /// With a stopped clock the leader never steps down, and a lease would never expire either.
 #[test]
-fn a_cut_off_leader_whose_clock_stands_still_leads_on_and_answers_nothing() {
-    let (mut world, old, _) = rested();
+fn isolated_leader_with_a_stopped_clock_serves_nothing() {
+    let (mut world, old, _) = settled_cluster();
     stop_clock(&mut world, old);
     world.isolate(old);
     let started = world.now;
@@ -33,23 +33,23 @@ fn a_cut_off_leader_whose_clock_stands_still_leads_on_and_answers_nothing() {
     let Outcome::Applied { revision, .. } = propose(&mut world, put(1, "a", "1", None)) else { panic!() };
     world.input(old, Input::Read { id: ReadId(1) });
 
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     world.input(old, Input::Propose { id, command: put(2, "a", "2", None) });
     world.run_for(1_000);
     assert!(world.now < started + STALL_MS && world.reads.is_empty(), "{:?}", world.reads);
     assert_eq!(world.status(old).unwrap().role, Role::Leader, "it has not stepped down");
 
-    world.cut.clear();
+    world.cut_links.clear();
     assert!(world.run_until(STALL_MS + 1_000, |w| !w.reads.is_empty()));
     assert!(world.reads[0].2.is_ok_and(|seen| seen >= revision), "{:?}", world.reads);
-    assert_eq!(answer(&mut world, id), Outcome::Lost);
+    assert_eq!(await_outcome(&mut world, id), Outcome::Lost);
 
     settle(&mut world);
 }
 
 #[test]
-fn a_follower_whose_clock_stands_still_takes_and_acknowledges_all_the_same() {
-    let (mut world, leader, term) = rested();
+fn follower_with_a_stopped_clock_acknowledges() {
+    let (mut world, leader, term) = settled_cluster();
     let stopped = leader % 3 + 1;
     let isolated = (leader + 1) % 3 + 1;
     world.isolate(isolated);
@@ -61,8 +61,8 @@ fn a_follower_whose_clock_stands_still_takes_and_acknowledges_all_the_same() {
 }
 
 #[test]
-fn a_write_that_needs_a_slow_disk_waits_for_it() {
-    let (mut world, leader, _) = rested();
+fn write_waits_for_a_slow_disk_in_its_quorum() {
+    let (mut world, leader, _) = settled_cluster();
     let slow = leader % 3 + 1;
     let isolated = (leader + 1) % 3 + 1;
     world.isolate(isolated);
@@ -77,30 +77,30 @@ fn a_write_that_needs_a_slow_disk_waits_for_it() {
 }
 
 #[test]
-fn a_paused_follower_acknowledges_what_came_meanwhile_when_it_wakes() {
-    let (mut world, leader, _) = rested();
+fn paused_follower_acknowledges_when_it_resumes() {
+    let (mut world, leader, _) = settled_cluster();
     let paused = leader % 3 + 1;
     let isolated = (leader + 1) % 3 + 1;
     world.isolate(isolated);
     world.nodes.get_mut(&paused).unwrap().paused_until = world.now + 300;
 
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     world.input(leader, Input::Propose { id, command: put(1, "a", "1", None) });
     world.run_for(100);
 
     // Cut the link: the follower has already received what it needs.
-    world.cut.insert((leader, paused));
+    world.cut_links.insert((leader, paused));
     world.run_for(190);
-    assert!(!world.answers.iter().any(|(_, answered, _)| *answered == id));
+    assert!(!world.outcomes.iter().any(|(_, answered, _)| *answered == id));
 
     world.run_for(30);
-    assert!(world.answers.iter().any(|(_, answered, outcome)| *answered == id && is_applied(outcome)));
+    assert!(world.outcomes.iter().any(|(_, answered, outcome)| *answered == id && is_applied(outcome)));
 }
 
 #[test]
-fn clocks_at_both_ends_of_their_range_keep_their_leader() {
+fn maximum_clock_drift_causes_no_election() {
     for (leader_rate, follower_rate) in [(950, 1_050), (1_050, 950)] {
-        let (mut world, leader, term) = rested();
+        let (mut world, leader, term) = settled_cluster();
         let now = world.now;
         for (id, node) in world.nodes.iter_mut() {
             node.clock.set_rate(now, if *id == leader { leader_rate } else { follower_rate });
@@ -117,9 +117,9 @@ fn clocks_at_both_ends_of_their_range_keep_their_leader() {
 }
 
 #[test]
-fn a_cluster_goes_on_though_one_machine_gets_little_of_the_processor() {
+fn cluster_tolerates_one_cpu_starved_node() {
     for offset in 0..3 {
-        let (mut world, leader, _) = rested();
+        let (mut world, leader, _) = settled_cluster();
         let starved = (leader + offset - 1) % 3 + 1;
         world.nodes.get_mut(&starved).unwrap().starved_until = world.now + STALL_MS;
         world.run_for(1_000);

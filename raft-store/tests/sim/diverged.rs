@@ -12,10 +12,10 @@ const MANY: u64 = 1_200;
 
 /// Three voters and an observer that have all applied one write of this value. Two such worlds differ only in
 /// that value.
-fn holding(value: &str) -> World {
+fn world_with_value(value: &str) -> World {
     let mut world = World::new(42, 0);
     // Use production sizes, so that the entries that the observer will miss are kept.
-    world.roomy = true;
+    world.uses_production_sizes = true;
 
     for id in 1..=OBSERVER {
         world.add(id);
@@ -35,7 +35,7 @@ fn write(world: &mut World, numbers: std::ops::RangeInclusive<u64>, value: &str)
         let ops = vec![Op::Put { key: "k".into(), value: value.into() }];
         let transaction = Transaction { compares: vec![], ops };
         let command = Command::Transact { session: SESSION, sequence, epoch: None, transaction };
-        let id = world.clients.fresh_proposal();
+        let id = world.clients.next_proposal_id();
         world.input(leader, Input::Propose { id, command });
     }
 
@@ -43,33 +43,33 @@ fn write(world: &mut World, numbers: std::ops::RangeInclusive<u64>, value: &str)
 }
 
 /// Stops the observer and gives it a disk on which a different value was written at the same index.
-fn astray() -> World {
-    let mut world = holding("one");
-    let other = holding("two");
+fn with_diverged_observer() -> World {
+    let mut world = world_with_value("one");
+    let other = world_with_value("two");
     assert_eq!(world.view(OBSERVER).applied(), other.view(OBSERVER).applied());
     assert_eq!(world.view(OBSERVER).applied(), world.view(1).applied());
     assert_ne!(world.view(OBSERVER).hash(), other.view(OBSERVER).hash());
 
     // The simulator's own divergence check would fail the run.
-    world.apart = true;
+    world.expects_divergence = true;
     world.kill(OBSERVER);
     world.nodes.get_mut(&OBSERVER).unwrap().disk = other.nodes[&OBSERVER].disk.image();
 
     world
 }
 
-fn asked(world: &World) -> u64 {
-    world.fed.get("subscribe").copied().unwrap_or(0)
+fn subscriptions(world: &World) -> u64 {
+    world.feed_messages.get("subscribe").copied().unwrap_or(0)
 }
 
 /// The diverged nodes, according to the state hashes of all nodes.
-fn odd(world: &World) -> Vec<NodeId> {
+fn diverged_nodes(world: &World) -> Vec<NodeId> {
     let marks = (1..=OBSERVER).filter_map(|id| Some((NodeId(id), world.status(id)?.marks)));
     compare(&marks.collect()).iter().map(|difference| difference.node).collect()
 }
 
 /// Checks that the observer reports the divergence, accepts no more entries, and serves no reads based on that feeder.
-fn keeps_away(world: &mut World) {
+fn assert_stays_detached(world: &mut World) {
     let status = world.status(OBSERVER).unwrap();
     let (index, _) = world.view(OBSERVER).applied();
     assert!(status.diverged.is_some_and(|(_, at)| at == index), "{status:?}");
@@ -78,12 +78,12 @@ fn keeps_away(world: &mut World) {
     assert!(world.run_until(10_000, |w| w.status(OBSERVER).unwrap().fed_by.is_none()));
 
     let voters = 3;
-    let before = asked(world);
-    world.run_for(timing::FEED_SHUN_MS - 15_000);
+    let before = subscriptions(world);
+    world.run_for(timing::FEEDER_BAN_MS - 15_000);
     assert!(
-        asked(world) - before <= voters,
+        subscriptions(world) - before <= voters,
         "it subscribed to banned feeders: {} times",
-        asked(world) - before
+        subscriptions(world) - before
     );
 
     let status = world.status(OBSERVER).unwrap();
@@ -101,36 +101,39 @@ fn keeps_away(world: &mut World) {
 }
 
 #[test]
-fn an_observer_with_another_state_is_refused_where_its_place_is_remembered() {
-    let mut world = astray();
+fn diverged_observer_is_rejected_on_subscription() {
+    let mut world = with_diverged_observer();
     world.restart(OBSERVER);
     let has_diverged = |w: &World| w.status(OBSERVER).is_some_and(|status| status.diverged.is_some());
     assert!(world.run_until(2_000, has_diverged), "{:?}", world.status(OBSERVER));
-    assert_eq!(odd(&world), [NodeId(OBSERVER)]);
+    assert_eq!(diverged_nodes(&world), [NodeId(OBSERVER)]);
 
-    keeps_away(&mut world);
+    assert_stays_detached(&mut world);
 }
 
 #[test]
-fn an_observer_with_another_state_notices_by_the_first_batch_that_it_is_fed() {
-    keeps_away(&mut noticed());
+fn divergence_is_detected_at_the_first_batch() {
+    assert_stays_detached(&mut with_detected_divergence());
 }
 
 /// A world in which a diverged observer has received its missing entries and detected the divergence.
-pub fn noticed() -> World {
-    let mut world = astray();
+pub fn with_detected_divergence() -> World {
+    let mut world = with_diverged_observer();
     write(&mut world, 2..=MANY, "later");
     let (before, _) = world.view(1).applied();
     assert!(before > MANY);
 
-    let batches = world.fed["batch"];
-    let chunks = world.fed.get("chunk").copied();
+    let batches = world.feed_messages["batch"];
+    let chunks = world.feed_messages.get("chunk").copied();
     world.restart(OBSERVER);
     let has_diverged = |w: &World| w.status(OBSERVER).is_some_and(|status| status.diverged.is_some());
     assert!(world.run_until(2_000, has_diverged), "{:?}", world.status(OBSERVER));
-    assert!(world.fed["batch"] > batches && world.fed.get("chunk").copied() == chunks, "by entries");
+    assert!(
+        world.feed_messages["batch"] > batches && world.feed_messages.get("chunk").copied() == chunks,
+        "by entries"
+    );
     assert_eq!(world.view(OBSERVER).applied().0, before, "it applied them before it compared hashes");
-    assert_eq!(odd(&world), [NodeId(OBSERVER)]);
+    assert_eq!(diverged_nodes(&world), [NodeId(OBSERVER)]);
 
     world
 }

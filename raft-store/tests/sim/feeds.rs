@@ -25,7 +25,7 @@ fn all_fed(world: &World, observers: std::ops::RangeInclusive<u64>) -> bool {
 }
 
 #[test]
-fn a_member_that_does_not_vote_is_no_member_of_raft_and_has_all_the_same() {
+fn observer_replicates_without_joining_raft() {
     let mut world = world(4, &[2, 3], &[]);
     write(&mut world, 1, 5);
     settle(&mut world);
@@ -46,14 +46,14 @@ fn a_member_that_does_not_vote_is_no_member_of_raft_and_has_all_the_same() {
 }
 
 #[test]
-fn an_observer_whose_feeder_dies_goes_on_at_its_index_with_another_within_two_seconds() {
+fn observer_resumes_after_its_feeder_dies() {
     let mut world = world(4, &[2, 3], &[]);
     write(&mut world, 1, 5);
     settle(&mut world);
 
     let dead = feeder_of(&world, 4).unwrap();
     let sent = world.bulk_sent;
-    let chunks = *world.fed.get("chunk").unwrap_or(&0);
+    let chunks = *world.feed_messages.get("chunk").unwrap_or(&0);
     world.crash(dead);
     assert!(world.run_until(2_000, |w| feeder_of(w, 4).is_some_and(|feeder| feeder != dead)));
 
@@ -61,14 +61,14 @@ fn an_observer_whose_feeder_dies_goes_on_at_its_index_with_another_within_two_se
     let revision = world.view(world.leader().unwrap()).revision();
     assert!(world.run_until(2_000, |w| w.view(4).revision() == revision));
     assert_eq!(
-        (world.bulk_sent, *world.fed.get("chunk").unwrap_or(&0)),
+        (world.bulk_sent, *world.feed_messages.get("chunk").unwrap_or(&0)),
         (sent, chunks),
         "no snapshot was sent"
     );
 }
 
 #[test]
-fn a_feeder_that_says_nothing_is_left_though_it_runs_and_leads_others() {
+fn silent_feeder_is_replaced() {
     let mut world = world(4, &[2, 3], &[]);
     let muted = feeder_of(&world, 4).unwrap();
     world.muted.insert(muted);
@@ -79,17 +79,17 @@ fn a_feeder_that_says_nothing_is_left_though_it_runs_and_leads_others() {
 }
 
 #[test]
-fn an_observer_far_behind_gets_a_state_and_then_entries_without_a_gap_in_its_watch() {
+fn observer_snapshot_leaves_no_gap_in_its_watch() {
     let mut world = world(4, &[2, 3], &[]);
     world.isolate(4);
 
     let before = world.view(4).revision();
     write(&mut world, 1, 400);
 
-    let chunks = *world.fed.get("chunk").unwrap();
-    world.cut.clear();
+    let chunks = *world.feed_messages.get("chunk").unwrap();
+    world.cut_links.clear();
     settle(&mut world);
-    assert!(world.fed["chunk"] > chunks, "by snapshot");
+    assert!(world.feed_messages["chunk"] > chunks, "by snapshot");
 
     let changes = world.view(4).changes(before).unwrap().map(|change| change.revision.0).collect::<Vec<_>>();
     assert_eq!(changes, (before.0 + 1..=400).collect::<Vec<_>>());
@@ -100,7 +100,7 @@ fn an_observer_far_behind_gets_a_state_and_then_entries_without_a_gap_in_its_wat
 }
 
 #[test]
-fn linearizable_reads_work_at_an_observer_and_fail_when_the_leader_cannot_be_asked() {
+fn observer_reads_need_a_reachable_leader() {
     let mut world = world(4, &[2, 3], &[]);
     let Outcome::Applied { revision, .. } = propose(&mut world, put(1, "a", "1", None)) else { panic!() };
 
@@ -109,7 +109,7 @@ fn linearizable_reads_work_at_an_observer_and_fail_when_the_leader_cannot_be_ask
     assert!(world.reads[0].2.is_ok_and(|seen| seen >= revision));
 
     let leader = world.leader().unwrap();
-    world.cut.extend((1..=4).flat_map(|id| [(id, leader), (leader, id)]));
+    world.cut_links.extend((1..=4).flat_map(|id| [(id, leader), (leader, id)]));
     world.input(4, Input::Read { id: ReadId(2) });
     assert!(world.run_until(4_000, |w| w.reads.len() == 2), "an election later it is answered, or it fails");
 
@@ -122,7 +122,7 @@ fn linearizable_reads_work_at_an_observer_and_fail_when_the_leader_cannot_be_ask
 }
 
 #[test]
-fn an_observer_is_promoted_without_any_transfer_and_a_demoted_voter_observes() {
+fn promotion_and_demotion_need_no_snapshot() {
     let mut world = world(4, &[2, 3], &[]);
     write(&mut world, 1, 300);
     settle(&mut world);
@@ -155,7 +155,7 @@ fn an_observer_is_promoted_without_any_transfer_and_a_demoted_voter_observes() {
 }
 
 #[test]
-fn a_voter_that_was_removed_while_it_was_down_observes_when_it_comes_back() {
+fn voter_removed_while_down_returns_as_an_observer() {
     let mut world = world(4, &[2, 3, 4], &[]);
     write(&mut world, 1, 5);
 
@@ -172,11 +172,11 @@ fn a_voter_that_was_removed_while_it_was_down_observes_when_it_comes_back() {
 }
 
 #[test]
-fn observers_feed_each_other_when_no_voter_can_be_reached() {
+fn observers_feed_each_other_without_a_voter() {
     let mut world = world(5, &[2, 3], &[]);
     // Node 5 can reach only node 4.
     for voter in 1..=3 {
-        world.cut.extend([(5, voter), (voter, 5)]);
+        world.cut_links.extend([(5, voter), (voter, 5)]);
     }
 
     assert!(world.run_until(5_000, |w| feeder_of(w, 5) == Some(4)));
@@ -185,16 +185,16 @@ fn observers_feed_each_other_when_no_voter_can_be_reached() {
     assert_eq!(world.status(5).unwrap().fed_by.unwrap().hops, 2);
 
     // With node 4 cut off too, neither may pretend to feed the other.
-    world.cut.extend((1..=3).flat_map(|voter| [(4, voter), (voter, 4)]));
+    world.cut_links.extend((1..=3).flat_map(|voter| [(4, voter), (voter, 4)]));
     let alone = |w: &World| [4, 5].iter().all(|id| w.status(*id).is_some_and(|s| s.leader.is_none()));
     assert!(world.run_until(10_000, alone), "{:?} {:?}", world.status(4), world.status(5));
 
-    world.cut.clear();
+    world.cut_links.clear();
     settle(&mut world);
 }
 
 #[test]
-fn an_observer_whose_disk_is_full_takes_nothing_until_there_is_room() {
+fn observer_with_a_full_disk_lags_until_it_has_space() {
     let mut world = world(4, &[2, 3], &[]);
     let used = world.nodes[&4].disk.used();
     world.nodes[&4].disk.set_capacity(Some(used));
@@ -206,7 +206,7 @@ fn an_observer_whose_disk_is_full_takes_nothing_until_there_is_room() {
 }
 
 #[test]
-fn an_observer_that_was_never_promoted_never_asks_for_votes_nor_writes_at_rest() {
+fn idle_observer_neither_campaigns_nor_writes() {
     let mut world = world(4, &[2, 3], &[]);
     write(&mut world, 1, 3);
     world.run_for(1_000);
@@ -223,12 +223,12 @@ fn an_observer_that_was_never_promoted_never_asks_for_votes_nor_writes_at_rest()
 }
 
 /// The largest number of feeds between an observer and a voter.
-fn hops(world: &World) -> u32 {
+fn max_hops(world: &World) -> u32 {
     (4..=203).filter_map(|id| Some(world.status(id)?.fed_by?.hops)).max().unwrap_or(u32::MAX)
 }
 
 #[test]
-fn two_hundred_observers_are_fed_within_the_bounds_though_a_feeder_of_many_dies() {
+fn feed_limits_hold_with_two_hundred_observers() {
     let mut world = world(203, &[2, 3], &[]);
     assert!(world.run_until(20_000, |w| all_fed(w, 4..=203)), "all find a feeder");
 
@@ -244,13 +244,13 @@ fn two_hundred_observers_are_fed_within_the_bounds_though_a_feeder_of_many_dies(
 
         let voters = (1..=3).filter(|id| *id != leader);
         assert!(voters.clone().all(|id| feeds[&id] <= limits::VOTER_FEEDS), "voters feed {feeds:?}");
-        assert!(hops(world) <= limits::FEED_HOPS, "{}", hops(world));
+        assert!(max_hops(world) <= limits::FEED_HOPS, "{}", max_hops(world));
     };
 
     assert_within_limits(&world);
 
     // Distant observers move closer, because the voters' direct subscribers have enough slots for all.
-    assert!(world.run_until(20_000, |w| hops(w) <= 3), "one is {} feeds away", hops(&world));
+    assert!(world.run_until(20_000, |w| max_hops(w) <= 3), "one is {} feeds away", max_hops(&world));
 
     assert_within_limits(&world);
 
@@ -265,14 +265,14 @@ fn two_hundred_observers_are_fed_within_the_bounds_though_a_feeder_of_many_dies(
     assert!(world.run_until(20_000, all), "all catch up");
 
     // Its subscribers have found other feeders.
-    let near = |w: &World| all_fed(w, 4..=203) && hops(w) <= limits::FEED_HOPS;
-    assert!(world.run_until(5_000, near), "one is {} feeds away", hops(&world));
+    let near = |w: &World| all_fed(w, 4..=203) && max_hops(w) <= limits::FEED_HOPS;
+    assert!(world.run_until(5_000, near), "one is {} feeds away", max_hops(&world));
 
     assert_within_limits(&world);
 }
 
 #[test]
-fn one_voter_feeds_however_many_observe_so_that_writes_wait_for_no_feed() {
+fn voters_serve_only_one_feed() {
     let mut world = world(11, &[2, 3], &[]);
     let feeds = |w: &World| (1..=3).map(|id| w.status(id).unwrap().feeds).sum::<usize>();
     assert!(
@@ -288,7 +288,7 @@ fn one_voter_feeds_however_many_observe_so_that_writes_wait_for_no_feed() {
 }
 
 #[test]
-fn a_leader_whose_followers_vote_feeds_nobody_for_long_however_much_is_written() {
+fn leader_sheds_its_subscribers_under_load() {
     let mut world = world(11, &[2, 3], &[]);
     assert!(world.run_until(20_000, |w| all_fed(w, 4..=11)), "all find a feeder");
 
@@ -304,7 +304,7 @@ fn a_leader_whose_followers_vote_feeds_nobody_for_long_however_much_is_written()
 }
 
 #[test]
-fn machines_whose_disks_have_no_room_for_a_state_keep_nobody_else_from_being_fed() {
+fn full_disks_do_not_block_other_subscribers() {
     let mut world = world(8, &[2, 3], &[]);
     let full: Vec<u64> = (4..=7).collect();
     for id in &full {
@@ -320,11 +320,11 @@ fn machines_whose_disks_have_no_room_for_a_state_keep_nobody_else_from_being_fed
     }
 
     // The nodes with full disks reconnect first, and take the available slots.
-    world.cut.retain(|(from, to)| *from == 8 || *to == 8);
+    world.cut_links.retain(|(from, to)| *from == 8 || *to == 8);
     world.run_for(10_000);
     assert!(full.iter().all(|id| world.view(*id).revision().0 < 400), "none of them has room");
 
-    world.cut.clear();
+    world.cut_links.clear();
 
     // Node 8 may try one of those first. Such a node stops feeding once it has lagged for ten seconds.
     assert!(world.run_until(15_000, |w| w.view(8).revision().0 == 400), "{:?}", world.status(8));
@@ -338,14 +338,14 @@ fn machines_whose_disks_have_no_room_for_a_state_keep_nobody_else_from_being_fed
 
 /// Isolates an observer until it needs a snapshot of many chunks, then reconnects it until some have arrived.
 /// Returns its feeder.
-fn half_fed(world: &mut World, observer: u64) -> u64 {
+fn start_transfer(world: &mut World, observer: u64) -> u64 {
     world.isolate(observer);
     write(world, 1, 400);
 
-    let before = world.fed.get("chunk").copied().unwrap_or(0);
-    world.cut.clear();
+    let before = world.feed_messages.get("chunk").copied().unwrap_or(0);
+    world.cut_links.clear();
 
-    let has_chunks = |w: &World| w.fed.get("chunk").is_some_and(|chunks| *chunks > before + 8);
+    let has_chunks = |w: &World| w.feed_messages.get("chunk").is_some_and(|chunks| *chunks > before + 8);
     for _ in 0..5_000 {
         if has_chunks(world) {
             break;
@@ -358,9 +358,9 @@ fn half_fed(world: &mut World, observer: u64) -> u64 {
 }
 
 #[test]
-fn a_state_whose_feeder_dies_in_the_midst_comes_whole_from_another() {
+fn snapshot_restarts_if_its_feeder_dies() {
     let mut world = world(4, &[2, 3], &[]);
-    let feeder = half_fed(&mut world, 4);
+    let feeder = start_transfer(&mut world, 4);
     world.crash(feeder);
     assert!(world.run_until(10_000, |w| w.view(4).revision().0 == 400), "{:?}", world.status(4));
     assert_ne!(feeder_of(&world, 4), Some(feeder));
@@ -371,9 +371,9 @@ fn a_state_whose_feeder_dies_in_the_midst_comes_whole_from_another() {
 }
 
 #[test]
-fn a_state_whose_taker_dies_in_the_midst_is_begun_anew_and_leaves_nothing_behind() {
+fn snapshot_restarts_if_its_receiver_dies() {
     let mut world = world(4, &[2, 3], &[]);
-    half_fed(&mut world, 4);
+    start_transfer(&mut world, 4);
     let has_partial_file =
         |world: &World| world.nodes[&4].disk.list().unwrap().iter().any(|name| name == "fed.new");
     assert!(has_partial_file(&world), "what came is on the disk");
@@ -389,9 +389,9 @@ fn a_state_whose_taker_dies_in_the_midst_is_begun_anew_and_leaves_nothing_behind
 }
 
 #[test]
-fn a_state_for_which_the_disk_has_no_room_is_taken_once_there_is_some() {
+fn snapshot_waits_for_disk_space() {
     let mut world = world(4, &[2, 3], &[]);
-    half_fed(&mut world, 4);
+    start_transfer(&mut world, 4);
 
     let used = world.nodes[&4].disk.used();
     world.nodes[&4].disk.set_capacity(Some(used + (16 << 10)));
@@ -400,9 +400,9 @@ fn a_state_for_which_the_disk_has_no_room_is_taken_once_there_is_some() {
     assert!(world.nodes[&4].disk.used() < used, "the partial file was removed");
     assert!(world.status(4).unwrap().fed_by.is_some(), "it still hears who leads");
 
-    let taken = world.fed["chunk"];
+    let taken = world.feed_messages["chunk"];
     world.run_for(4_000);
-    assert!(world.fed["chunk"] < taken + 100, "it is not sent over and over");
+    assert!(world.feed_messages["chunk"] < taken + 100, "it is not sent over and over");
 
     world.nodes[&4].disk.set_capacity(None);
     assert!(world.run_until(10_000, |w| w.view(4).revision().0 == 400));
@@ -411,9 +411,9 @@ fn a_state_for_which_the_disk_has_no_room_is_taken_once_there_is_some() {
 }
 
 #[test]
-fn a_state_gets_through_a_network_that_loses_and_reorders() {
+fn snapshot_survives_loss_and_reordering() {
     let mut world = world(4, &[2, 3], &[]);
-    half_fed(&mut world, 4);
+    start_transfer(&mut world, 4);
     world.faults.loss = 0.2;
     world.faults.duplicate = 0.3;
     world.faults.max_delay_ms = 30;
@@ -422,45 +422,45 @@ fn a_state_gets_through_a_network_that_loses_and_reorders() {
         world.run_until(60_000, |w| w.view(4).revision().0 == 400),
         "{:?} {:?}",
         world.status(4),
-        world.fed
+        world.feed_messages
     );
 
-    world.faults = crate::world::CALM;
+    world.faults = crate::world::NO_FAULTS;
     settle(&mut world);
 }
 
 /// Regression test for `sim-long` seed 1795724014331: a duplicated subscription must not start a second
 /// snapshot, whose acknowledged chunks could then be replaced by delayed chunks of the first.
 #[test]
-fn a_state_comes_soon_though_all_that_is_said_comes_twice_while_more_is_written() {
+fn snapshot_survives_duplicated_messages() {
     for loss in [0.0, 0.02, 0.05, 0.1] {
         let mut world = world(4, &[2, 3], &[]);
         world.isolate(4);
         write(&mut world, 1, 400);
-        world.cut.clear();
+        world.cut_links.clear();
         world.faults.loss = loss;
         world.faults.duplicate = 1.0;
         world.faults.max_delay_ms = 30;
         write(&mut world, 401, 460);
 
         let soon = world.run_until(8_000, |w| w.view(4).revision().0 >= 400);
-        assert!(soon, "{:?} {:?}", world.status(4), world.fed);
+        assert!(soon, "{:?} {:?}", world.status(4), world.feed_messages);
 
-        world.faults = crate::world::CALM;
+        world.faults = crate::world::NO_FAULTS;
         settle(&mut world);
     }
 }
 
 #[test]
-fn what_is_written_while_a_state_is_on_its_way_follows_it_without_another_state() {
+fn writes_during_a_transfer_need_no_second_snapshot() {
     let mut world = world(4, &[2, 3], &[]);
-    half_fed(&mut world, 4);
+    start_transfer(&mut world, 4);
 
-    let began = world.fed["subscribe"];
+    let began = world.feed_messages["subscribe"];
     // Write far more than the log keeps in memory, enough to trigger snapshots.
     write(&mut world, 401, 700);
     assert!(world.run_until(10_000, |w| w.view(4).revision().0 == 700));
-    assert_eq!(world.fed["subscribe"], began, "by the same feed");
+    assert_eq!(world.feed_messages["subscribe"], began, "by the same feed");
 
     settle(&mut world);
 }

@@ -6,7 +6,7 @@ use crate::scenarios::*;
 use crate::world::World;
 
 #[test]
-fn a_leader_whose_disk_is_full_hands_over_and_the_cluster_goes_on() {
+fn leader_with_a_full_disk_transfers_leadership() {
     let mut world = world(3, &[2, 3], &[]);
     let old = world.leader().unwrap();
     let used = world.nodes[&old].disk.used();
@@ -46,8 +46,8 @@ fn fill(world: &mut World, full: u64) {
         }
 
         if let Some(leader) = world.leader() {
-            let id = world.clients.fresh_proposal();
-            let value = "x".repeat(if world.roomy { 400_000 } else { 400 });
+            let id = world.clients.next_proposal_id();
+            let value = "x".repeat(if world.uses_production_sizes { 400_000 } else { 400 });
             let command = put(sequence, "k", &value, None);
             world.input(leader, Input::Propose { id, command });
         }
@@ -58,18 +58,18 @@ fn fill(world: &mut World, full: u64) {
     panic!("the disk never fills");
 }
 
-fn is_read_at(world: &mut World, id: u64) -> bool {
-    let read = ReadId(world.clients.fresh_proposal().0);
+fn can_read_at(world: &mut World, id: u64) -> bool {
+    let read = ReadId(world.clients.next_proposal_id().0);
     world.input(id, Input::Read { id: read });
     world
         .run_until(4_000, |w| w.reads.iter().any(|(_, answered, result)| *answered == read && result.is_ok()))
 }
 
 #[test]
-fn two_full_disks_of_three_end_writes_and_neither_reads_nor_elections() {
+fn reads_and_elections_survive_two_full_disks() {
     let mut world = world(3, &[2, 3], &[]);
     // Use production sizes, which determine the size of the reserve.
-    world.roomy = true;
+    world.uses_production_sizes = true;
 
     for id in 1..=3 {
         world.crash(id);
@@ -90,12 +90,12 @@ fn two_full_disks_of_three_end_writes_and_neither_reads_nor_elections() {
         world.run_for(10_000);
 
         // The node that filled up first is missing what the other two have written since.
-        assert!((1..=3).all(|id| id == other || is_read_at(&mut world, id)), "reads go on");
+        assert!((1..=3).all(|id| id == other || can_read_at(&mut world, id)), "reads go on");
 
         let old = world.leader().expect("somebody leads");
         world.isolate(old);
         world.run_for(5_000);
-        world.cut.clear();
+        world.cut_links.clear();
     }
 
     let last = |w: &World| (1..=3).filter_map(|id| w.status(id)).map(|status| status.last_index).max();
@@ -113,9 +113,9 @@ fn two_full_disks_of_three_end_writes_and_neither_reads_nor_elections() {
 }
 
 #[test]
-fn a_write_that_two_full_disks_of_three_refused_holds_up_no_change_of_members() {
+fn membership_changes_despite_two_full_disks() {
     let mut world = world(4, &[2, 3], &[4]);
-    world.roomy = true;
+    world.uses_production_sizes = true;
 
     for id in 1..=3 {
         world.crash(id);
@@ -133,36 +133,36 @@ fn a_write_that_two_full_disks_of_three_refused_holds_up_no_change_of_members() 
     world.run_for(1_000);
     assert_eq!(world.leader(), Some(leader));
 
-    let write = world.clients.fresh_proposal();
+    let write = world.clients.next_proposal_id();
     world.input(leader, Input::Propose { id: write, command: put(1_000, "k", "small", None) });
     world.run_for(5_000);
-    assert!(!world.answers.iter().any(|(_, id, _)| *id == write), "nobody takes it");
+    assert!(!world.outcomes.iter().any(|(_, id, _)| *id == write), "nobody takes it");
 
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     let changes = vec![MemberChange::Remove(NodeId(full[0])), MemberChange::AddVoter(NodeId(4))];
     world.input(leader, Input::ChangeMembers { id, changes });
 
     // A write after the change does not block it either.
-    let next = world.clients.fresh_proposal();
+    let next = world.clients.next_proposal_id();
     world.input(leader, Input::Propose { id: next, command: put(1_001, "k", "behind it", None) });
-    assert!(matches!(answer(&mut world, id), Outcome::MembersChanged { .. }));
-    assert!(is_read_at(&mut world, 4));
+    assert!(matches!(await_outcome(&mut world, id), Outcome::MembersChanged { .. }));
+    assert!(can_read_at(&mut world, 4));
 }
 
 #[test]
-fn an_only_voter_whose_disk_is_full_goes_on_feeding_its_observers() {
+fn sole_voter_with_a_full_disk_keeps_feeding() {
     let mut world = world(2, &[], &[]);
     settle(&mut world);
     fill(&mut world, 1);
     world.run_for(20_000);
-    assert!(is_read_at(&mut world, 2));
+    assert!(can_read_at(&mut world, 2));
 
     world.nodes[&1].disk.set_capacity(None);
     settle(&mut world);
 }
 
 #[test]
-fn a_follower_whose_disk_is_full_takes_nothing_until_there_is_room() {
+fn follower_with_a_full_disk_lags_until_it_has_space() {
     let mut world = world(3, &[2, 3], &[]);
     let leader = world.leader().unwrap();
     let full = (1..=3).find(|id| *id != leader).unwrap();

@@ -10,7 +10,7 @@ use rand::Rng;
 use crate::world::{Event, Faults, World};
 
 /// The number of nodes in a run. Non-voters are observers.
-pub const SLOTS: u64 = 7;
+pub const NODES: u64 = 7;
 
 /// The range of clock rates, in thousandths of true time.
 const RATES: std::ops::RangeInclusive<u64> = 950..=1_050;
@@ -18,8 +18,8 @@ const RATES: std::ops::RangeInclusive<u64> = 950..=1_050;
 const STALL_MS: u64 = 5_000;
 
 /// A run's fault mix: how often each fault occurs, and how unreliable the network is.
-pub struct Mix {
-    weights: Vec<(u32, Harm)>,
+pub struct FaultMix {
+    weights: Vec<(u32, Fault)>,
     pub faults: Faults,
     pub pause_ms: u64,
     /// The production autopilot changes the membership, instead of random changes.
@@ -27,74 +27,74 @@ pub struct Mix {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Harm {
+enum Fault {
     Crash,
     Kill,
     CrashAfterOutbox,
     CrashAll,
-    DieAtStep,
+    FailDiskStep,
     ReadError,
     Pause,
-    Sleep,
-    StandStill,
+    ClockJump,
+    StopClock,
     Starve,
     Isolate,
     CutOneWay,
-    Halve,
-    Mend,
+    Partition,
+    Heal,
     ChangeMembers,
     Transfer,
-    Damage,
+    Corrupt,
     Wipe,
-    Fill,
+    FillDisk,
     SlowDisk,
-    Mute,
+    MuteFeeds,
     Nothing,
 }
 
-impl Mix {
-    pub fn draw(world: &mut World) -> Mix {
+impl FaultMix {
+    pub fn draw(world: &mut World) -> FaultMix {
         let rng = &mut world.rng;
-        let mut weight = |fault: Harm, max: u32| (rng.random_range(0..=max), fault);
+        let mut weight = |fault: Fault, max: u32| (rng.random_range(0..=max), fault);
         let weights = vec![
-            weight(Harm::Crash, 3),
-            weight(Harm::Kill, 2),
-            weight(Harm::CrashAfterOutbox, 2),
-            weight(Harm::CrashAll, 1),
-            weight(Harm::DieAtStep, 3),
-            weight(Harm::ReadError, 1),
-            weight(Harm::Pause, 3),
-            weight(Harm::Sleep, 1),
-            weight(Harm::StandStill, 2),
-            weight(Harm::Starve, 1),
-            weight(Harm::Isolate, 2),
-            weight(Harm::CutOneWay, 2),
-            weight(Harm::Halve, 1),
-            (3, Harm::Mend),
-            weight(Harm::ChangeMembers, 3),
-            weight(Harm::Transfer, 1),
-            weight(Harm::Damage, 1),
-            weight(Harm::Wipe, 1),
-            weight(Harm::Fill, 1),
-            weight(Harm::SlowDisk, 1),
-            weight(Harm::Mute, 2),
-            (2, Harm::Nothing),
+            weight(Fault::Crash, 3),
+            weight(Fault::Kill, 2),
+            weight(Fault::CrashAfterOutbox, 2),
+            weight(Fault::CrashAll, 1),
+            weight(Fault::FailDiskStep, 3),
+            weight(Fault::ReadError, 1),
+            weight(Fault::Pause, 3),
+            weight(Fault::ClockJump, 1),
+            weight(Fault::StopClock, 2),
+            weight(Fault::Starve, 1),
+            weight(Fault::Isolate, 2),
+            weight(Fault::CutOneWay, 2),
+            weight(Fault::Partition, 1),
+            (3, Fault::Heal),
+            weight(Fault::ChangeMembers, 3),
+            weight(Fault::Transfer, 1),
+            weight(Fault::Corrupt, 1),
+            weight(Fault::Wipe, 1),
+            weight(Fault::FillDisk, 1),
+            weight(Fault::SlowDisk, 1),
+            weight(Fault::MuteFeeds, 2),
+            (2, Fault::Nothing),
         ];
 
         let faults = Faults {
             loss: rng.random_range(0.0..0.3),
             duplicate: rng.random_range(0.0..0.5),
             max_delay_ms: rng.random_range(1..200),
-            clog: if rng.random_bool(0.3) { rng.random_range(0.0..0.02) } else { 0.0 },
-            garble: if rng.random_bool(0.3) { 0.01 } else { 0.0 },
-            slander: if rng.random_bool(0.5) { rng.random_range(0.0..0.2) } else { 0.0 },
-            between: if rng.random_bool(0.5) { rng.random_range(0.0..0.01) } else { 0.0 },
-            broken: if rng.random_bool(0.5) { rng.random_range(0.0..0.5) } else { 0.0 },
+            long_delay: if rng.random_bool(0.3) { rng.random_range(0.0..0.02) } else { 0.0 },
+            corruption: if rng.random_bool(0.3) { 0.01 } else { 0.0 },
+            false_suspicion: if rng.random_bool(0.5) { rng.random_range(0.0..0.2) } else { 0.0 },
+            crash_before_sync: if rng.random_bool(0.5) { rng.random_range(0.0..0.01) } else { 0.0 },
+            snapshot_failure: if rng.random_bool(0.5) { rng.random_range(0.0..0.5) } else { 0.0 },
             forge: if rng.random_bool(0.3) { 0.003 } else { 0.0 },
         };
 
         let pause_ms = rng.random_range(100..1_500);
-        for id in 1..=SLOTS {
+        for id in 1..=NODES {
             // One clock in four runs at an extreme of the allowed drift.
             let rate = match world.rng.random_range(0..8) {
                 0 => *RATES.start(),
@@ -107,15 +107,15 @@ impl Mix {
         }
 
         let autopilot = world.rng.random_bool(0.5);
-        world.ticks_together = if world.rng.random_bool(0.5) { 3 } else { 1 };
-        Mix { weights, faults, pause_ms, autopilot }
+        world.ticks_per_batch = if world.rng.random_bool(0.5) { 3 } else { 1 };
+        FaultMix { weights, faults, pause_ms, autopilot }
     }
 
     /// Injects one fault, chosen by weight.
-    pub fn strike(&self, world: &mut World) {
+    pub fn inject_random(&self, world: &mut World) {
         let total: u32 = self.weights.iter().map(|(weight, _)| weight).sum();
         let mut draw = world.rng.random_range(0..total);
-        let mut fault = Harm::Nothing;
+        let mut fault = Fault::Nothing;
         for (weight, kind) in &self.weights {
             if draw < *weight {
                 fault = *kind;
@@ -126,39 +126,39 @@ impl Mix {
 
         let ids: Vec<u64> = world.nodes.keys().copied().filter(|id| !world.nodes[id].broken).collect();
         let id = ids[world.rng.random_range(0..ids.len())];
-        if self.hurt(world, fault, id, &ids) {
+        if self.inject(world, fault, id, &ids) {
             world.count(&format!("{fault:?}"));
         }
     }
 
     /// Injects a fault, and returns whether it had an effect. Delayed faults, such as a disk that will fail,
     /// are counted when they occur.
-    fn hurt(&self, world: &mut World, fault: Harm, id: u64, ids: &[u64]) -> bool {
+    fn inject(&self, world: &mut World, fault: Fault, id: u64, ids: &[u64]) -> bool {
         let now = world.now;
-        let runs = world.runs(id);
-        let cuts = world.cut.len();
+        let runs = world.is_running(id);
+        let cuts = world.cut_links.len();
 
         match fault {
-            Harm::Crash => crash_and_restart(world, id),
-            Harm::Kill => {
+            Fault::Crash => crash_and_restart(world, id),
+            Fault::Kill => {
                 world.kill(id);
                 restart_soon(world, id);
             }
-            Harm::CrashAfterOutbox => {
+            Fault::CrashAfterOutbox => {
                 world.crash_after_outbox(id);
                 restart_soon(world, id);
             }
-            Harm::CrashAll => {
+            Fault::CrashAll => {
                 for id in ids {
                     crash_and_restart(world, *id);
                 }
             }
-            Harm::DieAtStep => {
+            Fault::FailDiskStep => {
                 let after = world.rng.random_range(0..25);
                 world.nodes[&id].disk.fail_step(Some(after));
                 return false;
             }
-            Harm::ReadError => {
+            Fault::ReadError => {
                 let after = world.rng.random_range(0..12);
                 world.nodes[&id].disk.fail_read(Some(after));
 
@@ -169,28 +169,28 @@ impl Mix {
 
                 return false;
             }
-            Harm::Pause => {
+            Fault::Pause => {
                 let max = if world.rng.random_bool(0.1) { 30_000 } else { 3_000 };
                 let until = now + world.rng.random_range(100..max);
                 let node = world.nodes.get_mut(&id).unwrap();
                 node.paused_until = node.paused_until.max(until);
             }
-            Harm::Sleep => {
+            Fault::ClockJump => {
                 let ahead = world.rng.random_range(1..3_600_000);
                 world.nodes.get_mut(&id).unwrap().clock.jump(now, ahead);
             }
-            Harm::StandStill => stand_still(world, id),
-            Harm::Starve => {
+            Fault::StopClock => stop_clock(world, id),
+            Fault::Starve => {
                 let until = now + world.rng.random_range(500..STALL_MS);
                 world.nodes.get_mut(&id).unwrap().starved_until = until;
             }
-            Harm::Isolate | Harm::CutOneWay | Harm::Halve => {
-                cut(world, fault, id, ids);
-                return world.cut.len() > cuts;
+            Fault::Isolate | Fault::CutOneWay | Fault::Partition => {
+                partition(world, fault, id, ids);
+                return world.cut_links.len() > cuts;
             }
-            Harm::Mend => {
+            Fault::Heal => {
                 let had_faults = cuts > 0 || !world.muted.is_empty();
-                world.cut.clear();
+                world.cut_links.clear();
                 world.muted.clear();
 
                 for node in world.nodes.values() {
@@ -199,14 +199,14 @@ impl Mix {
 
                 return had_faults;
             }
-            Harm::Fill => {
+            Fault::FillDisk => {
                 let free_bytes = world.rng.random_range(0..16 << 10);
                 let disk = &world.nodes[&id].disk;
                 disk.set_capacity(Some(disk.used() + free_bytes));
                 return false;
             }
-            Harm::Mute => return world.muted.insert(id),
-            Harm::SlowDisk => {
+            Fault::MuteFeeds => return world.muted.insert(id),
+            Fault::SlowDisk => {
                 let slow_ms =
                     if world.rng.random_bool(0.3) { world.rng.random_range(1_001..30_000) } else { 300 };
                 let node = world.nodes.get_mut(&id).unwrap();
@@ -214,49 +214,49 @@ impl Mix {
                 node.slow_ms = slow_ms;
                 return false;
             }
-            Harm::ChangeMembers => return !self.autopilot && change_members(world),
-            Harm::Transfer => {
+            Fault::ChangeMembers => return !self.autopilot && change_members(world),
+            Fault::Transfer => {
                 let to = NodeId(id);
                 for node in ids {
                     world.input(*node, Input::TransferLeadership { to });
                 }
                 return world.leader().is_some_and(|leader| leader != id) && world.members().is_voter(to);
             }
-            Harm::Damage => return damage(world, id),
-            Harm::Wipe => return wipe(world, id),
-            Harm::Nothing => return false,
+            Fault::Corrupt => return corrupt_disk(world, id),
+            Fault::Wipe => return wipe(world, id),
+            Fault::Nothing => return false,
         }
 
         runs
     }
 }
 
-fn cut(world: &mut World, fault: Harm, id: u64, ids: &[u64]) {
+fn partition(world: &mut World, fault: Fault, id: u64, ids: &[u64]) {
     match fault {
-        Harm::Isolate => world.isolate(id),
-        Harm::CutOneWay => {
+        Fault::Isolate => world.isolate(id),
+        Fault::CutOneWay => {
             let other = ids[world.rng.random_range(0..ids.len())];
             if other != id {
-                world.cut.insert((id, other));
+                world.cut_links.insert((id, other));
             }
         }
         _ => {
             let (left, right): (Vec<u64>, Vec<u64>) =
                 ids.iter().copied().partition(|_| world.rng.random_bool(0.5));
             for (a, b) in left.iter().flat_map(|a| right.iter().map(move |b| (*a, *b))) {
-                world.cut.extend([(a, b), (b, a)]);
+                world.cut_links.extend([(a, b), (b, a)]);
             }
         }
     }
 }
 
 /// Stops a node's clock, either alone or by pausing the whole machine.
-fn stand_still(world: &mut World, id: u64) {
+fn stop_clock(world: &mut World, id: u64) {
     let now = world.now;
     let ms = world.rng.random_range(100..STALL_MS);
     let pauses_node = world.rng.random_bool(0.5);
     let node = world.nodes.get_mut(&id).unwrap();
-    node.clock.stand_still(now, ms);
+    node.clock.stop(now, ms);
 
     if pauses_node {
         node.paused_until = node.paused_until.max(now + ms);
@@ -270,7 +270,7 @@ pub fn crash_and_restart(world: &mut World, id: u64) {
 
 fn restart_soon(world: &mut World, id: u64) {
     let restart_at = world.now + world.rng.random_range(1..800);
-    world.at(restart_at, Event::Restart(id));
+    world.schedule(restart_at, Event::Restart(id));
 }
 
 /// Whether this node may be lost permanently. A second one is never lost before the first is replaced,
@@ -292,7 +292,7 @@ fn may_break(world: &World, id: u64) -> bool {
 
 /// Flips a bit, zeroes a sector, or overwrites one with another. The log's last batch is spared, because
 /// damage there looks like a torn write. Opening the store must detect the damage and fail.
-fn damage(world: &mut World, id: u64) -> bool {
+fn corrupt_disk(world: &mut World, id: u64) -> bool {
     if !may_break(world, id) {
         return false;
     }
@@ -314,7 +314,7 @@ fn damage(world: &mut World, id: u64) -> bool {
 
     let restart_at = world.now + world.rng.random_range(1..800);
     if names.is_empty() {
-        world.at(restart_at, Event::Restart(id));
+        world.schedule(restart_at, Event::Restart(id));
         return false;
     }
 
@@ -336,7 +336,7 @@ fn damage(world: &mut World, id: u64) -> bool {
         };
 
     if !changed {
-        world.at(restart_at, Event::Restart(id));
+        world.schedule(restart_at, Event::Restart(id));
         return false;
     }
 
@@ -351,7 +351,7 @@ fn damage(world: &mut World, id: u64) -> bool {
         Ok(_) => panic!("C8: damage in {name} at {offset} of {length} goes unnoticed"),
     }
 
-    lose(world, id);
+    replace_broken(world, id);
     true
 }
 
@@ -392,12 +392,12 @@ fn wipe(world: &mut World, id: u64) -> bool {
     let opened = Replica::open(sim_disk::MemDisk::new(), world.config(id, 9_998));
     assert!(matches!(opened, Err(OpenError::Empty)), "C10: a node without its disk starts again");
 
-    lose(world, id);
+    replace_broken(world, id);
     true
 }
 
 /// Marks a node as permanently broken, and adds a new node to replace it.
-fn lose(world: &mut World, id: u64) {
+fn replace_broken(world: &mut World, id: u64) {
     let node = world.nodes.get_mut(&id).unwrap();
     node.broken = true;
     node.replica = None;
@@ -452,15 +452,15 @@ pub fn change_members(world: &mut World) -> bool {
         (None, None, _) => vec![MemberChange::Remove(NodeId(leader))],
     };
 
-    let id = world.clients.fresh_proposal();
-    world.checks.membership.ask(&changes);
+    let id = world.clients.next_proposal_id();
+    world.checks.membership.record_request(&changes);
     world.input(leader, Input::ChangeMembers { id, changes });
 
     true
 }
 
 /// Runs one step of the autopilot on every node that considers itself the leader, including a deposed one.
-pub fn pilots(world: &mut World) {
+pub fn step_autopilots(world: &mut World) {
     let is_leader =
         |id: &u64| world.is_awake(*id) && world.status(*id).is_some_and(|status| status.established);
     let leaders: Vec<u64> = world.nodes.keys().copied().filter(is_leader).collect();
@@ -469,13 +469,13 @@ pub fn pilots(world: &mut World) {
     }
 
     for leader in leaders {
-        pilot(world, leader);
+        step_autopilot(world, leader);
     }
 }
 
 /// Runs one leader's autopilot. Nodes that its side of the network cannot reach count as dead, and
 /// permanently broken ones as removed.
-fn pilot(world: &mut World, leader: u64) {
+fn step_autopilot(world: &mut World, leader: u64) {
     let Some(status) = world.status(leader) else { return };
     let candidates: Vec<Candidate> = world
         .nodes
@@ -494,18 +494,18 @@ fn pilot(world: &mut World, leader: u64) {
     let view = world.view(leader);
     if let Some(version) = version::raise(view.version(), binaries) {
         world.count("raise of the version proposed");
-        let id = world.clients.fresh_proposal();
+        let id = world.clients.next_proposal_id();
         let command = Command::SetVersion { version, epoch: view.epoch() };
         world.input(leader, Input::Propose { id, command });
     }
 
     let now = world.clock(leader);
-    let autopilot = world.pilots.entry((leader, status.term)).or_default();
+    let autopilot = world.autopilots.entry((leader, status.term)).or_default();
     match autopilot.next(now, &candidates, None, &status) {
         Next::Nothing => {}
         Next::HandOver(to) => world.input(leader, Input::TransferLeadership { to }),
         Next::Change(changes) => {
-            let id = world.clients.fresh_proposal();
+            let id = world.clients.next_proposal_id();
             world.count("change by the autopilot");
             world.input(leader, Input::ChangeMembers { id, changes });
         }

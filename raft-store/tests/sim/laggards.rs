@@ -6,12 +6,12 @@ use crate::scenarios::{grown, propose, put, settle};
 use crate::world::World;
 
 /// How many bytes the follower misses. All of them are kept in memory for a responsive peer.
-const LACKS: usize = limits::MESSAGE_BYTES + (12 << 20);
+const MISSED_BYTES: usize = limits::MESSAGE_BYTES + (12 << 20);
 
 #[test]
-fn a_follower_that_lacks_more_than_a_message_may_hold_is_sent_entries() {
+fn large_backlog_is_sent_as_several_appends() {
     let mut world = World::new(42, 0);
-    world.roomy = true;
+    world.uses_production_sizes = true;
 
     for id in 1..=3 {
         world.add(id);
@@ -30,7 +30,7 @@ fn a_follower_that_lacks_more_than_a_message_may_hold_is_sent_entries() {
     world.nodes.get_mut(&lagging).unwrap().paused_until = world.now + 3_000;
 
     let value = "x".repeat(limits::VALUE_BYTES - 100);
-    for n in 1..=(LACKS / value.len()) as u64 {
+    for n in 1..=(MISSED_BYTES / value.len()) as u64 {
         propose(&mut world, put(n, "k", &format!("{n} {value}"), None));
     }
 
@@ -42,12 +42,12 @@ fn a_follower_that_lacks_more_than_a_message_may_hold_is_sent_entries() {
 }
 
 #[test]
-fn a_voter_that_lacks_a_state_too_big_for_a_message_is_fed_it_while_its_leader_leads_on() {
+fn voter_gets_a_large_snapshot_over_a_feed() {
     let mut world = grown(World::new(45, 3), &[2, 3], &[]);
     settle(&mut world);
 
     let sent = world.bulk_sent;
-    let (leader, term) = leads(&world);
+    let (leader, term) = leader_and_term(&world);
     let lagging = (1..=3).find(|id| *id != leader).unwrap();
 
     let mut sequence = 0;
@@ -64,7 +64,7 @@ fn a_voter_that_lacks_a_state_too_big_for_a_message_is_fed_it_while_its_leader_l
     // Entries are kept for the follower for this long.
     world.run_for(timing::LAGGARD_MS);
     write(&mut world);
-    world.cut.clear();
+    world.cut_links.clear();
 
     let reconnected_at = world.now;
     let has_caught_up = |world: &World| {
@@ -79,20 +79,20 @@ fn a_voter_that_lacks_a_state_too_big_for_a_message_is_fed_it_while_its_leader_l
     }
 
     // After that the leader replicates to it directly, so it needs no feed.
-    world.run_for(timing::FEED_LACKS_MS + 100);
+    world.run_for(timing::SNAPSHOT_NOTICE_TTL_MS + 100);
     write(&mut world);
 
     settle(&mut world);
     assert_eq!(world.status(lagging).unwrap().fed_by, None);
     assert_eq!(world.view(lagging).hash(), world.view(leader).hash());
     assert_eq!(
-        (leads(&world), world.bulk_sent),
+        (leader_and_term(&world), world.bulk_sent),
         ((leader, term), sent),
         "nobody else led, and no snapshot was sent"
     );
 }
 
-fn leads(world: &World) -> (u64, u64) {
+fn leader_and_term(world: &World) -> (u64, u64) {
     let leader = world.leader().unwrap();
     (leader, world.status(leader).unwrap().term)
 }

@@ -8,42 +8,43 @@ use crate::world::World;
 
 /// The healed quorum must make progress within this time.
 const CORE_MS: u64 = 15_000;
-/// The average time between crashes of a `Restless` node.
-const RESTLESS_MS: u64 = 3_000;
+/// The average time between crashes of a `CrashLooping` node.
+const CRASH_INTERVAL_MS: u64 = 3_000;
 const STEP_MS: u64 = 100;
 
 #[derive(Clone, Copy, Debug)]
-enum Fate {
+enum Impairment {
     CutOff,
     /// The node can send but not receive.
-    Deaf,
+    SendOnly,
     /// The node can receive but not send.
-    Mute,
+    ReceiveOnly,
     /// The node's links stay unreliable, and it crashes and restarts repeatedly.
-    Restless,
+    CrashLooping,
 }
 
-const FATES: [Fate; 4] = [Fate::CutOff, Fate::Deaf, Fate::Mute, Fate::Restless];
+const IMPAIRMENTS: [Impairment; 4] =
+    [Impairment::CutOff, Impairment::SendOnly, Impairment::ReceiveOnly, Impairment::CrashLooping];
 
-/// Whether a node of the core becomes leader in time, and some writes are acknowledged. A `Restless` node may
+/// Whether a node of the core becomes leader in time, and some writes are acknowledged. A `CrashLooping` node may
 /// also be the leader, until it crashes.
-pub fn core_gets_on(world: &mut World, core: &[u64]) -> bool {
+pub fn core_makes_progress(world: &mut World, core: &[u64]) -> bool {
     world.core = core.iter().copied().collect();
-    world.cut.retain(|(from, to)| !core.contains(from) || !core.contains(to));
+    world.cut_links.retain(|(from, to)| !core.contains(from) || !core.contains(to));
     world.muted.retain(|id| !core.contains(id));
 
     let ids: Vec<u64> = world.nodes.keys().copied().collect();
     let mut crash_looping = Vec::new();
     for id in ids.iter().copied().filter(|id| !core.contains(id)) {
-        let impairment = FATES[world.rng.random_range(0..FATES.len())];
+        let impairment = IMPAIRMENTS[world.rng.random_range(0..IMPAIRMENTS.len())];
         world.count(&format!("outsider: {impairment:?}"));
 
         let others = ids.iter().copied().filter(|other| *other != id);
         match impairment {
-            Fate::CutOff => world.isolate(id),
-            Fate::Deaf => world.cut.extend(others.map(|other| (other, id))),
-            Fate::Mute => world.cut.extend(others.map(|other| (id, other))),
-            Fate::Restless => crash_looping.push(id),
+            Impairment::CutOff => world.isolate(id),
+            Impairment::SendOnly => world.cut_links.extend(others.map(|other| (other, id))),
+            Impairment::ReceiveOnly => world.cut_links.extend(others.map(|other| (id, other))),
+            Impairment::CrashLooping => crash_looping.push(id),
         }
     }
 
@@ -57,7 +58,7 @@ pub fn core_gets_on(world: &mut World, core: &[u64]) -> bool {
     while world.now < end && !(has_led && world.clients.acked() > before + 3) {
         has_led |= world.leader().is_some_and(|leader| core.contains(&leader));
         for id in &crash_looping {
-            if world.runs(*id) && world.rng.random_bool(STEP_MS as f64 / RESTLESS_MS as f64) {
+            if world.is_running(*id) && world.rng.random_bool(STEP_MS as f64 / CRASH_INTERVAL_MS as f64) {
                 crash_and_restart(world, *id);
             }
         }

@@ -18,41 +18,38 @@ const SEEDS: u64 = 100;
 const CHAOS_MS: u64 = 20_000;
 
 /// The number of seeds that are run without a bug. Nearly all bugs are found in fewer.
-const CONTROL: u64 = 30;
+const CONTROL_SEEDS: u64 = 30;
 
 /// Scenarios for bugs that need a long chain of coincidences, or a fault that no replica has to survive. They
 /// are tried first, because random seeds could search for a minute without success.
-const NAMED: [(&str, fn()); 11] = [
-    ("rolled back", scenarios::a_rolled_back_disk_stops_its_replica),
-    ("rotten bit", scenarios::a_rotten_bit_in_the_log_is_no_torn_tail),
-    ("members and a power cut", power::members_that_applied_are_not_forgotten_by_a_power_cut),
-    ("a failed sync", power::what_a_failed_sync_left_is_durable_before_it_counts),
-    ("a leader alone", quorum::a_leader_that_nobody_answers_steps_down_and_neither_writes_nor_reads),
-    ("a snapshot lost", power::a_snapshot_that_its_receiver_did_not_live_to_take_is_sent_again),
-    ("a death among three", voters::three_voters_stay_three_while_one_of_them_is_dead),
-    (
-        "written again",
-        times::a_key_stays_if_it_was_written_again_and_that_had_not_applied_when_its_removal_was_proposed,
-    ),
-    ("two changes at once", voters::a_second_change_is_refused_until_the_first_is_complete),
-    ("a return", scenarios::a_returning_node_does_not_depose_the_leader),
-    ("a diverged observer", || drop(diverged::noticed())),
+const SCENARIOS: [(&str, fn()); 11] = [
+    ("rolled back", scenarios::rolled_back_disk_stops_its_replica),
+    ("rotten bit", scenarios::flipped_bit_is_not_treated_as_a_torn_write),
+    ("members and a power cut", power::applied_membership_survives_a_power_cut),
+    ("a failed sync", power::data_of_a_failed_sync_is_made_durable_at_start),
+    ("a leader alone", quorum::isolated_leader_steps_down_and_serves_nothing),
+    ("a snapshot lost", power::snapshot_is_resent_after_its_receiver_crashes),
+    ("a death among three", voters::three_voters_do_not_shrink_when_one_dies),
+    ("written again", times::rewrite_wins_over_a_concurrent_expiry),
+    ("two changes at once", voters::concurrent_membership_change_is_rejected),
+    ("a return", scenarios::returning_node_does_not_depose_the_leader),
+    ("a diverged observer", || drop(diverged::with_detected_divergence())),
 ];
 
-enum Story {
-    Named(fn()),
+enum Run {
+    Scenario(fn()),
     Seed(u64),
 }
 
 /// The scenario or first seed that finds the bug, and its failure message.
 fn find(bug: Bug) -> Option<(String, String)> {
     plant(Some(bug));
-    let named = NAMED.into_iter().map(|(name, scenario)| (name.to_owned(), Story::Named(scenario)));
-    let seeds = (0..SEEDS).map(|seed| (format!("seed {seed}"), Story::Seed(seed)));
+    let named = SCENARIOS.into_iter().map(|(name, scenario)| (name.to_owned(), Run::Scenario(scenario)));
+    let seeds = (0..SEEDS).map(|seed| (format!("seed {seed}"), Run::Seed(seed)));
     let found = named.chain(seeds).find_map(|(name, scenario)| {
         let scenario = || match scenario {
-            Story::Named(scenario) => scenario(),
-            Story::Seed(seed) => drop(run(seed, CHAOS_MS)),
+            Run::Scenario(scenario) => scenario(),
+            Run::Seed(seed) => drop(run(seed, CHAOS_MS)),
         };
         let failed = catch_unwind(AssertUnwindSafe(scenario)).err()?;
         let text = failed.downcast_ref::<String>().cloned();
@@ -85,7 +82,7 @@ fn expect_failures() {
     EXPECTED.set(true);
 }
 
-fn all_of(bugs: &[Bug]) {
+fn assert_finds_all(bugs: &[Bug]) {
     expect_failures();
 
     // To test a single bug, set for example `SKEIN_PLANTED=StaleFeedWithGap`.
@@ -108,12 +105,12 @@ fn all_of(bugs: &[Bug]) {
 /// Tests every fourth bug, so that each quarter takes about the same time.
 fn quarter(first: usize) {
     let bugs: Vec<Bug> = Bug::ALL.iter().copied().skip(first).step_by(4).collect();
-    all_of(&bugs);
+    assert_finds_all(&bugs);
 }
 
 #[test]
-fn replicas_that_went_apart_are_told_by_their_marks() {
-    let mut world = crate::scenarios::three_that_write(1);
+fn diverged_replicas_are_detected_by_their_hashes() {
+    let mut world = crate::scenarios::three_voters_after_a_write(1);
     let diverged = |world: &World| {
         let marks = (1..=3).filter_map(|id| Some((NodeId(id), world.status(id)?.marks)));
         let found = compare(&marks.collect());
@@ -125,22 +122,22 @@ fn replicas_that_went_apart_are_told_by_their_marks() {
     // Only the leader increments its revision, every five seconds. The simulator's own divergence check would
     // fail the run.
     plant(Some(Bug::RevisionByRole));
-    world.apart = true;
+    world.expects_divergence = true;
 
     world.run_for(6_000);
     plant(None);
-    crate::scenarios::write_on(&mut world, 2);
+    crate::scenarios::write_and_settle(&mut world, 2);
     assert_eq!(diverged(&world), [leader]);
 }
 
 #[test]
-fn without_a_bug_the_same_stories_and_seeds_are_silent() {
+fn runs_pass_without_a_planted_bug() {
     plant(None);
-    for (_, scenario) in NAMED {
+    for (_, scenario) in SCENARIOS {
         scenario();
     }
 
-    for seed in 0..CONTROL {
+    for seed in 0..CONTROL_SEEDS {
         drop(run(seed, CHAOS_MS));
     }
 }

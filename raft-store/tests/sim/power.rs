@@ -6,13 +6,13 @@ use crate::scenarios::{propose, put, settle, world};
 use crate::world::World;
 
 #[test]
-pub fn members_that_applied_are_not_forgotten_by_a_power_cut() {
+pub fn applied_membership_survives_a_power_cut() {
     for delay in 0..30 {
         let mut world = world(2, &[], &[2]);
         settle(&mut world);
         world.run_for(delay);
 
-        let id = world.clients.fresh_proposal();
+        let id = world.clients.next_proposal_id();
         world.input(1, Input::ChangeMembers { id, changes: vec![MemberChange::AddVoter(NodeId(2))] });
 
         while world.status(1).unwrap().voters.len() < 2 {
@@ -30,7 +30,7 @@ pub fn members_that_applied_are_not_forgotten_by_a_power_cut() {
 }
 
 #[test]
-pub fn a_vote_is_not_given_twice_over_a_power_cut() {
+pub fn vote_is_not_cast_twice_across_a_power_cut() {
     let mut lost_votes = 0;
     for delay in 0..20 {
         let mut world = world(3, &[2, 3], &[]);
@@ -66,7 +66,7 @@ pub fn a_vote_is_not_given_twice_over_a_power_cut() {
 /// After a failed sync, the data that a restarted process reads is only in the page cache, and another sync
 /// does not make it durable.
 #[test]
-pub fn what_a_failed_sync_left_is_durable_before_it_counts() {
+pub fn data_of_a_failed_sync_is_made_durable_at_start() {
     let mut world = world(1, &[], &[]);
     let first = put(1, "a", "1", None);
     propose(&mut world, first);
@@ -97,7 +97,7 @@ pub fn what_a_failed_sync_left_is_durable_before_it_counts() {
 }
 
 #[test]
-pub fn a_snapshot_that_its_receiver_did_not_live_to_take_is_sent_again() {
+pub fn snapshot_is_resent_after_its_receiver_crashes() {
     let mut world = world(3, &[2, 3], &[]);
     let behind = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
     world.isolate(behind);
@@ -113,7 +113,7 @@ pub fn a_snapshot_that_its_receiver_did_not_live_to_take_is_sent_again() {
     world.faults.max_delay_ms = 100;
 
     let mut sent = world.bulk_sent;
-    world.cut.clear();
+    world.cut_links.clear();
 
     let mut lost = 0;
     while lost < 3 {
@@ -129,6 +129,6 @@ pub fn a_snapshot_that_its_receiver_did_not_live_to_take_is_sent_again() {
         assert!(world.now < 60_000, "it is not sent again, after {lost}");
     }
 
-    world.faults = crate::world::CALM;
+    world.faults = crate::world::NO_FAULTS;
     settle(&mut world);
 }

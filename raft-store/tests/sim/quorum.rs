@@ -2,25 +2,25 @@
 
 use raft_store::*;
 
-use crate::scenarios::{answer, is_applied, propose, put, settle, world};
+use crate::scenarios::{await_outcome, is_applied, propose, put, settle, world};
 use crate::world::World;
 
 /// The longest that an isolated leader takes to step down: two quorum checks, because the first may still
 /// count responses from before it was cut off.
 const STEPS_DOWN_MS: u64 = 2 * timing::ELECTION_MIN_MS + timing::TICK_MS;
 
-fn leads(world: &World, id: u64) -> bool {
+fn is_leader(world: &World, id: u64) -> bool {
     world.status(id).is_some_and(|status| status.role == Role::Leader)
 }
 
-fn proposes(world: &mut World, node: u64, command: Command) -> ProposalId {
-    let id = world.clients.fresh_proposal();
+fn submit(world: &mut World, node: u64, command: Command) -> ProposalId {
+    let id = world.clients.next_proposal_id();
     world.input(node, Input::Propose { id, command });
     id
 }
 
 #[test]
-pub fn a_leader_that_nobody_answers_steps_down_and_neither_writes_nor_reads() {
+pub fn isolated_leader_steps_down_and_serves_nothing() {
     for (size, voters) in [(3, &[2, 3][..]), (5, &[2, 3, 4, 5])] {
         let mut world = world(size, voters, &[]);
         settle(&mut world);
@@ -29,14 +29,14 @@ pub fn a_leader_that_nobody_answers_steps_down_and_neither_writes_nor_reads() {
         world.isolate(old);
 
         let cut = world.now;
-        let taken = proposes(&mut world, old, put(1, "a", "taken", None));
+        let taken = submit(&mut world, old, put(1, "a", "taken", None));
         world.input(old, Input::Read { id: ReadId(1) });
-        let deposed = world.run_until(STEPS_DOWN_MS, |w| !leads(w, old));
+        let deposed = world.run_until(STEPS_DOWN_MS, |w| !is_leader(w, old));
         assert!(deposed, "it still leads {} ms after it was cut off", world.now - cut);
-        assert_eq!(answer(&mut world, taken), Outcome::Lost);
+        assert_eq!(await_outcome(&mut world, taken), Outcome::Lost);
 
-        let refused = proposes(&mut world, old, put(2, "a", "refused", None));
-        assert_eq!(answer(&mut world, refused), Outcome::NotLeader { leader: None });
+        let refused = submit(&mut world, old, put(2, "a", "refused", None));
+        assert_eq!(await_outcome(&mut world, refused), Outcome::NotLeader { leader: None });
 
         world.input(old, Input::Read { id: ReadId(2) });
         world.run_for(timing::READ_DEADLINE_MS + 100);
@@ -44,7 +44,7 @@ pub fn a_leader_that_nobody_answers_steps_down_and_neither_writes_nor_reads() {
             world.reads.iter().filter(|(node, ..)| *node == old).map(|read| read.2).collect();
         assert_eq!(results, [Err(ReadFailure::Timeout); 2]);
 
-        world.cut.clear();
+        world.cut_links.clear();
         assert!(world.run_until(5_000, |w| w.leader().is_some()));
         assert!(is_applied(&propose(&mut world, put(3, "b", "1", None))));
 
@@ -55,7 +55,7 @@ pub fn a_leader_that_nobody_answers_steps_down_and_neither_writes_nor_reads() {
 
 /// Exactly half of the voters is not a quorum either.
 #[test]
-fn a_leader_that_half_of_the_voters_answer_steps_down() {
+fn leader_with_half_of_the_voters_steps_down() {
     let mut world = world(4, &[2, 3, 4], &[]);
     settle(&mut world);
 
@@ -64,17 +64,17 @@ fn a_leader_that_half_of_the_voters_answer_steps_down() {
     let isolated: Vec<u64> = (1..=4).filter(|id| ![old, reachable].contains(id)).collect();
     for here in [old, reachable] {
         for &there in &isolated {
-            world.cut.extend([(here, there), (there, here)]);
+            world.cut_links.extend([(here, there), (there, here)]);
         }
     }
 
-    assert!(world.run_until(STEPS_DOWN_MS, |w| !leads(w, old)));
+    assert!(world.run_until(STEPS_DOWN_MS, |w| !is_leader(w, old)));
     world.run_for(3_000);
-    assert!((1..=4).all(|id| !leads(&world, id)), "nobody has a majority");
+    assert!((1..=4).all(|id| !is_leader(&world, id)), "nobody has a majority");
 }
 
 #[test]
-fn a_leader_that_a_majority_answers_goes_on() {
+fn leader_with_a_majority_stays() {
     let mut world = world(5, &[2, 3, 4, 5], &[]);
     settle(&mut world);
 
@@ -87,7 +87,7 @@ fn a_leader_that_a_majority_answers_goes_on() {
     }
 
     world.run_for(5_000);
-    assert!(leads(&world, leader));
+    assert!(is_leader(&world, leader));
     assert_eq!(world.status(leader).unwrap().term, term);
     assert!(is_applied(&propose(&mut world, put(1, "a", "1", None))));
 }

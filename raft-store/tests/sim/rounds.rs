@@ -17,7 +17,7 @@ fn pair(world: &mut World) -> (Replica<sim_disk::MemDisk>, Replica<sim_disk::Mem
 }
 
 /// The messages for one node, in order.
-fn to(effects: &[Effect], member: u64) -> Vec<Vec<u8>> {
+fn messages_to(effects: &[Effect], member: u64) -> Vec<Vec<u8>> {
     let bytes = |effect: &Effect| match effect {
         Effect::Send { to, bytes, .. } if to.0 == member => Some(bytes.clone()),
         _ => None,
@@ -33,7 +33,7 @@ fn answers(effects: &[Effect]) -> Vec<u64> {
     effects.iter().filter_map(id).collect()
 }
 
-fn hears(replica: &mut Replica<sim_disk::MemDisk>, now: Millis, from: u64, messages: Vec<Vec<u8>>) {
+fn deliver(replica: &mut Replica<sim_disk::MemDisk>, now: Millis, from: u64, messages: Vec<Vec<u8>>) {
     let input = |bytes| Input::Message { from: NodeId(from), bytes };
     for message in messages.into_iter().map(input) {
         replica.handle(now, message);
@@ -41,7 +41,7 @@ fn hears(replica: &mut Replica<sim_disk::MemDisk>, now: Millis, from: u64, messa
 }
 
 #[test]
-fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answers_at_once() {
+fn follower_acknowledges_between_sync_and_apply() {
     let mut world = world(3, &[2, 3], &[]);
     let leader_id = world.leader().unwrap();
     let (mut leader, mut follower, follower_id) = pair(&mut world);
@@ -50,7 +50,7 @@ fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answer
     // Consecutive writes: each append carries the commit index of the previous write.
     for n in 1..=3u64 {
         leader.handle(now, Input::Propose { id: ProposalId(n), command: put(n, "k", &n.to_string(), None) });
-        let appends = to(&leader.outbox(now), follower_id);
+        let appends = messages_to(&leader.outbox(now), follower_id);
         assert_eq!(appends.len(), 1, "entries leave before the leader's own disk has them");
 
         let effects = leader.persist(now).unwrap();
@@ -58,11 +58,15 @@ fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answer
 
         leader.advance(now).unwrap();
 
-        hears(&mut follower, now, leader_id, appends);
-        assert_eq!(to(&follower.outbox(now), leader_id).len(), 0, "nothing is promised before the sync");
+        deliver(&mut follower, now, leader_id, appends);
+        assert_eq!(
+            messages_to(&follower.outbox(now), leader_id).len(),
+            0,
+            "nothing is promised before the sync"
+        );
 
         let before = follower.view().revision();
-        let acknowledgements = to(&follower.persist(now).unwrap(), leader_id);
+        let acknowledgements = messages_to(&follower.persist(now).unwrap(), leader_id);
         assert_eq!(acknowledgements.len(), 1);
         assert_eq!(follower.view().revision(), before, "nothing is applied yet");
 
@@ -77,7 +81,7 @@ fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answer
             "the one before it has applied"
         );
 
-        hears(&mut leader, now, follower_id, acknowledgements);
+        deliver(&mut leader, now, follower_id, acknowledgements);
         leader.outbox(now);
         let effects = leader.persist(now).unwrap();
         assert_eq!(answers(&effects), [n]);
@@ -94,17 +98,17 @@ fn a_follower_acknowledges_what_is_durable_before_it_applies_and_a_leader_answer
 }
 
 #[test]
-fn what_a_follower_has_acknowledged_outlives_a_power_cut_before_it_applied() {
+fn acknowledged_entries_survive_a_power_cut() {
     let mut world = world(3, &[2, 3], &[]);
     let leader_id = world.leader().unwrap();
     let (mut leader, mut follower, follower_id) = pair(&mut world);
     let now = Millis(world.now + 1);
     leader.handle(now, Input::Propose { id: ProposalId(1), command: put(1, "k", "v", None) });
 
-    let appends = to(&leader.outbox(now), follower_id);
-    hears(&mut follower, now, leader_id, appends);
+    let appends = messages_to(&leader.outbox(now), follower_id);
+    deliver(&mut follower, now, leader_id, appends);
     follower.outbox(now);
-    assert_eq!(to(&follower.persist(now).unwrap(), leader_id).len(), 1);
+    assert_eq!(messages_to(&follower.persist(now).unwrap(), leader_id).len(), 1);
 
     let promised = leader.status().last_index;
     drop(follower);
@@ -116,15 +120,15 @@ fn what_a_follower_has_acknowledged_outlives_a_power_cut_before_it_applied() {
 }
 
 #[test]
-fn a_replica_that_failed_promises_nothing() {
+fn failed_replica_acknowledges_nothing() {
     let mut world = world(3, &[2, 3], &[]);
     let leader_id = world.leader().unwrap();
     let (mut leader, mut follower, follower_id) = pair(&mut world);
     let now = Millis(world.now + 1);
     leader.handle(now, Input::Propose { id: ProposalId(1), command: put(1, "k", "v", None) });
 
-    let appends = to(&leader.outbox(now), follower_id);
-    hears(&mut follower, now, leader_id, appends);
+    let appends = messages_to(&leader.outbox(now), follower_id);
+    deliver(&mut follower, now, leader_id, appends);
     follower.outbox(now);
     world.nodes[&follower_id].disk.fail_sync(Some(0));
     assert!(matches!(follower.persist(now), Err(Fatal::Log(_))));

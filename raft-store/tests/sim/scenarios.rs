@@ -25,14 +25,14 @@ pub fn propose(world: &mut World, command: Command) -> Outcome {
 }
 
 pub fn propose_at(world: &mut World, node: u64, command: Command) -> Outcome {
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     world.input(node, Input::Propose { id, command });
-    answer(world, id)
+    await_outcome(world, id)
 }
 
-pub fn answer(world: &mut World, id: ProposalId) -> Outcome {
-    world.run_until(3_000, |w| w.answers.iter().any(|(_, answered, _)| *answered == id));
-    let found = world.answers.iter().find(|(_, answered, _)| *answered == id);
+pub fn await_outcome(world: &mut World, id: ProposalId) -> Outcome {
+    world.run_until(3_000, |w| w.outcomes.iter().any(|(_, answered, _)| *answered == id));
+    let found = world.outcomes.iter().find(|(_, answered, _)| *answered == id);
     found.unwrap_or_else(|| panic!("{id:?} is never answered")).2.clone()
 }
 
@@ -57,21 +57,21 @@ pub fn settle(world: &mut World) {
 
 /// Three voters that have written a little.
 #[cfg(feature = "planted-bugs")]
-pub fn three_that_write(sequence: u64) -> World {
+pub fn three_voters_after_a_write(sequence: u64) -> World {
     let mut world = world(3, &[2, 3], &[]);
-    write_on(&mut world, sequence);
+    write_and_settle(&mut world, sequence);
     world
 }
 
 /// Makes one more write, and waits until all nodes have applied it.
 #[cfg(feature = "planted-bugs")]
-pub fn write_on(world: &mut World, sequence: u64) {
+pub fn write_and_settle(world: &mut World, sequence: u64) {
     propose(world, put(sequence, "k", &sequence.to_string(), None));
     settle(world);
 }
 
 #[test]
-fn a_single_voter_leads_at_once_and_after_restart() {
+fn sole_voter_leads_immediately() {
     let mut world = world(1, &[], &[]);
     assert!(world.now < 50, "no election timeout is waited for");
     assert!(is_applied(&propose(&mut world, put(1, "a", "1", None))));
@@ -84,7 +84,7 @@ fn a_single_voter_leads_at_once_and_after_restart() {
 }
 
 #[test]
-fn a_single_voter_sends_nothing_in_a_term_that_is_not_durable() {
+fn sole_voter_sends_nothing_in_an_unsynced_term() {
     let mut world = world(2, &[], &[2]);
     for n in 1..=300 {
         propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None));
@@ -109,7 +109,7 @@ fn a_single_voter_sends_nothing_in_a_term_that_is_not_durable() {
 }
 
 #[test]
-fn a_new_learner_gets_the_state_by_snapshot_and_can_be_promoted() {
+fn new_learner_gets_a_snapshot_and_is_promoted() {
     let mut world = world(4, &[2, 3], &[]);
     // Block all feeds, so that Raft has to send the snapshot.
     world.muted.extend(1..=4);
@@ -120,7 +120,7 @@ fn a_new_learner_gets_the_state_by_snapshot_and_can_be_promoted() {
     }
 
     let sent = world.bulk_sent;
-    world.cut.clear();
+    world.cut_links.clear();
     world.grow(&[4], &[]);
     assert!(world.bulk_sent > sent, "by snapshot");
 
@@ -133,7 +133,7 @@ fn a_new_learner_gets_the_state_by_snapshot_and_can_be_promoted() {
 }
 
 #[test]
-fn a_follower_that_fell_behind_catches_up_by_snapshot_without_a_gap_in_its_watch() {
+fn follower_snapshot_leaves_no_gap_in_its_watch() {
     let mut world = world(3, &[2, 3], &[]);
     let behind = (1..=3).find(|id| Some(*id) != world.leader()).unwrap();
     world.isolate(behind);
@@ -148,7 +148,7 @@ fn a_follower_that_fell_behind_catches_up_by_snapshot_without_a_gap_in_its_watch
     propose(&mut world, put(401, "k", "401", None));
 
     let sent = world.bulk_sent;
-    world.cut.clear();
+    world.cut_links.clear();
     settle(&mut world);
     assert!(world.bulk_sent > sent, "by snapshot");
 
@@ -158,18 +158,18 @@ fn a_follower_that_fell_behind_catches_up_by_snapshot_without_a_gap_in_its_watch
 }
 
 #[test]
-fn a_deposed_leader_answers_lost_and_its_epoch_is_refused() {
+fn deposed_leaders_writes_take_no_effect() {
     let mut world = world(3, &[2, 3], &[]);
     let old = world.leader().unwrap();
     let epoch = world.view(old).epoch();
     world.isolate(old);
 
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     world.input(old, Input::Propose { id, command: put(1, "a", "old", Some(epoch)) });
     assert!(world.run_until(5_000, |w| w.leader().is_some_and(|leader| leader != old)));
-    assert_eq!(answer(&mut world, id), Outcome::Lost);
+    assert_eq!(await_outcome(&mut world, id), Outcome::Lost);
 
-    world.cut.clear();
+    world.cut_links.clear();
     let current = world.view(world.leader().unwrap()).epoch();
     assert!(current > epoch);
 
@@ -181,7 +181,7 @@ fn a_deposed_leader_answers_lost_and_its_epoch_is_refused() {
 }
 
 #[test]
-fn a_retry_after_a_lost_answer_is_applied_once() {
+fn retry_after_a_lost_response_is_applied_once() {
     let mut world = world(3, &[2, 3], &[]);
     let first = propose(&mut world, put(1, "a", "1", None));
     assert!(is_applied(&first));
@@ -207,7 +207,7 @@ fn followers_refuse_proposals_and_name_the_leader() {
 }
 
 #[test]
-fn linearizable_reads_work_at_every_replica_and_fail_without_a_majority() {
+fn linearizable_reads_need_a_majority() {
     let mut world = world(5, &[2, 3], &[4, 5]);
     let Outcome::Applied { revision, .. } = propose(&mut world, put(1, "a", "1", None)) else { panic!() };
 
@@ -226,7 +226,7 @@ fn linearizable_reads_work_at_every_replica_and_fail_without_a_majority() {
 }
 
 #[test]
-fn a_read_at_a_cut_off_leader_never_misses_the_other_sides_write() {
+fn read_at_an_isolated_leader_is_never_stale() {
     let mut world = world(3, &[2, 3], &[]);
     let old = world.leader().unwrap();
     world.isolate(old);
@@ -236,7 +236,7 @@ fn a_read_at_a_cut_off_leader_never_misses_the_other_sides_write() {
     let Outcome::Applied { revision, .. } = propose(&mut world, put(1, "a", "1", None)) else { panic!() };
     world.input(old, Input::Read { id: ReadId(2) });
     world.run_for(200);
-    world.cut.clear();
+    world.cut_links.clear();
     assert!(world.run_until(5_000, |w| w.reads.len() == 2));
 
     let second = world.reads.iter().find(|(_, id, _)| *id == ReadId(2)).unwrap();
@@ -248,22 +248,22 @@ fn one_voter_replaces_another_in_one_joint_change() {
     let mut world = world(4, &[2, 3], &[4]);
     let leader = world.leader().unwrap();
     let removed = (1..=3).find(|id| *id != leader).unwrap();
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     let changes = vec![MemberChange::Remove(NodeId(removed)), MemberChange::AddVoter(NodeId(4))];
     world.input(leader, Input::ChangeMembers { id, changes });
 
     let voters: Vec<NodeId> = (1..=4).filter(|id| *id != removed).map(NodeId).collect();
-    assert_eq!(answer(&mut world, id), Outcome::MembersChanged { voters, learners: vec![] });
+    assert_eq!(await_outcome(&mut world, id), Outcome::MembersChanged { voters, learners: vec![] });
     assert!(!world.status(leader).unwrap().joint);
 }
 
 #[test]
-fn a_new_leader_ends_the_joint_state_that_its_predecessor_began() {
+fn new_leader_ends_an_inherited_joint_configuration() {
     for delay in 1..30 {
         let mut world = world(4, &[2, 3], &[4]);
         let leader = world.leader().unwrap();
         let removed = (1..=3).find(|id| *id != leader).unwrap();
-        let id = world.clients.fresh_proposal();
+        let id = world.clients.next_proposal_id();
         let changes = vec![MemberChange::AddLearner(NodeId(removed)), MemberChange::AddVoter(NodeId(4))];
         world.input(leader, Input::ChangeMembers { id, changes });
         world.run_for(delay);
@@ -275,13 +275,13 @@ fn a_new_leader_ends_the_joint_state_that_its_predecessor_began() {
 }
 
 #[test]
-fn changes_that_make_no_sense_are_refused() {
+fn invalid_membership_changes_are_rejected() {
     let mut world = world(3, &[2, 3], &[]);
     let leader = world.leader().unwrap();
     let mut refused = |changes: Vec<MemberChange>| {
-        let id = world.clients.fresh_proposal();
+        let id = world.clients.next_proposal_id();
         world.input(leader, Input::ChangeMembers { id, changes });
-        answer(&mut world, id)
+        await_outcome(&mut world, id)
     };
 
     let other = NodeId(if leader == 1 { 2 } else { 1 });
@@ -305,7 +305,7 @@ fn leadership_is_handed_over_on_request() {
 }
 
 #[test]
-pub fn a_returning_node_does_not_depose_the_leader() {
+pub fn returning_node_does_not_depose_the_leader() {
     let mut world = world(3, &[2, 3], &[]);
     let leader = world.leader().unwrap();
     let isolated = (1..=3).find(|id| *id != leader).unwrap();
@@ -314,13 +314,13 @@ pub fn a_returning_node_does_not_depose_the_leader() {
     let term = world.status(leader).unwrap().term;
     assert_eq!(world.status(isolated).unwrap().term, term, "it only sent pre-votes");
 
-    world.cut.clear();
+    world.cut_links.clear();
     world.run_for(2_000);
     assert_eq!((world.leader(), world.status(leader).unwrap().term), (Some(leader), term));
 }
 
 #[test]
-fn everything_acknowledged_survives_a_power_cut_of_all() {
+fn acknowledged_writes_survive_a_total_power_cut() {
     let mut world = world(3, &[2, 3], &[]);
     for n in 1..=50 {
         assert!(is_applied(&propose(&mut world, put(n, &format!("k{n}"), "v", None))));
@@ -339,7 +339,7 @@ fn everything_acknowledged_survives_a_power_cut_of_all() {
 }
 
 #[test]
-fn nothing_is_written_at_rest() {
+fn idle_cluster_writes_nothing() {
     let mut world = world(3, &[2, 3], &[]);
     propose(&mut world, put(1, "a", "1", None));
     world.run_for(1_000);
@@ -371,7 +371,7 @@ fn many_proposals_share_one_sync() {
 }
 
 #[test]
-fn a_failed_sync_stops_the_replica_and_acknowledges_nothing() {
+fn failed_sync_stops_the_replica() {
     let mut world = world(1, &[], &[]);
     world.nodes[&1].disk.fail_sync(Some(0));
     let replica = world.nodes.get_mut(&1).unwrap().replica.as_mut().unwrap();
@@ -382,7 +382,7 @@ fn a_failed_sync_stops_the_replica_and_acknowledges_nothing() {
 
 /// Only the last batch can be torn. A corrupted earlier batch was already acknowledged to other nodes.
 #[test]
-pub fn a_rotten_bit_in_the_log_is_no_torn_tail() {
+pub fn flipped_bit_is_not_treated_as_a_torn_write() {
     let mut world = world(3, &[2, 3], &[]);
     for n in 1..=6 {
         propose(&mut world, put(n, "a", &n.to_string(), None));
@@ -406,7 +406,7 @@ pub fn a_rotten_bit_in_the_log_is_no_torn_tail() {
 }
 
 #[test]
-pub fn a_rolled_back_disk_stops_its_replica() {
+pub fn rolled_back_disk_stops_its_replica() {
     let mut world = world(3, &[2, 3], &[]);
     let leader = world.leader().unwrap();
     let victim = (1..=3).find(|id| *id != leader).unwrap();
@@ -446,7 +446,7 @@ pub fn a_rolled_back_disk_stops_its_replica() {
 }
 
 #[test]
-fn a_leader_forgets_history_after_five_minutes_and_then_rests() {
+fn history_is_compacted_after_five_minutes() {
     let mut world = world(1, &[], &[]);
     propose(&mut world, put(1, "a", "1", None));
     world.run_for(200_000);
@@ -462,7 +462,7 @@ fn a_leader_forgets_history_after_five_minutes_and_then_rests() {
 }
 
 #[test]
-fn a_leader_with_a_slow_disk_hands_over() {
+fn leader_with_a_slow_disk_transfers_leadership() {
     let mut world = world(3, &[2, 3], &[]);
     let old = world.leader().unwrap();
     world.nodes.get_mut(&old).unwrap().slow_until = u64::MAX;
@@ -487,7 +487,7 @@ fn a_leader_with_a_slow_disk_hands_over() {
 }
 
 #[test]
-fn keys_expire_everywhere_at_the_same_entry_whoever_leads_by_then() {
+fn keys_expire_across_a_leader_change() {
     let mut world = world(3, &[2, 3], &[]);
     let ops = vec![Op::PutFor { key: "t".into(), value: "v".into(), seconds: 5 }];
     let transaction = Transaction { compares: vec![], ops };
@@ -509,7 +509,7 @@ fn keys_expire_everywhere_at_the_same_entry_whoever_leads_by_then() {
 }
 
 #[test]
-fn who_lags_and_answers_is_sent_what_it_lacks_and_no_snapshot() {
+fn responsive_lagging_follower_needs_no_snapshot() {
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
 
@@ -545,7 +545,7 @@ fn write_much(world: &mut World, from: u64) {
 }
 
 #[test]
-fn a_leader_that_starts_again_is_sent_entries_by_the_next_one_and_no_snapshot() {
+fn restarted_leader_needs_no_snapshot() {
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
 
@@ -563,10 +563,10 @@ fn a_leader_that_starts_again_is_sent_entries_by_the_next_one_and_no_snapshot() 
 }
 
 #[test]
-fn an_observer_that_lags_is_fed_entries_and_no_state() {
+fn lagging_observer_needs_no_snapshot() {
     // With this seed the observer keeps its feeder. Another feeder would not have kept the entries for it.
     let mut world = grown(World::new(2, 4), &[2, 3], &[]);
-    let chunks = |world: &World| world.fed.get("chunk").copied().unwrap_or(0);
+    let chunks = |world: &World| world.feed_messages.get("chunk").copied().unwrap_or(0);
     assert!(world.run_until(5_000, |w| w.status(4).is_some_and(|status| status.fed_by.is_some())));
 
     settle(&mut world);

@@ -31,8 +31,8 @@ struct Service {
 impl Load {
     fn new(seed: u64, voters: u64, observers: u64) -> Load {
         let mut world = World::new(seed, 0);
-        world.blocks = false;
-        world.roomy = true;
+        world.uses_blocking_driver = false;
+        world.uses_production_sizes = true;
         for id in 1..=voters + observers {
             world.add(id);
         }
@@ -67,7 +67,7 @@ impl Load {
         let end = self.world.now + duration_ms;
         let mut confirmed = self.world.now;
         let mut read_gap_ms = 0;
-        self.world.answers.clear();
+        self.world.outcomes.clear();
 
         while self.world.now < end {
             self.send_requests();
@@ -81,7 +81,7 @@ impl Load {
             }
         }
 
-        let writes = self.world.answers.iter().filter(|(_, _, outcome)| is_applied(outcome)).count();
+        let writes = self.world.outcomes.iter().filter(|(_, _, outcome)| is_applied(outcome)).count();
         Service { writes, read_gap_ms }
     }
 
@@ -94,7 +94,7 @@ impl Load {
 
         if let Some(leader) = self.world.leader() {
             self.writes += 1;
-            let id = self.world.clients.fresh_proposal();
+            let id = self.world.clients.next_proposal_id();
             let command = put(self.writes, "k", &self.writes.to_string(), None);
             self.world.input(leader, Input::Propose { id, command });
         }
@@ -107,7 +107,7 @@ impl Load {
 }
 
 #[test]
-fn the_leader_stays_when_all_disks_are_slow_and_a_follower_dies() {
+fn leader_survives_a_follower_crash_on_slow_disks() {
     for seed in 0..SEEDS {
         let mut load = Load::new(seed, 3, 1);
         let leadership = load.leadership();
@@ -140,7 +140,7 @@ fn slow_disks_elect_a_leader_within_four_syncs() {
 }
 
 #[test]
-fn a_fast_and_a_slow_survivor_elect_a_leader_and_keep_it() {
+fn fast_and_slow_voters_elect_a_stable_leader() {
     for slow in [2, 3] {
         let mut load = Load::new(slow, 3, 0);
         load.slow_down(slow, SYNC_MS);
@@ -156,7 +156,7 @@ fn a_fast_and_a_slow_survivor_elect_a_leader_and_keep_it() {
 }
 
 #[test]
-fn a_leader_whose_disk_stalls_yields_and_disturbs_nobody() {
+fn stalled_leader_yields_without_disruption() {
     for seed in 0..SEEDS {
         let mut load = Load::new(seed, 3, 0);
         load.run(500 + seed * REQUEST_INTERVAL_MS);
@@ -174,7 +174,7 @@ fn a_leader_whose_disk_stalls_yields_and_disturbs_nobody() {
 }
 
 #[test]
-fn a_stalled_leader_also_yields_to_slow_voters() {
+fn stalled_leader_yields_to_slow_voters() {
     let mut load = Load::new(0, 3, 0);
     load.slow_down_all();
 
@@ -186,7 +186,7 @@ fn a_stalled_leader_also_yields_to_slow_voters() {
 }
 
 #[test]
-fn reads_continue_and_no_write_is_acknowledged_while_all_disks_stall() {
+fn stalled_disks_block_writes_but_not_reads() {
     let mut load = Load::new(0, 3, 0);
     for id in load.ids() {
         load.slow_down(id, STALL_MS);
@@ -197,15 +197,15 @@ fn reads_continue_and_no_write_is_acknowledged_while_all_disks_stall() {
 }
 
 #[test]
-fn a_dead_voter_is_replaced_on_slow_disks() {
+fn dead_voter_is_replaced_on_slow_disks() {
     for seed in 0..SEEDS {
         let mut load = Load::new(seed, 3, 1);
         let leadership = load.leadership();
         load.slow_down_all();
 
         load.world.crash(2);
-        load.world.piloted = true;
-        load.world.at(load.world.now, Event::Pilot);
+        load.world.uses_autopilot = true;
+        load.world.schedule(load.world.now, Event::Autopilot);
         let service = load.run(60_000);
 
         assert_eq!(load.world.members().voters, [1, 3, 4].map(NodeId), "seed {seed}");

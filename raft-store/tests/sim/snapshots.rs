@@ -3,7 +3,7 @@
 use raft_store::*;
 
 use crate::scenarios::{propose, put, settle, world};
-use crate::world::{CALM, Faults, World};
+use crate::world::{Faults, NO_FAULTS, World};
 
 /// Isolates a follower until it needs a snapshot. The writes continue from `sequence`.
 fn fall_behind(world: &mut World, behind: u64, sequence: &mut u64) {
@@ -21,7 +21,7 @@ fn fall_behind(world: &mut World, behind: u64, sequence: &mut u64) {
 }
 
 #[test]
-fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
+fn snapshot_survives_broken_and_repeated_transfers() {
     let outcomes = ["snapshot lost", "snapshot delivered but reported lost", "snapshot duplicated"];
     let mut world = world(3, &[2, 3], &[]);
     settle(&mut world);
@@ -34,8 +34,8 @@ fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
     for round in 0..8 {
         fall_behind(&mut world, behind, &mut sequence);
         let sent = world.bulk_sent;
-        world.faults = Faults { broken: 1.0, max_delay_ms: 50, ..CALM };
-        world.cut.clear();
+        world.faults = Faults { snapshot_failure: 1.0, max_delay_ms: 50, ..NO_FAULTS };
+        world.cut_links.clear();
 
         let leader = world.leader().unwrap();
         let revision = world.view(leader).revision();
@@ -44,17 +44,17 @@ fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
         assert!(
             world.run_until(10_000, |w| w.view(behind).revision() >= revision),
             "in round {round}: {:?}",
-            world.done
+            world.counters
         );
 
         assert!(
             world.bulk_sent > sent,
             "by snapshot, in round {round}: {:?} {:?}",
-            world.done,
+            world.counters,
             world.status(leader)
         );
 
-        world.faults = CALM;
+        world.faults = NO_FAULTS;
         settle(&mut world);
 
         // A late duplicate changes nothing.
@@ -65,5 +65,5 @@ fn a_snapshot_gets_through_though_its_connection_breaks_or_it_comes_again() {
         assert!(peers.iter().all(|peer| !peer.in_snapshot), "{peers:?}");
     }
 
-    assert!(outcomes.iter().all(|outcome| world.done.contains_key(*outcome)), "{:?}", world.done);
+    assert!(outcomes.iter().all(|outcome| world.counters.contains_key(*outcome)), "{:?}", world.counters);
 }

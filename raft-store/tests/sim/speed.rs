@@ -23,10 +23,10 @@ fn operation(world: &mut World, number: u64, written: &mut u64) {
 }
 
 /// Measures the speed without checkers.
-fn plain(virtual_ms: u64) -> String {
+fn measure_without_checkers(virtual_ms: u64) -> String {
     let mut world = World::new(1, 0);
-    world.roomy = true;
-    world.ticks_together = 3;
+    world.uses_production_sizes = true;
+    world.ticks_per_batch = 3;
 
     for id in 1..=5 {
         world.add(id);
@@ -34,15 +34,15 @@ fn plain(virtual_ms: u64) -> String {
 
     world.run_until(2_000, |w| w.leader().is_some());
     world.grow(&[2, 3, 4, 5], &[]);
-    world.blind = true;
+    world.skips_checks = true;
 
     let leader = world.leader().unwrap();
     let command = Command::OpenSession { session: SESSION };
     world.input(leader, Input::Propose { id: ProposalId(1 << 40), command });
     world.run_for(1_000);
-    world.answers.clear();
+    world.outcomes.clear();
 
-    let began = Cost::now();
+    let began = Stopwatch::now();
     let from = world.now;
 
     let mut number = 0;
@@ -53,34 +53,34 @@ fn plain(virtual_ms: u64) -> String {
         world.run_for(OPERATION_MS);
     }
 
-    let speedup = began.times(world.now - from);
+    let speedup = began.speedup(world.now - from);
     world.run_for(1_000);
-    assert_eq!(world.answers.len() as u64, written, "each write is answered");
+    assert_eq!(world.outcomes.len() as u64, written, "each write is answered");
     assert_eq!(world.reads.len() as u64, number - written, "and each read");
 
     speedup
 }
 
 /// Wall-clock time and this thread's CPU time in nanoseconds. On a busy machine, only the CPU time is meaningful.
-struct Cost {
-    real: std::time::Instant,
-    core: u64,
+struct Stopwatch {
+    wall: std::time::Instant,
+    cpu_ns: u64,
 }
 
-impl Cost {
+impl Stopwatch {
     #[expect(clippy::disallowed_methods, reason = "how long the real machine took, for the report alone")]
-    fn now() -> Cost {
+    fn now() -> Stopwatch {
         let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
         let cpu_ns = schedstat.split(' ').next().unwrap().parse().unwrap();
-        Cost { real: std::time::Instant::now(), core: cpu_ns }
+        Stopwatch { wall: std::time::Instant::now(), cpu_ns }
     }
 
     /// The speedup of `virtual_ms` over real time, by wall-clock time and by CPU time.
-    fn times(&self, virtual_ms: u64) -> String {
-        let now = Cost::now();
+    fn speedup(&self, virtual_ms: u64) -> String {
+        let now = Stopwatch::now();
         let speedup = |nanos: f64| virtual_ms as f64 * 1e6 / nanos;
-        let wall_ns = (now.real - self.real).as_nanos() as f64;
-        let cpu_ns = (now.core - self.core) as f64;
+        let wall_ns = (now.wall - self.wall).as_nanos() as f64;
+        let cpu_ns = (now.cpu_ns - self.cpu_ns) as f64;
         format!("{:.0} by the clock, {:.0} by the core", speedup(wall_ns), speedup(cpu_ns))
     }
 }
@@ -91,12 +91,18 @@ impl Cost {
 fn how_fast_it_is() {
     println!("times real time, three runs each");
     for _ in 0..3 {
-        println!("five voters, 10 operations a second, no faults, no checkers: {}", plain(600_000));
+        println!(
+            "five voters, 10 operations a second, no faults, no checkers: {}",
+            measure_without_checkers(600_000)
+        );
     }
 
     for round in 0..3 {
-        let began = Cost::now();
+        let began = Stopwatch::now();
         let virtual_ms = (0..20).map(|seed| crate::chaos::run(round * 20 + seed, 60_000).now).sum();
-        println!("all faults and all checkers, 20 seeds of 60 s and their end: {}", began.times(virtual_ms));
+        println!(
+            "all faults and all checkers, 20 seeds of 60 s and their end: {}",
+            began.speedup(virtual_ms)
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use raft_store::*;
 
-use crate::scenarios::{answer, grown, propose, put, settle};
+use crate::scenarios::{await_outcome, grown, propose, put, settle};
 use crate::world::World;
 
 /// Three voters in sync, with a `stream_ms` of 40.
@@ -16,9 +16,9 @@ fn streaming() -> World {
 /// Makes these writes sequentially, each after the response to the previous one.
 fn stream(world: &mut World, leader: u64, numbers: std::ops::RangeInclusive<u64>) {
     for n in numbers {
-        let id = world.clients.fresh_proposal();
+        let id = world.clients.next_proposal_id();
         world.input(leader, Input::Propose { id, command: put(n, "k", "v", None) });
-        answer(world, id);
+        await_outcome(world, id);
     }
 }
 
@@ -28,7 +28,7 @@ fn behind(world: &World) -> Vec<u64> {
 }
 
 #[test]
-fn a_write_that_comes_alone_goes_to_all_at_once_and_so_does_its_commit() {
+fn isolated_write_broadcasts_its_commit_at_once() {
     let mut world = streaming();
     let before = world.appends;
     let leader = world.leader().unwrap();
@@ -39,7 +39,7 @@ fn a_write_that_comes_alone_goes_to_all_at_once_and_so_does_its_commit() {
 }
 
 #[test]
-fn writes_that_follow_each_other_carry_the_commits_of_those_before() {
+fn consecutive_writes_carry_the_commit_index() {
     let mut world = streaming();
     let leader = world.leader().unwrap();
     stream(&mut world, leader, 1..=2);
@@ -56,7 +56,7 @@ fn writes_that_follow_each_other_carry_the_commits_of_those_before() {
 }
 
 #[test]
-fn a_read_at_a_follower_does_not_wait_for_the_rest_of_a_stream() {
+fn follower_read_does_not_wait_for_a_delayed_commit() {
     let mut world = streaming();
     let leader = world.leader().unwrap();
     stream(&mut world, leader, 1..=5);

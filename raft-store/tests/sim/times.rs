@@ -15,12 +15,12 @@ use crate::world::World;
 const PREFIX: &[u8] = b"brief/";
 
 #[derive(Default)]
-pub struct Times {
+pub struct TtlChecker {
     /// Every node's clock when a revision first became visible in a view. The times also apply to earlier
     /// revisions that no view showed separately.
-    shown: BTreeMap<Revision, BTreeMap<u64, Millis>>,
+    first_visible: BTreeMap<Revision, BTreeMap<u64, Millis>>,
     /// The leader of each term, and its clock when it was elected.
-    led: BTreeMap<u64, (u64, Millis)>,
+    elected: BTreeMap<u64, (u64, Millis)>,
     seen: Revision,
     epoch: Epoch,
     /// The number of expired keys.
@@ -47,31 +47,31 @@ fn seconds(entry: &Entry) -> u64 {
 }
 
 /// The keys with a TTL that have not expired yet.
-pub fn left(view: &View) -> Vec<Key> {
+pub fn unexpired(view: &View) -> Vec<Key> {
     let timed = view.prefix(PREFIX, None).filter(|entry| seconds(entry) > 0);
     timed.map(|entry| Key::from(entry.key())).collect()
 }
 
 /// Records that a node became the leader.
-pub fn leads(world: &mut World, id: u64, term: u64) {
+pub fn record_leader(world: &mut World, id: u64, term: u64) {
     let clock = world.clock(id);
-    world.times.led.entry(term).or_insert((id, clock));
+    world.ttls.elected.entry(term).or_insert((id, clock));
 }
 
 /// Checks a view that a replica has just applied.
-pub fn applied(world: &mut World, view: &View) {
+pub fn check_view(world: &mut World, view: &View) {
     // No earlier view had these revisions, so they cannot come from an epoch before the last one seen.
-    let epochs = world.times.epoch..=view.epoch();
-    world.times.epoch = world.times.epoch.max(view.epoch());
+    let epochs = world.ttls.epoch..=view.epoch();
+    world.ttls.epoch = world.ttls.epoch.max(view.epoch());
 
-    let seen = world.times.seen;
+    let seen = world.ttls.seen;
     if view.revision() <= seen {
         return;
     }
 
-    world.times.seen = view.revision();
+    world.ttls.seen = view.revision();
     let clocks: BTreeMap<u64, Millis> = world.nodes.keys().map(|id| (*id, world.clock(*id))).collect();
-    world.times.shown.insert(view.revision(), clocks);
+    world.ttls.first_visible.insert(view.revision(), clocks);
 
     // Changes that were compacted in the meantime cannot be checked.
     let Ok(changes) = view.changes(seen.max(view.floor())) else { return };
@@ -88,29 +88,30 @@ pub fn applied(world: &mut World, view: &View) {
 
         let written = before.mod_revision();
         let terms = epochs.start().0..=epochs.end().0;
-        let elapsed: Vec<u64> = terms.filter_map(|term| world.times.counted(world, term, written)).collect();
+        let elapsed: Vec<u64> =
+            terms.filter_map(|term| world.ttls.max_elapsed_ms(world, term, written)).collect();
         assert!(
             elapsed.iter().any(|elapsed| *elapsed >= seconds * 1_000),
             "A7: {key:?}, written at {written} for {seconds} s, expired at {}, and its leader counted {elapsed:?} ms",
             change.revision
         );
 
-        world.times.expired += 1;
+        world.ttls.expired += 1;
     }
 }
 
-impl Times {
+impl TtlChecker {
     /// The longest that the leader of `term` can have been counting the TTL of a key written at `revision`.
-    fn counted(&self, world: &World, term: u64, revision: Revision) -> Option<u64> {
-        let (leader, began) = self.led.get(&term)?;
-        let (_, clocks) = self.shown.range(revision..).next()?;
+    fn max_elapsed_ms(&self, world: &World, term: u64, revision: Revision) -> Option<u64> {
+        let (leader, began) = self.elected.get(&term)?;
+        let (_, clocks) = self.first_visible.range(revision..).next()?;
         let written = clocks.get(leader).copied().unwrap_or_default();
         Some(world.clock(*leader).since(written.max(*began)))
     }
 }
 
 /// Three voters, message delays of up to 100 ms, and a key with a one-second TTL. Also returns the leader's last index.
-fn three_and_a_key() -> (World, u64) {
+fn three_voters_and_a_key() -> (World, u64) {
     let mut world = scenarios::world(3, &[2, 3], &[]);
     scenarios::propose(&mut world, transact(1, write(0, 1)));
     scenarios::settle(&mut world);
@@ -129,21 +130,21 @@ fn last_index(world: &World) -> u64 {
 }
 
 #[test]
-pub fn a_key_stays_if_it_was_written_again_and_that_had_not_applied_when_its_removal_was_proposed() {
-    let (mut world, index_before) = three_and_a_key();
+pub fn rewrite_wins_over_a_concurrent_expiry() {
+    let (mut world, index_before) = three_voters_and_a_key();
     assert!(world.run_until(3_000, |world| last_index(world) > index_before), "its removal is proposed");
 
     let proposed = world.now;
     // Repeat the run, up to shortly before that moment.
-    let (mut world, index_before) = three_and_a_key();
+    let (mut world, index_before) = three_voters_and_a_key();
     world.run_for(proposed - 15 - world.now);
 
     let leader = world.leader().unwrap();
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     world.input(leader, Input::Propose { id, command: transact(2, write(0, 3)) });
     assert!(world.run_until(50, |world| last_index(world) == index_before + 2), "the write and the removal");
     assert_eq!(world.status(leader).unwrap().commit, index_before, "neither is committed");
-    assert!(scenarios::is_applied(&scenarios::answer(&mut world, id)));
+    assert!(scenarios::is_applied(&scenarios::await_outcome(&mut world, id)));
 
     scenarios::settle(&mut world);
     let has_key = |world: &World, node| world.view(node).get(&key(0).0).is_some();

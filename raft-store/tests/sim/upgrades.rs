@@ -14,12 +14,12 @@ fn three_old() -> World {
 
 fn three_of(newest: Version) -> World {
     let old = (1..=3).map(|id| (id, newest)).collect::<BTreeMap<u64, Version>>();
-    let mut world = World::of_binaries(11, 3, old);
+    let mut world = World::with_binaries(11, 3, old);
     assert!(world.run_until(2_000, |w| w.leader().is_some()));
 
     world.grow(&[2, 3], &[]);
-    world.piloted = true;
-    world.at(world.now + 1, Event::Pilot);
+    world.uses_autopilot = true;
+    world.schedule(world.now + 1, Event::Autopilot);
 
     world
 }
@@ -40,7 +40,7 @@ fn versions(world: &World) -> Vec<u32> {
 }
 
 #[test]
-fn a_cluster_is_raised_when_its_last_member_is_upgraded_and_not_before() {
+fn version_is_raised_after_the_last_upgrade() {
     let mut world = three_old();
     world.run_for(3_000);
     assert_eq!(versions(&world), [3, 3, 3]);
@@ -62,28 +62,28 @@ fn a_cluster_is_raised_when_its_last_member_is_upgraded_and_not_before() {
 }
 
 #[test]
-fn a_new_version_is_not_proposed_by_a_leader_whose_own_binary_is_older() {
+fn old_leader_rejects_a_newer_version() {
     let mut world = three_old();
-    world.piloted = false;
+    world.uses_autopilot = false;
 
     let leader = world.leader().unwrap();
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     let epoch = world.view(leader).epoch();
     let command = Command::SetVersion { version: Version(4), epoch };
     world.input(leader, Input::Propose { id, command });
     world.run_for(1_000);
 
     let refused = Outcome::Refused(Refusal::Version);
-    assert!(world.answers.iter().any(|(_, answered, outcome)| *answered == id && *outcome == refused));
+    assert!(world.outcomes.iter().any(|(_, answered, outcome)| *answered == id && *outcome == refused));
     assert_eq!(versions(&world), [3, 3, 3]);
 }
 
 #[test]
-fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
+fn old_binary_stops_at_a_newer_version() {
     let old = version::OLDEST;
     let newer = raft_store::Version(4);
     let mut world = three_of(old);
-    world.piloted = false;
+    world.uses_autopilot = false;
 
     // Force a version raise while one node still has the old binary.
     for id in 1..=2 {
@@ -98,7 +98,7 @@ fn an_old_binary_that_meets_a_newer_version_stops_and_names_it() {
     }
 
     let leader = world.leader().unwrap();
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     let epoch = world.view(leader).epoch();
     let command = Command::SetVersion { version: newer, epoch };
     world.input(leader, Input::Propose { id, command });

@@ -2,37 +2,37 @@
 
 use raft_store::*;
 
-use crate::scenarios::{answer, world};
+use crate::scenarios::{await_outcome, world};
 use crate::world::{Event, World};
 
 fn change(world: &mut World, changes: Vec<MemberChange>) -> ProposalId {
-    let id = world.clients.fresh_proposal();
+    let id = world.clients.next_proposal_id();
     let leader = world.leader().unwrap();
     world.input(leader, Input::ChangeMembers { id, changes });
     id
 }
 
 #[test]
-pub fn a_second_change_is_refused_until_the_first_is_complete() {
+pub fn concurrent_membership_change_is_rejected() {
     let mut world = world(5, &[2, 3], &[]);
     let add_learner = |id: u64| vec![MemberChange::AddLearner(NodeId(id))];
     let first = change(&mut world, add_learner(4));
     let second = change(&mut world, add_learner(5));
-    assert_eq!(answer(&mut world, second), Outcome::Refused(Refusal::ChangeInProgress));
+    assert_eq!(await_outcome(&mut world, second), Outcome::Refused(Refusal::ChangeInProgress));
 
     let voters: Vec<NodeId> = (1..=3).map(NodeId).collect();
     let done = |learners: &[u64]| Outcome::MembersChanged {
         voters: voters.clone(),
         learners: learners.iter().copied().map(NodeId).collect(),
     };
-    assert_eq!(answer(&mut world, first), done(&[4]));
+    assert_eq!(await_outcome(&mut world, first), done(&[4]));
 
     let again = change(&mut world, add_learner(5));
-    assert_eq!(answer(&mut world, again), done(&[4, 5]));
+    assert_eq!(await_outcome(&mut world, again), done(&[4, 5]));
 }
 
 #[test]
-fn a_change_is_refused_while_another_one_is_still_joint() {
+fn change_is_rejected_in_a_joint_configuration() {
     let mut world = world(4, &[2, 3], &[4]);
     let leader = world.leader().unwrap();
     let removed = (1..=3).find(|id| *id != leader).unwrap();
@@ -48,16 +48,16 @@ fn a_change_is_refused_while_another_one_is_still_joint() {
     assert!((0..1_000).any(|_| is_joint(&mut world)));
 
     let second = change(&mut world, vec![MemberChange::AddLearner(NodeId(other))]);
-    assert_eq!(answer(&mut world, second), Outcome::Refused(Refusal::ChangeInProgress));
-    assert!(matches!(answer(&mut world, first), Outcome::MembersChanged { .. }));
+    assert_eq!(await_outcome(&mut world, second), Outcome::Refused(Refusal::ChangeInProgress));
+    assert!(matches!(await_outcome(&mut world, first), Outcome::MembersChanged { .. }));
 }
 
 #[test]
-pub fn three_voters_stay_three_while_one_of_them_is_dead() {
+pub fn three_voters_do_not_shrink_when_one_dies() {
     for dies_leading in [false, true] {
         let mut world = world(3, &[2, 3], &[]);
-        world.piloted = true;
-        world.at(world.now, Event::Pilot);
+        world.uses_autopilot = true;
+        world.schedule(world.now, Event::Autopilot);
 
         let leader = world.leader().unwrap();
         let dead = if dies_leading { leader } else { leader % 3 + 1 };
@@ -69,10 +69,10 @@ pub fn three_voters_stay_three_while_one_of_them_is_dead() {
 }
 
 #[test]
-fn of_five_voters_that_die_one_after_another_three_stay_and_two_of_them_go_on() {
+fn five_voters_shrink_to_three_as_they_die() {
     let mut world = world(5, &[2, 3, 4, 5], &[]);
-    world.piloted = true;
-    world.at(world.now, Event::Pilot);
+    world.uses_autopilot = true;
+    world.schedule(world.now, Event::Autopilot);
 
     for alive in [4, 3, 2] {
         let leader = world.leader().expect("a majority goes on");

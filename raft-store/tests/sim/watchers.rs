@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_store::check::watch::Picture;
+use raft_store::check::watch::WatcherState;
 use raft_store::{Entry, Key, Revision, View};
 use rand::Rng;
 
@@ -14,7 +14,7 @@ const WATCHERS: usize = 3;
 
 #[derive(Default)]
 struct Watcher {
-    picture: Picture<Key, Entry>,
+    state: WatcherState<Key, Entry>,
 }
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub struct Watchers {
 }
 
 /// One turn: one watcher resumes at some node.
-pub fn turn(world: &mut World) {
+pub fn step(world: &mut World) {
     let ids: Vec<u64> = world.nodes.keys().copied().filter(|id| world.is_awake(*id)).collect();
     if ids.is_empty() {
         return;
@@ -44,7 +44,7 @@ pub fn turn(world: &mut World) {
 impl Watcher {
     /// Applies the view's changes after the watcher's revision. Returns true if it had to list again.
     fn resume(&mut self, view: &View) -> bool {
-        let at = Revision(self.picture.at);
+        let at = Revision(self.state.at);
         if view.revision() < at {
             // On a lagging node, a watch from a future revision must yield nothing, not old changes.
             let future = view.changes(at).map(|changes| changes.count());
@@ -53,16 +53,16 @@ impl Watcher {
         }
 
         let Ok(changes) = view.changes(at) else {
-            self.picture = Picture { at: view.revision().0, entries: listed(view) };
+            self.state = WatcherState { at: view.revision().0, entries: listed(view) };
             return true;
         };
 
         for change in changes {
             let revision = change.revision.0;
-            let last = self.picture.at;
+            let last = self.state.at;
             assert!(revision <= last + 1, "A4: revision {} is missing", last + 1);
 
-            let before = self.picture.take(revision, Key::from(change.key()), change.after.clone()).unwrap();
+            let before = self.state.take(revision, Key::from(change.key()), change.after.clone()).unwrap();
             assert_eq!(
                 before,
                 change.before,
@@ -71,7 +71,7 @@ impl Watcher {
             );
         }
 
-        assert_eq!(self.picture.at, view.revision().0, "A4: the watch ends before the view");
+        assert_eq!(self.state.at, view.revision().0, "A4: the watch ends before the view");
         false
     }
 }
@@ -85,6 +85,6 @@ pub fn verify(world: &mut World, view: &View) {
     let listed = listed(view);
     for watcher in &mut world.watchers.all {
         watcher.resume(view);
-        assert_eq!(watcher.picture.entries, listed, "A5: the watcher's state differs from a new list");
+        assert_eq!(watcher.state.entries, listed, "A5: the watcher's state differs from a new list");
     }
 }

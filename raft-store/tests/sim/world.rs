@@ -22,17 +22,17 @@ use rand::{Rng, SeedableRng};
 
 use crate::checks::Checks;
 use crate::clients::Clients;
-use crate::times::Times;
+use crate::times::TtlChecker;
 use crate::watchers::Watchers;
-use agenda::Agenda;
-use asleep::{Stall, Unread};
+use agenda::EventQueue;
+use asleep::{QueuedInput, Stall};
 use clock::Clock;
 use disk_jobs::Job;
 use nodes::Nodes;
 
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 /// The size of the version and cluster ID that precede a message (docs/formats/raft-store.md).
-pub const ENVELOPE: usize = 17;
+pub const ENVELOPE_BYTES: usize = 17;
 /// The envelope version of feed messages. Their names follow, by variant number.
 const FEED: u8 = 2;
 const FEED_KINDS: [&str; 12] = [
@@ -61,18 +61,18 @@ pub enum Event {
         bytes: Vec<u8>,
         bulk: bool,
     },
-    Reported {
+    SnapshotReport {
         peer: u64,
         to: u64,
         ok: bool,
     },
     /// A paused process may resume.
-    Woken(u64),
+    Resume(u64),
     /// A disk job may have reached its next stage.
     Disk(u64),
     Restart(u64),
     Client,
-    Pilot,
+    Autopilot,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -81,29 +81,29 @@ pub struct Faults {
     pub duplicate: f64,
     pub max_delay_ms: u64,
     /// The fraction of messages that are delayed by up to five seconds.
-    pub clog: f64,
+    pub long_delay: f64,
     /// The fraction of messages that are corrupted in transit. (In production, QUIC's AEAD drops those.)
-    pub garble: f64,
+    pub corruption: f64,
     /// The fraction of messages that are accompanied by a forged one.
     pub forge: f64,
     /// The fraction of snapshots whose connection breaks, or that arrive twice.
-    pub broken: f64,
+    pub snapshot_failure: f64,
     /// The fraction of healthy peers that a node falsely suspects for a few seconds.
-    pub slander: f64,
+    pub false_suspicion: f64,
     /// The fraction of rounds in which power fails between the early messages and the sync.
-    pub between: f64,
+    pub crash_before_sync: f64,
 }
 
-pub const CALM: Faults = Faults {
+pub const NO_FAULTS: Faults = Faults {
     loss: 0.0,
     duplicate: 0.0,
     max_delay_ms: 2,
-    clog: 0.0,
-    garble: 0.0,
+    long_delay: 0.0,
+    corruption: 0.0,
     forge: 0.0,
-    broken: 0.0,
-    slander: 0.0,
-    between: 0.0,
+    snapshot_failure: 0.0,
+    false_suspicion: 0.0,
+    crash_before_sync: 0.0,
 };
 
 pub struct Node {
@@ -113,7 +113,7 @@ pub struct Node {
     pub advance_due: bool,
     pub paused_until: u64,
     /// The input that arrived while the node was paused.
-    pub unread: Vec<Unread>,
+    pub queued: Vec<QueuedInput>,
     /// A round that waits for its disk.
     pub stall: Option<Stall>,
     /// The disk job that is running beside the replica.
@@ -127,7 +127,7 @@ pub struct Node {
     pub starved_until: u64,
     pub clock: Clock,
     /// When the node's peers were last checked, and the responsive and suspected peers that it was given.
-    pub told: Option<(u64, [Vec<NodeId>; 2])>,
+    pub peer_report: Option<(u64, [Vec<NodeId>; 2])>,
     /// The time of the next `advance` that the replica requested, or `u64::MAX` if there is none.
     pub due: u64,
     /// The number of consecutive rounds, with no input in between, after which the replica was due again immediately.
@@ -139,83 +139,83 @@ pub struct World {
     pub rng: SmallRng,
     pub nodes: Nodes,
     pub faults: Faults,
-    pub cut: BTreeSet<(u64, u64)>,
+    pub cut_links: BTreeSet<(u64, u64)>,
     /// Nodes whose outgoing feed messages are dropped, while their other messages arrive.
     pub muted: BTreeSet<u64>,
     /// The healed nodes. No faults affect them or the links between them, while all other nodes stay faulty.
     pub core: BTreeSet<u64>,
     pub checks: Checks,
     /// Replicas are expected to diverge, so their states are not checked.
-    pub apart: bool,
+    pub expects_divergence: bool,
     /// Disables all checkers, for measurements.
-    pub blind: bool,
+    pub skips_checks: bool,
     /// The number of ticks delivered at once. A real driver delivers three while it is receiving messages
     /// (`agent/src/store/replica_thread.rs`).
-    pub ticks_together: u64,
+    pub ticks_per_batch: u64,
     /// Uses production's segment and snapshot sizes, instead of small ones that produce many files.
-    pub roomy: bool,
+    pub uses_production_sizes: bool,
     /// The drivers block on their disks, with `Replica::advance`. The agent's does not.
-    pub blocks: bool,
+    pub uses_blocking_driver: bool,
     pub clients: Clients,
     pub watchers: Watchers,
-    pub times: Times,
+    pub ttls: TtlChecker,
     pub trace: u64,
-    pub answers: Vec<(u64, ProposalId, Outcome)>,
+    pub outcomes: Vec<(u64, ProposalId, Outcome)>,
     pub reads: Vec<(u64, ReadId, Result<Revision, ReadFailure>)>,
     pub epochs: Vec<(u64, Epoch)>,
     pub bulk_sent: u64,
     /// The number of appends sent, with entries or only a commit index.
     pub appends: u64,
     /// The number of feed messages, by kind.
-    pub fed: BTreeMap<&'static str, u64>,
+    pub feed_messages: BTreeMap<&'static str, u64>,
     /// The autopilots of leaders, by leader and term.
-    pub pilots: BTreeMap<(u64, u64), raft_store::autopilot::Autopilot>,
-    pub piloted: bool,
+    pub autopilots: BTreeMap<(u64, u64), raft_store::autopilot::Autopilot>,
+    pub uses_autopilot: bool,
     /// The newest cluster version that a node's binary supports, if that is not the current binary.
     pub binaries: BTreeMap<u64, Version>,
     /// Counts of the injected faults and other events, by kind.
-    pub done: BTreeMap<String, u64>,
-    agenda: Agenda,
+    pub counters: BTreeMap<String, u64>,
+    queue: EventQueue,
     seed: u64,
 }
 
 impl World {
     /// Node 1 creates a cluster. Nodes 2 to `size` wait to be added.
     pub fn new(seed: u64, size: u64) -> World {
-        World::of_binaries(seed, size, BTreeMap::new())
+        World::with_binaries(seed, size, BTreeMap::new())
     }
 
     /// Like `new`, with other binaries on some nodes.
-    pub fn of_binaries(seed: u64, size: u64, binaries: BTreeMap<u64, Version>) -> World {
+    pub fn with_binaries(seed: u64, size: u64, binaries: BTreeMap<u64, Version>) -> World {
         let mut world = World {
             now: 0,
             rng: SmallRng::seed_from_u64(seed),
             nodes: Nodes::default(),
-            faults: CALM,
-            cut: BTreeSet::new(),
+            faults: NO_FAULTS,
+            cut_links: BTreeSet::new(),
             muted: BTreeSet::new(),
             core: BTreeSet::new(),
             checks: Checks::default(),
-            apart: false,
-            blind: false,
-            ticks_together: 1,
-            roomy: false,
-            blocks: seed % 5 == 4,
+            expects_divergence: false,
+            skips_checks: false,
+            ticks_per_batch: 1,
+            uses_production_sizes: false,
+            uses_blocking_driver: seed % 5 == 4,
             clients: Clients::default(),
             watchers: Watchers::default(),
-            times: Times::default(),
+            ttls: TtlChecker::default(),
             trace: 0,
-            answers: Vec::new(),
+            outcomes: Vec::new(),
             reads: Vec::new(),
             epochs: Vec::new(),
             bulk_sent: 0,
             appends: 0,
-            fed: BTreeMap::new(),
-            pilots: BTreeMap::new(),
-            piloted: false,
+            feed_messages: BTreeMap::new(),
+            autopilots: BTreeMap::new(),
+            uses_autopilot: false,
             binaries,
-            done: BTreeMap::new(),
-            agenda: Agenda::new(),
+            counters: BTreeMap::new(),
+            queue: EventQueue::new(),
             seed,
         };
 
@@ -241,28 +241,28 @@ impl World {
             boots: 1,
             advance_due: false,
             paused_until: 0,
-            unread: Vec::new(),
+            queued: Vec::new(),
             stall: None,
             job: None,
             slow_until: 0,
             slow_ms: 300,
             broken: false,
             starved_until: 0,
-            clock: Clock::right(),
-            told: None,
+            clock: Clock::accurate(),
+            peer_report: None,
             due: u64::MAX,
             overdue: 0,
         };
 
         self.nodes.insert(id, node);
         let first = self.now + 1 + id % 7;
-        self.at(first, Event::Tick(id));
+        self.schedule(first, Event::Tick(id));
         self.wake(id);
     }
 
     pub fn config(&self, id: u64, boots: u64) -> Config {
         let mut config = Config::new(NodeId(id), CLUSTER, self.seed ^ (id << 32) ^ (boots << 48));
-        if !self.roomy {
+        if !self.uses_production_sizes {
             config.snapshot_every_bytes = 48 << 10;
 
             // Some snapshots take several steps.
@@ -290,28 +290,28 @@ impl World {
     }
 
     pub fn count(&mut self, kind: &str) {
-        match self.done.get_mut(kind) {
+        match self.counters.get_mut(kind) {
             Some(count) => *count += 1,
             None => {
-                self.done.insert(kind.to_owned(), 1);
+                self.counters.insert(kind.to_owned(), 1);
             }
         }
     }
 
-    pub fn at(&mut self, time: u64, event: Event) {
-        self.agenda.add(time, event);
+    pub fn schedule(&mut self, time: u64, event: Event) {
+        self.queue.add(time, event);
     }
 
     pub fn run_for(&mut self, milliseconds: u64) {
         let end = self.now + milliseconds;
-        while let Some((time, event)) = self.agenda.next(end) {
+        while let Some((time, event)) = self.queue.next(end) {
             self.now = time;
-            self.happen(event);
+            self.dispatch(event);
         }
         self.now = end;
     }
 
-    /// Runs until `done` is true or the time is up, and returns whether it is true.
+    /// Runs until `counters` is true or the time is up, and returns whether it is true.
     pub fn run_until(&mut self, milliseconds: u64, done: impl Fn(&World) -> bool) -> bool {
         let end = self.now + milliseconds;
         while self.now < end && !done(self) {
@@ -320,7 +320,7 @@ impl World {
         done(self)
     }
 
-    fn happen(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         match event {
             Event::Tick(id) => self.tick(id),
             Event::Advance(id) => self.advance(id),
@@ -331,17 +331,17 @@ impl World {
                 self.wake(id);
             }
             Event::Deliver { from, to, bytes, bulk } => self.deliver(from, to, bytes, bulk),
-            Event::Reported { peer, to, ok } => {
+            Event::SnapshotReport { peer, to, ok } => {
                 self.input(to, Input::SnapshotSent { peer: NodeId(peer), ok })
             }
-            Event::Woken(id) => self.awaken(id),
+            Event::Resume(id) => self.resume(id),
             Event::Disk(id) => self.continue_job(id),
             Event::Restart(id) => self.restart(id),
-            Event::Client => crate::clients::turn(self),
-            Event::Pilot => {
-                if self.piloted {
-                    crate::harm::pilots(self);
-                    self.at(self.now + 250, Event::Pilot);
+            Event::Client => crate::clients::step(self),
+            Event::Autopilot => {
+                if self.uses_autopilot {
+                    crate::harm::step_autopilots(self);
+                    self.schedule(self.now + 250, Event::Autopilot);
                 }
             }
         }
@@ -349,16 +349,16 @@ impl World {
 
     fn tick(&mut self, id: u64) {
         let clock = &self.nodes[&id].clock;
-        let ticks = self.ticks_together;
+        let ticks = self.ticks_per_batch;
 
         // A driver's timers use the node's clock too.
-        if let Some(until) = clock.stands_until(self.now) {
-            return self.at(until, Event::Tick(id));
+        if let Some(until) = clock.stopped_until(self.now) {
+            return self.schedule(until, Event::Tick(id));
         }
 
-        let next = self.now + clock.takes(ticks * timing::TICK_MS) + self.lateness(id);
-        self.at(next, Event::Tick(id));
-        self.tell_peers(id);
+        let next = self.now + clock.true_duration(ticks * timing::TICK_MS) + self.scheduling_delay(id);
+        self.schedule(next, Event::Tick(id));
+        self.report_peers(id);
 
         for _ in 0..ticks {
             self.input(id, Input::Tick);
@@ -366,7 +366,7 @@ impl World {
     }
 
     /// A random scheduling delay for a node that is starved of CPU, and zero otherwise.
-    fn lateness(&mut self, id: u64) -> u64 {
+    fn scheduling_delay(&mut self, id: u64) -> u64 {
         if self.nodes[&id].starved_until <= self.now {
             return 0;
         }
@@ -376,7 +376,7 @@ impl World {
     }
 
     /// Whether the node's process is running or paused.
-    pub fn runs(&self, id: u64) -> bool {
+    pub fn is_running(&self, id: u64) -> bool {
         self.nodes.get(&id).is_some_and(|node| node.replica.is_some())
     }
 
@@ -387,24 +387,24 @@ impl World {
     /// A node's own clock.
     pub fn clock(&self, id: u64) -> Millis {
         // A node that no longer exists has no clock, so its terms as leader are checked against true time.
-        self.nodes.get(&id).map_or(Millis(self.now), |node| node.clock.shows(self.now))
+        self.nodes.get(&id).map_or(Millis(self.now), |node| node.clock.read(self.now))
     }
 
     /// Passes an input to a node. A paused node gets it when it resumes.
     pub fn input(&mut self, id: u64, input: Input) {
         let Some(node) = self.nodes.get(&id).filter(|node| node.replica.is_some()) else { return };
         if node.paused_until > self.now {
-            return self.keep_input_for(id, input);
+            return self.enqueue_input(id, input);
         }
-        if node.has_slept() {
-            self.awaken(id);
+        if node.has_backlog() {
+            self.resume(id);
         }
 
         let node = self.nodes.get_mut(&id).unwrap();
         node.overdue = 0;
 
         if let Some(replica) = &mut node.replica {
-            replica.handle(node.clock.shows(self.now), input);
+            replica.handle(node.clock.read(self.now), input);
         }
 
         self.wake(id);
@@ -414,8 +414,8 @@ impl World {
         let node = self.nodes.get_mut(&id).unwrap();
         if !node.advance_due {
             node.advance_due = true;
-            let delay = self.rng.random_range(0..2) + self.lateness(id);
-            self.at(self.now + delay, Event::Advance(id));
+            let delay = self.rng.random_range(0..2) + self.scheduling_delay(id);
+            self.schedule(self.now + delay, Event::Advance(id));
         }
     }
 
@@ -430,7 +430,7 @@ impl World {
     /// The established leader of the newest term.
     pub fn leader(&self) -> Option<u64> {
         let leading =
-            |(id, node): (&u64, &Node)| node.replica.as_ref()?.leads_since().map(|term| (term, *id));
+            |(id, node): (&u64, &Node)| node.replica.as_ref()?.established_term().map(|term| (term, *id));
         self.nodes.iter().filter_map(leading).max().map(|(_, id)| id)
     }
 
@@ -442,16 +442,16 @@ impl World {
     pub fn isolate(&mut self, id: u64) {
         let others: Vec<u64> = self.nodes.keys().copied().filter(|other| *other != id).collect();
         for other in others {
-            self.cut.extend([(id, other), (other, id)]);
+            self.cut_links.extend([(id, other), (other, id)]);
         }
     }
 
-    fn fold(&mut self, id: u64, effect: &Effect) {
+    fn add_to_trace(&mut self, id: u64, effect: &Effect) {
         let digest = match effect {
             Effect::Send { to, bytes, .. } => to.0 ^ hash(bytes),
             Effect::Applied { view } => view.applied().0 ^ hash(&view.hash()),
             other => {
-                let mut writer = Written(0);
+                let mut writer = HashWriter(0);
                 let _ = write!(writer, "{other:?}");
                 writer.0
             }
@@ -465,9 +465,9 @@ impl World {
 }
 
 /// A `fmt::Write` sink that hashes its input.
-struct Written(u64);
+struct HashWriter(u64);
 
-impl std::fmt::Write for Written {
+impl std::fmt::Write for HashWriter {
     fn write_str(&mut self, text: &str) -> std::fmt::Result {
         self.0 = self.0.rotate_left(5).wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ hash(text.as_bytes());
         Ok(())

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_crash_at_any_point_of_a_snapshot_loses_nothing() {
+fn crash_during_a_snapshot_loses_nothing() {
     for seed in 0..100 {
         for syncs in 0..8 {
             let disk = MemDisk::new();
@@ -23,7 +23,7 @@ fn a_crash_at_any_point_of_a_snapshot_loses_nothing() {
 }
 
 #[test]
-fn a_crash_at_any_point_of_creation_leaves_nothing_or_all() {
+fn creation_is_atomic() {
     for seed in 0..100 {
         for syncs in 0..7 {
             let disk = MemDisk::new();
@@ -49,7 +49,7 @@ fn a_crash_at_any_point_of_creation_leaves_nothing_or_all() {
 /// A process that exits between a write and its sync, or after a failed sync, leaves a batch that is readable
 /// but not durable.
 #[test]
-fn what_was_found_is_durable_once_the_log_is_started() {
+fn recovered_entries_are_durable_after_start() {
     for failed in [false, true] {
         // The larger batch fills its segment, so there is no tail to truncate either.
         for size in [40, 3 * SEGMENT as usize] {
@@ -79,7 +79,7 @@ fn what_was_found_is_durable_once_the_log_is_started() {
 }
 
 #[test]
-fn a_crash_at_any_point_of_a_start_loses_nothing() {
+fn crash_during_start_loses_nothing() {
     for seed in 0..30 {
         for step in 0..20 {
             let disk = MemDisk::new();
@@ -119,7 +119,7 @@ fn killed_before_a_sync() -> MemDisk {
 }
 
 #[test]
-fn nor_does_one_at_any_point_of_a_start_on_a_full_disk_without_a_reserve() {
+fn crash_during_start_on_a_full_disk_loses_nothing() {
     for seed in 0..30 {
         for step in 0..20 {
             let disk = killed_before_a_sync();
@@ -139,7 +139,7 @@ fn nor_does_one_at_any_point_of_a_start_on_a_full_disk_without_a_reserve() {
 }
 
 #[test]
-fn a_full_disk_that_cannot_read_the_last_segment_again_has_it_written_anew() {
+fn unreadable_segment_is_rewritten_on_a_full_disk() {
     let disk = killed_before_a_sync();
     let found = reopen(&disk).unwrap();
     disk.fail_read(Some(0));
@@ -152,7 +152,7 @@ fn a_full_disk_that_cannot_read_the_last_segment_again_has_it_written_anew() {
 }
 
 #[test]
-fn a_reserve_that_lost_its_bytes_is_made_anew() {
+fn truncated_reserve_is_recreated() {
     let disk = MemDisk::new();
     drop(log_with(&disk, 5));
     disk.clone().truncate(RESERVE, 100).unwrap();

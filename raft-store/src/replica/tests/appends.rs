@@ -5,20 +5,20 @@ use super::*;
 /// A leader that is the sole voter, with one learner whose position it knows.
 fn with_a_follower() -> Replica<MemDisk> {
     let mut replica = leader(MemberChange::AddLearner(PEER));
-    acknowledges(&mut replica, 1);
+    acknowledge(&mut replica, 1);
     let last = replica.status().last_index;
-    acknowledges(&mut replica, last);
+    acknowledge(&mut replica, last);
     replica
 }
 
 /// The peer acknowledges `index`. Returns the appends that are sent in response.
-fn acknowledges(replica: &mut Replica<MemDisk>, index: u64) -> Vec<Message> {
-    let effects = says(replica, MessageType::MsgAppendResponse, Message { index, ..Message::default() });
+fn acknowledge(replica: &mut Replica<MemDisk>, index: u64) -> Vec<Message> {
+    let effects = deliver(replica, MessageType::MsgAppendResponse, Message { index, ..Message::default() });
     sent(&effects, MessageType::MsgAppend)
 }
 
 /// Proposes values of these lengths in one round, and returns the appends that are sent.
-fn writes(replica: &mut Replica<MemDisk>, lengths: &[usize]) -> Vec<Message> {
+fn write(replica: &mut Replica<MemDisk>, lengths: &[usize]) -> Vec<Message> {
     for (id, length) in (2_000..).zip(lengths) {
         let command = put("k", *length);
         replica.handle(Millis(2), Input::Propose { id: ProposalId(id), command });
@@ -35,12 +35,12 @@ fn entries(appends: &[Message]) -> usize {
 }
 
 #[test]
-fn an_append_carries_no_more_bytes_of_entries_than_it_may() {
+fn append_size_is_limited() {
     let mut replica = with_a_follower();
     let before = replica.status().last_index;
     let part = limits::APPEND_BYTES as usize / 4;
-    let first = writes(&mut replica, &[part; 12]);
-    let rest = acknowledges(&mut replica, first.last().unwrap().entries.last().unwrap().index);
+    let first = write(&mut replica, &[part; 12]);
+    let rest = acknowledge(&mut replica, first.last().unwrap().entries.last().unwrap().index);
     let all = [first, rest].concat();
     assert_eq!(entries(&all) as u64, replica.status().last_index - before, "all is sent");
 
@@ -50,23 +50,23 @@ fn an_append_carries_no_more_bytes_of_entries_than_it_may() {
     }
 
     // An entry that exceeds the limit is sent alone.
-    let long = writes(&mut replica, &[limits::VALUE_BYTES]);
+    let long = write(&mut replica, &[limits::VALUE_BYTES]);
     let before = replica.status().last_index - 1;
-    let rest = acknowledges(&mut replica, before);
+    let rest = acknowledge(&mut replica, before);
     assert_eq!(entries(&[long, rest].concat()), 1);
 }
 
 #[test]
-fn so_many_appends_are_on_their_way_to_one_follower_and_no_more() {
+fn appends_in_flight_are_limited() {
     let mut replica = with_a_follower();
     let before = replica.status().last_index;
     let rounds = limits::INFLIGHT_APPENDS + 20;
-    let appends: Vec<Message> = (0..rounds).flat_map(|_| writes(&mut replica, &[100])).collect();
+    let appends: Vec<Message> = (0..rounds).flat_map(|_| write(&mut replica, &[100])).collect();
     let with_entries = appends.iter().filter(|append| !append.entries.is_empty()).count();
     assert_eq!(with_entries, limits::INFLIGHT_APPENDS);
 
     // The first append is acknowledged, which allows one more.
-    let next = acknowledges(&mut replica, before + 1);
+    let next = acknowledge(&mut replica, before + 1);
     assert_eq!(next.iter().filter(|append| !append.entries.is_empty()).count(), 1);
     assert_eq!(entries(&next), 20, "with all that waited");
 }

@@ -25,10 +25,10 @@ impl Fixture {
 
     fn transact(&mut self, compares: Vec<Compare>, ops: Vec<Op>) -> Outcome {
         self.sequence += 1;
-        self.again(self.sequence, compares, ops)
+        self.transact_at(self.sequence, compares, ops)
     }
 
-    fn again(&mut self, sequence: u64, compares: Vec<Compare>, ops: Vec<Op>) -> Outcome {
+    fn transact_at(&mut self, sequence: u64, compares: Vec<Compare>, ops: Vec<Op>) -> Outcome {
         let transaction = Transaction { compares, ops };
         self.run(Command::Transact { session: SESSION, sequence, epoch: None, transaction })
     }
@@ -69,7 +69,7 @@ fn one_transaction_makes_one_revision() {
 }
 
 #[test]
-fn what_changes_nothing_makes_no_revision() {
+fn no_op_creates_no_revision() {
     let mut f = fixture();
     f.transact(vec![], vec![put("a", "1")]);
     assert_eq!(f.transact(vec![], vec![put("a", "1"), delete("b")]), unchanged(1));
@@ -77,7 +77,7 @@ fn what_changes_nothing_makes_no_revision() {
 }
 
 #[test]
-fn a_failed_compare_writes_nothing_and_says_which() {
+fn failed_compare_is_reported_and_writes_nothing() {
     let mut f = fixture();
     f.transact(vec![], vec![put("a", "1")]);
 
@@ -95,62 +95,62 @@ fn a_failed_compare_writes_nothing_and_says_which() {
 }
 
 #[test]
-fn the_last_of_several_writes_to_one_key_counts() {
+fn last_write_to_a_key_wins() {
     let mut f = fixture();
     assert_eq!(f.transact(vec![], vec![put("a", "1"), delete("a"), put("a", "2")]), changed(1));
     assert_eq!(f.state.history.len(), 1);
 }
 
 #[test]
-fn a_repeated_request_gets_its_first_answer() {
+fn retry_gets_the_first_result() {
     let mut f = fixture();
-    assert_eq!(f.again(1, vec![expect("a", Expect::Absent)], vec![put("a", "1")]), changed(1));
-    assert_eq!(f.again(1, vec![expect("a", Expect::Absent)], vec![put("a", "1")]), changed(1));
+    assert_eq!(f.transact_at(1, vec![expect("a", Expect::Absent)], vec![put("a", "1")]), changed(1));
+    assert_eq!(f.transact_at(1, vec![expect("a", Expect::Absent)], vec![put("a", "1")]), changed(1));
     assert_eq!(f.state.revision, Revision(1));
 }
 
 #[test]
-fn a_repeated_request_that_failed_gets_its_first_answer_from_a_snapshot_too() {
+fn results_of_retries_survive_a_snapshot() {
     let mut f = fixture();
     f.transact(vec![], vec![put("a", "1"), put("b", "1")]);
 
     let compares = || vec![expect("b", Expect::Present), expect("a", Expect::Absent)];
-    let failed = f.again(2, compares(), vec![put("c", "1")]);
+    let failed = f.transact_at(2, compares(), vec![put("c", "1")]);
     assert_eq!(failed, Outcome::CompareFailed { index: 1, key: "a".into(), actual: Some(Revision(1)) });
-    assert_eq!(f.again(3, compares()[..1].to_vec(), vec![put("b", "1")]), unchanged(1));
+    assert_eq!(f.transact_at(3, compares()[..1].to_vec(), vec![put("b", "1")]), unchanged(1));
 
-    f.again(4, vec![], vec![delete("a")]);
+    f.transact_at(4, vec![], vec![delete("a")]);
     for _ in 0..2 {
-        assert_eq!(f.again(2, compares(), vec![put("c", "1")]), failed);
-        assert_eq!(f.again(3, vec![], vec![put("c", "1")]), unchanged(1));
+        assert_eq!(f.transact_at(2, compares(), vec![put("c", "1")]), failed);
+        assert_eq!(f.transact_at(3, vec![], vec![put("c", "1")]), unchanged(1));
         assert_eq!(f.state.get(b"c"), None);
         f.state = crate::snapshot::decode(&crate::snapshot::encode(&f.state)).unwrap();
     }
 }
 
 #[test]
-fn a_request_below_the_window_is_never_applied() {
+fn request_below_the_window_is_never_applied() {
     let mut f = fixture();
     let last = limits::SESSION_WINDOW as u64 + 10;
     for n in (1..=last).filter(|n| *n != 5) {
-        f.again(n, vec![], vec![put("a", &n.to_string())]);
+        f.transact_at(n, vec![], vec![put("a", &n.to_string())]);
     }
 
     let revision = f.state.revision;
-    assert_eq!(f.again(3, vec![], vec![put("a", "x")]), Outcome::SequenceBelowWindow);
-    assert_eq!(f.again(5, vec![], vec![put("a", "x")]), Outcome::SequenceBelowWindow);
+    assert_eq!(f.transact_at(3, vec![], vec![put("a", "x")]), Outcome::SequenceBelowWindow);
+    assert_eq!(f.transact_at(5, vec![], vec![put("a", "x")]), Outcome::SequenceBelowWindow);
     assert_eq!(f.state.revision, revision);
 }
 
 #[test]
-fn a_closed_session_is_refused() {
+fn closed_session_is_rejected() {
     let mut f = fixture();
     f.run(Command::CloseSession { session: SESSION });
     assert_eq!(f.transact(vec![], vec![put("a", "1")]), Outcome::UnknownSession);
 }
 
 #[test]
-fn another_epochs_command_is_refused() {
+fn stale_epoch_is_rejected() {
     let mut f = fixture();
     f.run(Command::Epoch { term: 4 });
 

@@ -17,7 +17,7 @@ fn key(number: u64) -> Vec<u8> {
     format!("k{number:06}").into_bytes()
 }
 
-fn of(numbers: impl IntoIterator<Item = u64>) -> Objects {
+fn tree_of(numbers: impl IntoIterator<Item = u64>) -> Objects {
     numbers.into_iter().zip(1..).map(|(number, revision)| entry(&key(number), revision)).collect()
 }
 
@@ -35,9 +35,9 @@ fn check(node: &Node, low: &[u8], high: Option<&[u8]>) -> (usize, usize, usize) 
             (0, leaf.len(), 1)
         }
         Node::Branch(branch) => {
-            assert_eq!(branch.lows.len() + 1, branch.children.len());
-            let lows = [low].into_iter().chain(branch.lows.iter().map(|low| &**low));
-            let highs = branch.lows.iter().map(|low| Some(&**low)).chain([high]);
+            assert_eq!(branch.lower_bounds.len() + 1, branch.children.len());
+            let lows = [low].into_iter().chain(branch.lower_bounds.iter().map(|low| &**low));
+            let highs = branch.lower_bounds.iter().map(|low| Some(&**low)).chain([high]);
             let subtrees: Vec<_> = branch
                 .children
                 .iter()
@@ -65,7 +65,7 @@ fn leaves(objects: &Objects) -> usize {
     leaves
 }
 
-fn same(objects: &Objects, model: &BTreeMap<Vec<u8>, u64>) {
+fn assert_matches_model(objects: &Objects, model: &BTreeMap<Vec<u8>, u64>) {
     leaves(objects);
     let seen = objects.iter().map(|entry| (entry.key().to_vec(), entry.mod_revision().0));
     assert!(seen.eq(model.iter().map(|(key, revision)| (key.clone(), *revision))));
@@ -73,7 +73,7 @@ fn same(objects: &Objects, model: &BTreeMap<Vec<u8>, u64>) {
 }
 
 #[test]
-fn what_is_written_read_and_removed_at_random_is_what_a_map_of_the_standard_library_has() {
+fn tree_matches_btree_map() {
     for seed in 0..8 {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut objects = Objects::default();
@@ -95,7 +95,7 @@ fn what_is_written_read_and_removed_at_random_is_what_a_map_of_the_standard_libr
             assert_eq!(objects.get(&probe).map(|entry| entry.mod_revision().0), model.get(&probe).copied());
 
             if step % 500 == 0 {
-                same(&objects, &model);
+                assert_matches_model(&objects, &model);
                 let from = objects.from(&probe).map(|entry| entry.key().to_vec()).take(5);
                 assert!(from.eq(model.range(probe.clone()..).map(|(key, _)| key.clone()).take(5)));
 
@@ -119,32 +119,32 @@ fn what_is_written_read_and_removed_at_random_is_what_a_map_of_the_standard_libr
 
         // Earlier versions are unchanged.
         for (objects, model) in &earlier {
-            same(objects, model);
+            assert_matches_model(objects, model);
         }
     }
 }
 
 #[test]
-fn keys_that_ascend_or_descend_leave_full_leaves_behind_and_those_in_no_order_more_than_half_full_ones() {
+fn leaf_fill_depends_on_insertion_order() {
     const MANY: u64 = 20_000;
 
-    let full = MANY as usize / ENTRIES;
-    assert_eq!(leaves(&of(0..MANY)), full);
-    assert_eq!(leaves(&of((0..MANY).rev())), full);
+    let full = MANY as usize / LEAF_CAPACITY;
+    assert_eq!(leaves(&tree_of(0..MANY)), full);
+    assert_eq!(leaves(&tree_of((0..MANY).rev())), full);
 
     // Many writers, each with ascending keys.
     let turns = (0..MANY / 50).flat_map(|turn| (0..50).map(move |writer| writer * 10_000 + turn));
-    let interleaved = leaves(&of(turns));
+    let interleaved = leaves(&tree_of(turns));
     assert!(interleaved < full * 5 / 4, "{interleaved} leaves, {full} when all are full");
 
     let mut shuffled: Vec<u64> = (0..MANY).collect();
     shuffled.shuffle(&mut SmallRng::seed_from_u64(1));
-    let random_order = leaves(&of(shuffled));
+    let random_order = leaves(&tree_of(shuffled));
     assert!((full..full * 7 / 4).contains(&random_order), "{random_order} leaves, {full} when all are full");
 }
 
 #[test]
-fn transactions_whose_keys_share_a_revision_leave_leaves_more_than_half_full_too() {
+fn multi_key_transactions_keep_leaves_half_full() {
     let mut rng = SmallRng::seed_from_u64(1);
     let mut shuffled: Vec<u64> = (0..40_000).collect();
     shuffled.shuffle(&mut rng);
@@ -156,15 +156,15 @@ fn transactions_whose_keys_share_a_revision_leave_leaves_more_than_half_full_too
     for transactions in [many.collect::<Vec<_>>(), pairs.collect()] {
         let entries = transactions.iter().map(|(number, revision)| entry(&key(*number), *revision));
         let count = leaves(&entries.collect());
-        let full = 40_000 / ENTRIES;
+        let full = 40_000 / LEAF_CAPACITY;
         assert!(count < full * 7 / 4, "{count} leaves, {full} when all are full");
     }
 }
 
 #[test]
-fn keys_that_come_from_both_sides_of_a_border_need_no_leaf_each() {
-    let mut objects = of(0..ENTRIES as u64);
-    let last = key(ENTRIES as u64 - 1);
+fn inserts_at_a_leaf_boundary_share_leaves() {
+    let mut objects = tree_of(0..LEAF_CAPACITY as u64);
+    let last = key(LEAF_CAPACITY as u64 - 1);
 
     // Each key sorts directly after the last key of the full leaf, and before those inserted earlier.
     for number in (0..1_000u64).rev() {
@@ -172,12 +172,12 @@ fn keys_that_come_from_both_sides_of_a_border_need_no_leaf_each() {
         objects.insert(entry(&between, number));
     }
 
-    assert!(leaves(&objects) <= 1_000 / ENTRIES + 3);
+    assert!(leaves(&objects) <= 1_000 / LEAF_CAPACITY + 3);
 }
 
 #[test]
-fn what_is_left_of_many_lies_in_few_leaves() {
-    let mut objects = of(0..20_000);
+fn removals_merge_sparse_leaves() {
+    let mut objects = tree_of(0..20_000);
     for number in (0..20_000).filter(|number| number % 16 != 0) {
         objects.remove(&key(number));
     }
@@ -187,27 +187,27 @@ fn what_is_left_of_many_lies_in_few_leaves() {
 }
 
 #[test]
-fn nothing_keeps_what_was_removed_or_replaced() {
+fn removed_and_replaced_entries_are_freed() {
     let mut shuffled: Vec<u64> = (0..5_000).collect();
     shuffled.shuffle(&mut SmallRng::seed_from_u64(1));
 
-    for objects in [of((0..5_000).rev()), of(shuffled)] {
+    for objects in [tree_of((0..5_000).rev()), tree_of(shuffled)] {
         assert!(objects.iter().all(|entry| entry.owners() == 1), "a separator keeps no entry alive");
     }
 
-    let mut objects = of(0..5_000);
+    let mut objects = tree_of(0..5_000);
     let owners = |objects: &Objects, number| objects.get(&key(number)).map(Entry::owners);
     assert!((0..5_000).all(|number| owners(&objects, number) == Some(1)), "a separator keeps no entry alive");
 
-    let removed = objects.remove(&key(ENTRIES as u64)).unwrap();
+    let removed = objects.remove(&key(LEAF_CAPACITY as u64)).unwrap();
     assert_eq!(removed.owners(), 1);
 
-    let replaced = objects.insert(entry(&key(2 * ENTRIES as u64), 9)).unwrap();
+    let replaced = objects.insert(entry(&key(2 * LEAF_CAPACITY as u64), 9)).unwrap();
     assert_eq!(replaced.owners(), 1);
 }
 
 #[test]
-fn a_key_of_no_bytes_and_those_that_begin_another_are_in_order() {
+fn empty_and_prefix_keys_are_ordered() {
     let keys: [&[u8]; 5] = [b"", b"\0", b"a", b"a\0", b"a\0\0"];
     let objects: Objects = keys.iter().rev().map(|key| entry(key, 1)).collect();
     assert!(objects.iter().map(Entry::key).eq(keys));

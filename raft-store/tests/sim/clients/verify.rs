@@ -5,7 +5,7 @@ use super::*;
 use raft_store::check::linear::{Undecided, within};
 
 /// The step limit of the linearizability search, beyond which the result is undecided.
-const STEPS: usize = 300_000;
+const MAX_SEARCH_STEPS: usize = 300_000;
 
 impl Clients {
     /// Checks that every acknowledged write is present, and was applied once, atomically and at the reported
@@ -40,28 +40,28 @@ impl Clients {
             let unanswered = self.open.iter().chain(&self.undecided).filter(|r| r.hot() == Some(*hot));
             all.extend(unanswered.filter_map(Request::as_unknown));
 
-            let verdict = within(&all, STEPS);
+            let verdict = within(&all, MAX_SEARCH_STEPS);
             undecided += u64::from(verdict == Err(Undecided));
             assert_ne!(verdict, Ok(false), "A1: the history of hot/{hot} is not linearizable: {all:?}");
         }
 
-        self.times_are_over(view);
-        self.sessions_ended(world);
+        self.check_expiry(view);
+        self.check_closed_sessions(world);
         undecided
     }
 
     /// C3: a TTL key whose last write had no TTL still exists. L1: all others have expired.
-    fn times_are_over(&self, view: &View) {
-        let unexpired = crate::times::left(view);
+    fn check_expiry(&self, view: &View) {
+        let unexpired = crate::times::unexpired(view);
         assert!(unexpired.is_empty(), "L1: {unexpired:?} have not expired");
 
-        for (brief, (revision, min_mod_revision, seconds)) in &self.brief {
+        for (brief, (revision, min_mod_revision, seconds)) in &self.expiring {
             let key = crate::times::key(*brief);
             let entry = view.get(&key.0);
 
             // Any later writes come from closed sessions, and never got a result.
             let exists = entry.is_some_and(|entry| entry.mod_revision() >= *min_mod_revision);
-            let may_be_overwritten = self.undecided.iter().any(|request| request.writes_for_a_time(*brief));
+            let may_be_overwritten = self.undecided.iter().any(|request| request.writes_with_ttl(*brief));
             assert!(
                 *seconds > 0 || exists || may_be_overwritten,
                 "C3: {key:?} was written without a TTL at {revision} and is {entry:?}"
@@ -70,9 +70,10 @@ impl Clients {
     }
 
     /// A3: no request was applied after its session was closed.
-    fn sessions_ended(&self, world: &World) {
+    fn check_closed_sessions(&self, world: &World) {
         for (revision, key, after) in world.checks.changes() {
-            let Some(ended) = writer(key, after).and_then(|session| self.ended.get(&session)) else {
+            let Some(ended) = writer(key, after).and_then(|session| self.closed_at_revision.get(&session))
+            else {
                 continue;
             };
             assert!(revision <= *ended, "A3: {key:?} at {revision} is of a session that ended at {ended}");
@@ -81,8 +82,8 @@ impl Clients {
 }
 
 impl Request {
-    fn writes_for_a_time(&self, wanted: u64) -> bool {
-        matches!(self.intent, Intent::Brief { brief, seconds: 1.. } if brief == wanted)
+    fn writes_with_ttl(&self, wanted: u64) -> bool {
+        matches!(self.intent, Intent::Expiring { number: brief, seconds: 1.. } if brief == wanted)
     }
 }
 

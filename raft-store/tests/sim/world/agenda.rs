@@ -8,7 +8,7 @@ use super::Event;
 /// How far ahead the ring reaches.
 const RING_MS: u64 = 128;
 
-pub struct Agenda {
+pub struct EventQueue {
     /// The earliest time that has not passed yet.
     now: u64,
     ring: Vec<VecDeque<Event>>,
@@ -17,10 +17,10 @@ pub struct Agenda {
     later: BTreeMap<u64, VecDeque<Event>>,
 }
 
-impl Agenda {
-    pub fn new() -> Agenda {
+impl EventQueue {
+    pub fn new() -> EventQueue {
         let ring = (0..RING_MS).map(|_| VecDeque::new()).collect();
-        Agenda { now: 0, ring, later: BTreeMap::new() }
+        EventQueue { now: 0, ring, later: BTreeMap::new() }
     }
 
     /// Schedules an event. A time in the past means now.
@@ -56,14 +56,14 @@ impl Agenda {
 }
 
 #[test]
-fn events_come_by_time_and_those_of_one_time_in_their_order() {
+fn events_are_ordered_by_time_and_insertion() {
     use std::collections::BTreeSet;
 
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
     let mut rng = SmallRng::seed_from_u64(1);
-    let mut queue = Agenda::new();
+    let mut queue = EventQueue::new();
     let mut now = 0;
     let mut added = 0;
     let mut waiting = BTreeSet::new();

@@ -9,7 +9,7 @@ const SOCKET_BYTES: usize = 208 << 10;
 const IDLE_MS: u64 = 3_000;
 
 /// An input that arrived while the process was paused.
-pub struct Unread {
+pub struct QueuedInput {
     input: Input,
     /// For a snapshot, the sender that waits for the delivery report.
     sent_by: Option<u64>,
@@ -26,8 +26,8 @@ pub struct Stall {
 
 impl Node {
     /// Whether input or a stalled round is left over from a pause.
-    pub(super) fn has_slept(&self) -> bool {
-        !self.unread.is_empty() || self.stall.is_some()
+    pub(super) fn has_backlog(&self) -> bool {
+        !self.queued.is_empty() || self.stall.is_some()
     }
 }
 
@@ -39,7 +39,7 @@ impl World {
         let done = self.now + took_ms;
         node.paused_until = node.paused_until.max(done);
         node.stall = Some(Stall { effects, took_ms, disk });
-        self.at(done, Event::Woken(id));
+        self.schedule(done, Event::Resume(id));
         self.count(if took_ms > 1_000 { "sync of seconds" } else { "sync of 300 ms" });
     }
 
@@ -48,7 +48,7 @@ impl World {
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(Stall { effects, took_ms, .. }) = node.stall.take() else { return };
         node.replica.as_mut().unwrap().handle(now, Input::Synced { took_ms });
-        self.ends_round(id, effects);
+        self.finish_round(id, effects);
     }
 
     /// Power fails during a slow sync. The disk has either the whole write, or its earlier contents and some
@@ -79,27 +79,27 @@ impl World {
                 self.report(sent_by, to, true);
             }
             IDLE_MS.. if bulk => {
-                self.at(self.now + IDLE_MS, Event::Reported { peer: to, to: from, ok: false })
+                self.schedule(self.now + IDLE_MS, Event::SnapshotReport { peer: to, to: from, ok: false })
             }
-            _ => self.keep_for(to, Unread { input, sent_by }),
+            _ => self.enqueue(to, QueuedInput { input, sent_by }),
         }
     }
 
     fn report(&mut self, sent_by: Option<u64>, peer: u64, ok: bool) {
         if let Some(to) = sent_by {
             let delay = self.delay(&self.faults_of([peer, to]));
-            self.at(self.now + delay, Event::Reported { peer, to, ok });
+            self.schedule(self.now + delay, Event::SnapshotReport { peer, to, ok });
         }
     }
 
     /// Queues an input until the process resumes. Ticks are not queued, because a driver counts a pause as one tick.
-    pub(super) fn keep_for(&mut self, id: u64, queued: Unread) {
+    pub(super) fn enqueue(&mut self, id: u64, queued: QueuedInput) {
         let node = self.nodes.get_mut(&id).unwrap();
-        let length = |queued: &Unread| match &queued.input {
+        let length = |queued: &QueuedInput| match &queued.input {
             Input::Message { bytes, .. } if queued.sent_by.is_none() => bytes.len(),
             _ => 0,
         };
-        let buffered: usize = node.unread.iter().map(length).sum();
+        let buffered: usize = node.queued.iter().map(length).sum();
 
         if buffered + length(&queued) > SOCKET_BYTES {
             self.count("message: beyond a full buffer");
@@ -107,47 +107,47 @@ impl World {
         }
 
         let node = self.nodes.get_mut(&id).unwrap();
-        node.unread.push(queued);
+        node.queued.push(queued);
 
-        if node.unread.len() == 1 {
+        if node.queued.len() == 1 {
             let resumes_at = node.paused_until;
-            self.at(resumes_at, Event::Woken(id));
+            self.schedule(resumes_at, Event::Resume(id));
         }
     }
 
-    pub(super) fn keep_input_for(&mut self, id: u64, input: Input) {
+    pub(super) fn enqueue_input(&mut self, id: u64, input: Input) {
         if !matches!(input, Input::Tick | Input::Peers { .. }) {
-            self.keep_for(id, Unread { input, sent_by: None });
+            self.enqueue(id, QueuedInput { input, sent_by: None });
         }
     }
 
     /// Resumes a process. Its queued input is handled before any new input.
-    pub(super) fn awaken(&mut self, id: u64) {
+    pub(super) fn resume(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
-        if !node.has_slept() {
+        if !node.has_backlog() {
             return;
         }
 
         if node.paused_until > self.now {
             // The pause was extended.
             let resumes_at = node.paused_until;
-            return self.at(resumes_at, Event::Woken(id));
+            return self.schedule(resumes_at, Event::Resume(id));
         }
 
-        let queued = std::mem::take(&mut node.unread);
+        let queued = std::mem::take(&mut node.queued);
         self.end_stall(id);
 
-        for Unread { input, sent_by } in queued {
+        for QueuedInput { input, sent_by } in queued {
             self.input(id, input);
             self.report(sent_by, id, true);
         }
     }
 
     /// Drops the queued input of a process that has exited, because its connections close with it.
-    pub(super) fn forget_unread(&mut self, id: u64) {
+    pub(super) fn drop_queued(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.stall = None;
-        for Unread { sent_by, .. } in std::mem::take(&mut node.unread) {
+        for QueuedInput { sent_by, .. } in std::mem::take(&mut node.queued) {
             self.report(sent_by, id, false);
         }
     }

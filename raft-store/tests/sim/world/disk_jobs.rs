@@ -1,6 +1,6 @@
 //! Runs rounds as the agent does: a disk job takes time, and the replica keeps running meanwhile.
 
-use super::round::has_failed;
+use super::round::is_injected;
 use super::*;
 
 pub struct Job {
@@ -20,7 +20,7 @@ impl World {
     pub(super) fn polling_round(&mut self, id: u64) {
         let now = self.clock(id);
         self.nodes.get_mut(&id).unwrap().advance_due = false;
-        if !self.runs(id) {
+        if !self.is_running(id) {
             return;
         }
 
@@ -28,24 +28,24 @@ impl World {
             let messages = self.replica(id).outbox(now);
             self.start_job(id);
             for message in messages {
-                self.effect(id, message);
+                self.perform(id, message);
             }
         }
 
-        let crash_rate = self.faults_of([id, id]).between;
+        let crash_rate = self.faults_of([id, id]).crash_before_sync;
         if crash_rate > 0.0 && self.rng.random_bool(crash_rate / 2.0) {
             self.crash(id);
             self.count("death between messages and disk");
             let restart_at = self.now + self.rng.random_range(1..60);
-            return self.at(restart_at, Event::Restart(id));
+            return self.schedule(restart_at, Event::Restart(id));
         }
 
         match self.replica(id).poll(now) {
             Ok(effects) => {
                 self.start_job(id);
-                self.ends_round(id, effects);
+                self.finish_round(id, effects);
             }
-            Err(fatal) => self.failed(id, &fatal),
+            Err(fatal) => self.handle_fatal(id, &fatal),
         }
     }
 
@@ -70,7 +70,7 @@ impl World {
                 let now = self.clock(id);
                 match self.replica(id).finish_job(now, finished) {
                     Ok(()) => self.wake(id),
-                    Err(fatal) => self.failed(id, &fatal),
+                    Err(fatal) => self.handle_fatal(id, &fatal),
                 }
             }
         }
@@ -97,12 +97,12 @@ impl World {
     fn enter_stage(&mut self, id: u64, stage: Stage, takes_ms: u64) {
         let until = self.now + takes_ms;
         self.nodes.get_mut(&id).unwrap().job = Some(Job { until, stage });
-        self.at(until, Event::Disk(id));
+        self.schedule(until, Event::Disk(id));
     }
 
-    fn failed(&mut self, id: u64, fatal: &Fatal) {
+    fn handle_fatal(&mut self, id: u64, fatal: &Fatal) {
         match fatal {
-            Fatal::Log(error) if has_failed(&self.nodes[&id].disk, error) => self.died_at_a_step(id),
+            Fatal::Log(error) if is_injected(&self.nodes[&id].disk, error) => self.die_from_disk_failure(id),
             _ => panic!("node {id}: {fatal}"),
         }
     }

@@ -7,24 +7,24 @@ use raft::eraftpb::{Message, MessageType};
 use super::*;
 
 /// Only one in this many responses to proposals is checked, because each check opens every voter's store.
-const ANSWERS_LOOKED_AT: u64 = 40;
+const OUTCOME_SAMPLE_RATE: u64 = 40;
 /// An unused node ID, for the sender of queries to a disk's copy.
-const ASKER: u64 = u64::MAX / 2;
+const PROBE_ID: u64 = u64::MAX / 2;
 
 impl World {
     /// C5: checks that everything a node acknowledges would survive the worst power loss at this moment.
-    pub(super) fn promises(&self, from: u64, message: &Message, checks_acks: bool) {
+    pub(super) fn assert_message_is_durable(&self, from: u64, message: &Message, checks_acks: bool) {
         match MessageType::from_i32(message.msg_type) {
             _ if message.reject => {}
-            Some(MessageType::MsgRequestVoteResponse) => self.is_durable(from, message.term, 0),
+            Some(MessageType::MsgRequestVoteResponse) => self.assert_durable(from, message.term, 0),
             Some(MessageType::MsgAppendResponse) if checks_acks => {
-                self.is_durable(from, message.term, message.index);
+                self.assert_durable(from, message.term, message.index);
             }
             _ => {}
         }
     }
 
-    fn is_durable(&self, id: u64, term: u64, index: u64) {
+    fn assert_durable(&self, id: u64, term: u64, index: u64) {
         let survivor = match self.after_a_power_cut(id) {
             Ok(replica) => replica,
             Err(error) => {
@@ -43,7 +43,7 @@ impl World {
         // An outdated log tail may have the same length, so check the entry's term too.
         let status_at_index = self.status(id).filter(|status| status.last_index == index && index > 0);
         if let Some(entry_term) = status_at_index.map(|status| status.last_term) {
-            let held = holds(survivor, index, entry_term);
+            let held = has_entry(survivor, index, entry_term);
             assert!(
                 held,
                 "C5: node {id} promises entry {index} of term {entry_term}, and its disk has another"
@@ -52,10 +52,10 @@ impl World {
     }
 
     /// C3: checks that a write acknowledged to a client is on the disks of a majority of the voters that committed it.
-    pub(super) fn is_safe(&self, leader: u64, proposal: ProposalId, outcome: &Outcome) {
+    pub(super) fn assert_on_a_majority(&self, leader: u64, proposal: ProposalId, outcome: &Outcome) {
         let is_due =
-            proposal.0.is_multiple_of(ANSWERS_LOOKED_AT) && matches!(outcome, Outcome::Applied { .. });
-        if !is_due || self.blind || self.apart {
+            proposal.0.is_multiple_of(OUTCOME_SAMPLE_RATE) && matches!(outcome, Outcome::Applied { .. });
+        if !is_due || self.skips_checks || self.expects_divergence {
             return;
         }
 
@@ -69,7 +69,7 @@ impl World {
         // A disk that has been lost since may have had the entry, so it counts.
         let stores_entry = |id: &&NodeId| {
             self.nodes.get(&id.0).is_none_or(|node| node.broken)
-                || self.after_a_power_cut(id.0).is_ok_and(|replica| holds(replica, index, term))
+                || self.after_a_power_cut(id.0).is_ok_and(|replica| has_entry(replica, index, term))
         };
 
         for set in [&view.members().voters, &view.members().voters_outgoing] {
@@ -90,7 +90,7 @@ impl World {
 
 /// Whether a replica's log has this entry, tested as a leader would, with an empty append that follows it. (A
 /// replica accepts that for any committed index.)
-fn holds(mut replica: Replica<MemDisk>, index: u64, term: u64) -> bool {
+fn has_entry(mut replica: Replica<MemDisk>, index: u64, term: u64) -> bool {
     let Status { id, term: newest, last_index, .. } = replica.status();
     if last_index < index {
         return false;
@@ -99,7 +99,7 @@ fn holds(mut replica: Replica<MemDisk>, index: u64, term: u64) -> bool {
     let kind = MessageType::MsgAppend as i32;
     let probe = Message {
         msg_type: kind,
-        from: ASKER,
+        from: PROBE_ID,
         to: id.0,
         term: newest.max(term) + 1,
         index,
@@ -108,12 +108,12 @@ fn holds(mut replica: Replica<MemDisk>, index: u64, term: u64) -> bool {
     };
     let mut bytes = [&[1], CLUSTER.0.as_slice()].concat();
     probe.encode(&mut bytes).unwrap();
-    replica.handle(Millis(0), Input::Message { from: NodeId(ASKER), bytes });
+    replica.handle(Millis(0), Input::Message { from: NodeId(PROBE_ID), bytes });
 
     let effects = replica.advance(Millis(0)).unwrap();
     effects.iter().any(|effect| match effect {
-        Effect::Send { to: NodeId(ASKER), bytes, .. } => {
-            let response = Message::decode(&bytes[ENVELOPE..]).unwrap();
+        Effect::Send { to: NodeId(PROBE_ID), bytes, .. } => {
+            let response = Message::decode(&bytes[ENVELOPE_BYTES..]).unwrap();
             response.msg_type == MessageType::MsgAppendResponse as i32
                 && !response.reject
                 && response.index >= index

@@ -4,13 +4,13 @@
 use super::*;
 
 /// How stale a node's view of its peers may be.
-const LOOK_MS: u64 = 200;
+const REFRESH_MS: u64 = 200;
 /// How long a false suspicion lasts.
-const WRONG_MS: u64 = 5_000;
+const FALSE_SUSPICION_MS: u64 = 5_000;
 
 impl World {
     /// Whether node `id` responds to gossip from `prober`. A node that is blocked on its disk still responds.
-    pub fn answers(&self, prober: u64, id: u64) -> bool {
+    pub fn responds_to(&self, prober: u64, id: u64) -> bool {
         let Some(node) = self.nodes.get(&id).filter(|node| node.replica.is_some()) else { return false };
         let runs = node.paused_until <= self.now || node.stall.is_some();
         runs && (id == prober || (self.reaches(prober, id) && self.reaches(id, prober)))
@@ -20,22 +20,22 @@ impl World {
     /// from that node.
     pub fn seems_dead(&self, leader: u64, voters: &[NodeId], id: u64) -> bool {
         let mut reachable_voters =
-            voters.iter().map(|voter| voter.0).filter(|voter| self.answers(leader, *voter));
-        !self.answers(leader, id) && !reachable_voters.any(|voter| self.answers(voter, id))
+            voters.iter().map(|voter| voter.0).filter(|voter| self.responds_to(leader, *voter));
+        !self.responds_to(leader, id) && !reachable_voters.any(|voter| self.responds_to(voter, id))
     }
 
-    pub(super) fn tell_peers(&mut self, id: u64) {
-        let last_report = self.nodes[&id].told.as_ref();
-        if !self.is_awake(id) || last_report.is_some_and(|(since, _)| self.now < since + LOOK_MS) {
+    pub(super) fn report_peers(&mut self, id: u64) {
+        let last_report = self.nodes[&id].peer_report.as_ref();
+        if !self.is_awake(id) || last_report.is_some_and(|(since, _)| self.now < since + REFRESH_MS) {
             return;
         }
 
         let others = self.nodes.keys().copied().filter(|other| *other != id);
         let (answering, suspected): (Vec<u64>, Vec<u64>) =
-            others.partition(|other| self.answers(id, *other) && !self.is_wrong_about(id, *other));
+            others.partition(|other| self.responds_to(id, *other) && !self.falsely_suspects(id, *other));
         let lists = [answering, suspected].map(|ids| ids.into_iter().map(NodeId).collect::<Vec<_>>());
         let has_changed = last_report.is_none_or(|(_, before)| *before != lists);
-        self.nodes.get_mut(&id).unwrap().told = Some((self.now, lists.clone()));
+        self.nodes.get_mut(&id).unwrap().peer_report = Some((self.now, lists.clone()));
 
         if has_changed {
             let [answering, suspected] = lists;
@@ -43,9 +43,9 @@ impl World {
         }
     }
 
-    fn is_wrong_about(&self, id: u64, other: u64) -> bool {
-        let rate = self.faults_of([id, other]).slander;
-        let numbers = [self.seed, id, other, self.now / WRONG_MS].map(u64::to_le_bytes).concat();
+    fn falsely_suspects(&self, id: u64, other: u64) -> bool {
+        let rate = self.faults_of([id, other]).false_suspicion;
+        let numbers = [self.seed, id, other, self.now / FALSE_SUSPICION_MS].map(u64::to_le_bytes).concat();
         rate > 0.0 && (hash(&numbers) as u32) < (rate * f64::from(u32::MAX)) as u32
     }
 }

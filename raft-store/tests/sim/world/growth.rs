@@ -30,7 +30,7 @@ impl World {
             }
 
             if let Some(leader) = leader {
-                let id = self.clients.fresh_proposal();
+                let id = self.clients.next_proposal_id();
                 self.input(leader, Input::ChangeMembers { id, changes: changes.clone() });
             }
 

@@ -7,21 +7,21 @@ use raft::eraftpb::{Message, MessageType};
 use super::*;
 
 /// Only one in this many acknowledgements is checked when it is sent, because each check opens a store.
-const ACKS_LOOKED_AT: u64 = 200;
+const ACK_SAMPLE_RATE: u64 = 200;
 
 impl World {
     pub fn reaches(&self, from: u64, to: u64) -> bool {
-        !self.cut.contains(&(from, to))
+        !self.cut_links.contains(&(from, to))
     }
 
     /// The faults that apply between two nodes, or to one node given twice. Healed nodes have none.
     pub(super) fn faults_of(&self, ids: [u64; 2]) -> Faults {
         let healed = ids.iter().all(|id| self.core.contains(id));
-        if healed { CALM } else { self.faults }
+        if healed { NO_FAULTS } else { self.faults }
     }
 
     pub(super) fn delay(&mut self, faults: &Faults) -> u64 {
-        if faults.clog > 0.0 && self.rng.random_bool(faults.clog) {
+        if faults.long_delay > 0.0 && self.rng.random_bool(faults.long_delay) {
             self.count("message: delayed for up to 5 s");
             return self.rng.random_range(1..=5_000);
         }
@@ -30,19 +30,19 @@ impl World {
 
     pub(super) fn send(&mut self, from: u64, to: u64, bytes: Vec<u8>, bulk: bool) {
         self.bulk_sent += u64::from(bulk);
-        if let Some(message) = self.said(&bytes) {
+        if let Some(message) = self.decode_for_checks(&bytes) {
             self.appends += u64::from(message.msg_type == MessageType::MsgAppend as i32);
-            self.look_at_promises(from, to, &message, hash(&bytes).is_multiple_of(ACKS_LOOKED_AT));
+            self.check_message(from, to, &message, hash(&bytes).is_multiple_of(ACK_SAMPLE_RATE));
         }
 
         let faults = self.faults_of([from, to]);
         let is_feed = bytes[0] == FEED;
         if is_feed {
-            let kind = FEED_KINDS.get(bytes[ENVELOPE + 8] as usize).unwrap_or(&"?");
-            *self.fed.entry(kind).or_default() += 1;
+            let kind = FEED_KINDS.get(bytes[ENVELOPE_BYTES + 8] as usize).unwrap_or(&"?");
+            *self.feed_messages.entry(kind).or_default() += 1;
         }
 
-        if let Some(reason) = self.is_lost(&faults, from, to, is_feed, bulk) {
+        if let Some(reason) = self.loss_reason(&faults, from, to, is_feed, bulk) {
             self.count(reason);
             let peer = NodeId(to);
             let report =
@@ -57,7 +57,7 @@ impl World {
             return;
         }
 
-        self.spoil(&faults, from, to, &bytes, bulk);
+        self.inject_bad_copies(&faults, from, to, &bytes, bulk);
         if bulk {
             return self.send_bulk(&faults, from, to, bytes);
         }
@@ -65,14 +65,14 @@ impl World {
         if self.rng.random_bool(faults.duplicate) {
             self.count("message: duplicated");
             let time = self.now + self.delay(&faults) * 3;
-            self.at(time, Event::Deliver { from, to, bytes: bytes.clone(), bulk });
+            self.schedule(time, Event::Deliver { from, to, bytes: bytes.clone(), bulk });
         }
 
         let time = self.now + self.delay(&faults);
-        self.at(time, Event::Deliver { from, to, bytes, bulk });
+        self.schedule(time, Event::Deliver { from, to, bytes, bulk });
     }
 
-    fn is_lost(
+    fn loss_reason(
         &mut self,
         faults: &Faults,
         from: u64,
@@ -100,78 +100,78 @@ impl World {
     fn send_bulk(&mut self, faults: &Faults, from: u64, to: u64, bytes: Vec<u8>) {
         let time = self.now + self.delay(faults);
         let peer = to;
-        let breaks = faults.broken > 0.0 && self.rng.random_bool(faults.broken);
+        let breaks = faults.snapshot_failure > 0.0 && self.rng.random_bool(faults.snapshot_failure);
         let fate = if breaks { self.rng.random_range(0..3) } else { 3 };
         match fate {
             0 => {
                 self.count("snapshot lost");
-                self.at(time, Event::Reported { peer, to: from, ok: false });
+                self.schedule(time, Event::SnapshotReport { peer, to: from, ok: false });
             }
             1 => {
                 self.count("snapshot delivered but reported lost");
-                self.at(time, Event::Deliver { from, to, bytes, bulk: false });
+                self.schedule(time, Event::Deliver { from, to, bytes, bulk: false });
                 let reported_at = time + self.delay(faults);
-                self.at(reported_at, Event::Reported { peer, to: from, ok: false });
+                self.schedule(reported_at, Event::SnapshotReport { peer, to: from, ok: false });
             }
             2 => {
                 self.count("snapshot duplicated");
                 let duplicate_at = time + self.delay(faults) * 3;
-                self.at(duplicate_at, Event::Deliver { from, to, bytes: bytes.clone(), bulk: false });
-                self.at(time, Event::Deliver { from, to, bytes, bulk: true });
+                self.schedule(duplicate_at, Event::Deliver { from, to, bytes: bytes.clone(), bulk: false });
+                self.schedule(time, Event::Deliver { from, to, bytes, bulk: true });
             }
-            _ => self.at(time, Event::Deliver { from, to, bytes, bulk: true }),
+            _ => self.schedule(time, Event::Deliver { from, to, bytes, bulk: true }),
         }
     }
 
     /// Decodes a Raft message for checking. Long messages and feed messages are skipped.
-    fn said(&self, bytes: &[u8]) -> Option<Message> {
-        let skipped = self.blind || bytes.len() > 200 || bytes[0] == FEED;
-        if skipped { None } else { Message::decode(&bytes[ENVELOPE..]).ok() }
+    fn decode_for_checks(&self, bytes: &[u8]) -> Option<Message> {
+        let skipped = self.skips_checks || bytes.len() > 200 || bytes[0] == FEED;
+        if skipped { None } else { Message::decode(&bytes[ENVELOPE_BYTES..]).ok() }
     }
 
     /// C5: checks that messages sent before the sync acknowledge nothing that is not already durable.
-    pub(super) fn leaves_early(&self, from: u64, effects: &[Effect]) {
+    pub(super) fn check_early_messages(&self, from: u64, effects: &[Effect]) {
         for effect in effects {
             if let Effect::Send { bytes, .. } = effect
-                && let Some(message) = self.said(bytes)
+                && let Some(message) = self.decode_for_checks(bytes)
             {
-                self.promises(from, &message, true);
+                self.assert_message_is_durable(from, &message, true);
             }
         }
     }
 
     /// C4: a node sends only one vote per term. C5: the vote is durable when it is sent, as are acknowledged entries.
-    fn look_at_promises(&mut self, from: u64, to: u64, message: &Message, checks_acks: bool) {
+    fn check_message(&mut self, from: u64, to: u64, message: &Message, checks_acks: bool) {
         if message.msg_type == MessageType::MsgRequestVoteResponse as i32 && !message.reject {
-            self.checks.voted(NodeId(from), message.term, NodeId(to));
+            self.checks.check_vote(NodeId(from), message.term, NodeId(to));
         }
-        self.promises(from, message, checks_acks);
+        self.assert_message_is_durable(from, message, checks_acks);
     }
 
     /// Sends a corrupted or forged copy in addition to the real message.
-    fn spoil(&mut self, faults: &Faults, from: u64, to: u64, bytes: &[u8], bulk: bool) {
-        if faults.garble > 0.0 && !bulk && self.rng.random_bool(faults.garble) {
+    fn inject_bad_copies(&mut self, faults: &Faults, from: u64, to: u64, bytes: &[u8], bulk: bool) {
+        if faults.corruption > 0.0 && !bulk && self.rng.random_bool(faults.corruption) {
             let mut altered = bytes.to_vec();
             let at = self.rng.random_range(0..altered.len());
 
             // Corrupt the envelope or replace the whole body. A message that is still valid would be a
             // Byzantine fault, which Raft does not tolerate.
             if self.rng.random_bool(0.5) {
-                altered[at % ENVELOPE] ^= 1 << self.rng.random_range(0..8);
+                altered[at % ENVELOPE_BYTES] ^= 1 << self.rng.random_range(0..8);
             } else {
-                altered.truncate(ENVELOPE);
+                altered.truncate(ENVELOPE_BYTES);
                 altered.extend((0..at).map(|_| self.rng.random::<u8>() | 0x80));
             }
 
             self.count("message altered");
-            self.at(self.now + 1, Event::Deliver { from, to, bytes: altered, bulk: false });
+            self.schedule(self.now + 1, Event::Deliver { from, to, bytes: altered, bulk: false });
         }
 
         if faults.forge > 0.0 && self.rng.random_bool(faults.forge) {
             let term = self.status(to).map_or(1, |status| status.term);
-            let forged = crate::harm::forged_proposal(&bytes[..ENVELOPE], from, to, term);
+            let forged = crate::harm::forged_proposal(&bytes[..ENVELOPE_BYTES], from, to, term);
             self.count("proposal forged");
-            self.at(self.now + 1, Event::Deliver { from, to, bytes: forged, bulk: false });
+            self.schedule(self.now + 1, Event::Deliver { from, to, bytes: forged, bulk: false });
         }
     }
 }

@@ -15,11 +15,11 @@ impl Nodes {
     }
 
     pub fn get(&self, id: &u64) -> Option<&Node> {
-        self.0.get(place(id)).map(|(_, node)| node)
+        self.0.get(position(id)).map(|(_, node)| node)
     }
 
     pub fn get_mut(&mut self, id: &u64) -> Option<&mut Node> {
-        self.0.get_mut(place(id)).map(|(_, node)| node)
+        self.0.get_mut(position(id)).map(|(_, node)| node)
     }
 
     pub fn keys(&self) -> impl Iterator<Item = &u64> {
@@ -43,11 +43,11 @@ impl Index<&u64> for Nodes {
     type Output = Node;
 
     fn index(&self, id: &u64) -> &Node {
-        &self.0[place(id)].1
+        &self.0[position(id)].1
     }
 }
 
 /// The node's index in the vector. ID 0 wraps around to an index that is out of range.
-fn place(id: &u64) -> usize {
+fn position(id: &u64) -> usize {
     id.wrapping_sub(1) as usize
 }

@@ -5,7 +5,7 @@ use super::*;
 
 impl World {
     /// Handles an injected disk failure: the process exits, and sometimes the machine loses power too.
-    pub(super) fn died_at_a_step(&mut self, id: u64) {
+    pub(super) fn die_from_disk_failure(&mut self, id: u64) {
         let step = self.nodes[&id].disk.failed_at().unwrap_or_else(|| "anything more on a full disk".into());
         self.count(&format!("death before {step}"));
         self.nodes[&id].disk.fail_step(None);
@@ -18,7 +18,7 @@ impl World {
         }
 
         let restart_at = self.now + self.rng.random_range(1..800);
-        self.at(restart_at, Event::Restart(id));
+        self.schedule(restart_at, Event::Restart(id));
     }
 
     /// Sends the early messages, then cuts the power before `advance`.
@@ -32,7 +32,7 @@ impl World {
 
         let effects = replica.outbox(now);
         for effect in effects {
-            self.effect(id, effect);
+            self.perform(id, effect);
         }
 
         self.crash(id);
@@ -50,8 +50,8 @@ impl World {
     pub fn kill(&mut self, id: u64) {
         self.nodes.get_mut(&id).unwrap().replica = None;
         self.nodes.get_mut(&id).unwrap().job = None;
-        self.forget_unread(id);
-        self.checks.died(NodeId(id));
+        self.drop_queued(id);
+        self.checks.forget_process(NodeId(id));
         self.clients.node_died(id);
     }
 
@@ -69,13 +69,13 @@ impl World {
         node.paused_until = 0;
 
         // A new process has not received a peer list yet.
-        node.told = None;
+        node.peer_report = None;
 
         match Replica::open(node.disk.clone(), config) {
             Ok(replica) => node.replica = Some(replica),
-            Err(_) if node.disk.failed_at().is_some() => return self.died_at_a_step(id),
+            Err(_) if node.disk.failed_at().is_some() => return self.die_from_disk_failure(id),
             Err(OpenError::Write(LogError::Disk(error))) if error.is_full() => {
-                return self.died_at_a_step(id);
+                return self.die_from_disk_failure(id);
             }
             Err(error) => panic!("node {id} does not open: {error}"),
         }
@@ -84,10 +84,10 @@ impl World {
     }
 
     pub fn heal(&mut self) {
-        self.cut.clear();
+        self.cut_links.clear();
         self.muted.clear();
         self.core.clear();
-        self.faults = CALM;
+        self.faults = NO_FAULTS;
 
         let ids: Vec<u64> = self.nodes.keys().copied().collect();
         for id in ids {
@@ -101,7 +101,7 @@ impl World {
         node.paused_until = 0;
         node.slow_until = 0;
         node.starved_until = 0;
-        node.clock.go_on(self.now);
+        node.clock.resume(self.now);
         node.disk.fail_step(None);
         node.disk.fail_read(None);
         node.disk.set_capacity(None);
@@ -110,7 +110,7 @@ impl World {
         node.advance_due = false;
         self.end_slow_sync(id);
         self.restart(id);
-        self.awaken(id);
+        self.resume(id);
         self.wake(id);
     }
 }

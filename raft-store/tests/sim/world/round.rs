@@ -11,17 +11,17 @@ impl World {
         if node.paused_until > self.now {
             node.advance_due = true;
             let later = node.paused_until;
-            return self.at(later, Event::Advance(id));
+            return self.schedule(later, Event::Advance(id));
         }
 
         // Perform the effects left over from the previous round first.
-        self.awaken(id);
-        if self.blocks { self.blocking_round(id) } else { self.polling_round(id) }
+        self.resume(id);
+        if self.uses_blocking_driver { self.blocking_round(id) } else { self.polling_round(id) }
     }
 
     fn blocking_round(&mut self, id: u64) {
         let now = self.clock(id);
-        let crash_rate = self.faults_of([id, id]).between;
+        let crash_rate = self.faults_of([id, id]).crash_before_sync;
         let node = self.nodes.get_mut(&id).unwrap();
         node.advance_due = false;
 
@@ -29,7 +29,7 @@ impl World {
         let is_slow = node.slow_until > self.now;
         let uses_outbox = is_slow || self.rng.random_bool(0.5);
         let effects = if uses_outbox { replica.outbox(now) } else { Vec::new() };
-        self.leaves_early(id, &effects);
+        self.check_early_messages(id, &effects);
 
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(replica) = &mut node.replica else { return };
@@ -37,14 +37,14 @@ impl World {
         if uses_outbox {
             if crash_rate > 0.0 && self.rng.random_bool(crash_rate) {
                 for effect in effects {
-                    self.effect(id, effect);
+                    self.perform(id, effect);
                 }
 
                 self.crash(id);
                 self.count("death between messages and disk");
 
                 let restart_at = self.now + self.rng.random_range(1..60);
-                return self.at(restart_at, Event::Restart(id));
+                return self.schedule(restart_at, Event::Restart(id));
             }
 
             if self.rng.random_bool(0.3) {
@@ -61,16 +61,16 @@ impl World {
             && !early.is_empty()
         {
             if crash_rate > 0.0 && self.rng.random_bool(crash_rate) {
-                let effects = joined(effects, persisted.unwrap_or_default());
+                let effects = concat(effects, persisted.unwrap_or_default());
                 for effect in effects {
-                    self.effect(id, effect);
+                    self.perform(id, effect);
                 }
 
                 self.crash(id);
                 self.count("death between a promise and what is applied");
 
                 let restart_at = self.now + self.rng.random_range(1..60);
-                return self.at(restart_at, Event::Restart(id));
+                return self.schedule(restart_at, Event::Restart(id));
             }
 
             if self.rng.random_bool(0.3) {
@@ -78,14 +78,14 @@ impl World {
             }
         }
 
-        let advanced = persisted.and_then(|early| Ok(joined(early, replica.advance(now)?)));
+        let advanced = persisted.and_then(|early| Ok(concat(early, replica.advance(now)?)));
         let late = match advanced {
             Ok(late) => late,
-            Err(Fatal::Log(error)) if has_failed(&node.disk, &error) => {
+            Err(Fatal::Log(error)) if is_injected(&node.disk, &error) => {
                 for effect in effects {
-                    self.effect(id, effect);
+                    self.perform(id, effect);
                 }
-                return self.died_at_a_step(id);
+                return self.die_from_disk_failure(id);
             }
             Err(fatal) => panic!("node {id}: {fatal}"),
         };
@@ -93,7 +93,7 @@ impl World {
         match before.filter(|_| node.disk.syncs() > syncs) {
             Some(disk) => {
                 for effect in effects {
-                    self.effect(id, effect);
+                    self.perform(id, effect);
                 }
                 self.stall(id, late, disk);
             }
@@ -102,34 +102,34 @@ impl World {
                     // The disk was slow earlier, but is not now.
                     replica.handle(now, Input::Synced { took_ms: 0 });
                 }
-                self.ends_round(id, joined(effects, late));
+                self.finish_round(id, concat(effects, late));
             }
         }
     }
 
     /// Performs a round's effects once its sync has completed.
-    pub(super) fn ends_round(&mut self, id: u64, effects: Vec<Effect>) {
-        if !self.blind && self.checks.is_due(NodeId(id), &effects, self.now) {
-            crate::changes::look(self);
+    pub(super) fn finish_round(&mut self, id: u64, effects: Vec<Effect>) {
+        if !self.skips_checks && self.checks.is_due(NodeId(id), &effects, self.now) {
+            crate::changes::check_joint_duration(self);
             let replica = self.nodes[&id].replica.as_ref().unwrap();
             let status = replica.status();
             let view = replica.view();
-            self.checks.status(NodeId(id), &status, self.now);
+            self.checks.check_status(NodeId(id), &status, self.now);
 
             if status.caught_up {
-                self.checks.served(NodeId(id), view.revision());
+                self.checks.check_served(NodeId(id), view.revision());
             }
         }
 
         for effect in effects {
-            self.effect(id, effect);
+            self.perform(id, effect);
         }
 
-        self.plan_next(id, self.clock(id));
+        self.schedule_next_round(id, self.clock(id));
     }
 
     /// Schedules the next round for when the replica is due, as a driver does.
-    fn plan_next(&mut self, id: u64, now: Millis) {
+    fn schedule_next_round(&mut self, id: u64, now: Millis) {
         let node = self.nodes.get_mut(&id).unwrap();
         let Some(due) = node.replica.as_ref().and_then(Replica::due) else { return };
 
@@ -138,30 +138,30 @@ impl World {
         node.overdue = if due <= now { node.overdue + 1 } else { 0 };
         assert!(node.overdue < 20, "node {id} was due at {due:?} in so many rounds, at {now:?} still");
 
-        let due = node.clock.when(due);
+        let due = node.clock.true_time_of(due);
         // Reschedule if the replica is due earlier than planned.
         if due < node.due {
             node.due = due;
-            self.at(due.max(self.now), Event::Due(id));
+            self.schedule(due.max(self.now), Event::Due(id));
         }
     }
 
-    pub(super) fn effect(&mut self, id: u64, effect: Effect) {
-        if !self.blind {
-            self.fold(id, &effect);
+    pub(super) fn perform(&mut self, id: u64, effect: Effect) {
+        if !self.skips_checks {
+            self.add_to_trace(id, &effect);
         }
 
         match effect {
             Effect::Send { to, bytes, bulk } => {
-                if !self.blind {
-                    self.checks.membership.sent(&bytes);
+                if !self.skips_checks {
+                    self.checks.membership.check_message(&bytes);
                 }
                 self.send(id, to.0, bytes, bulk);
             }
             Effect::Answer { id: proposal, outcome } => {
-                self.is_safe(id, proposal, &outcome);
-                self.clients.answered(proposal, &outcome, self.now);
-                self.answers.push((id, proposal, outcome));
+                self.assert_on_a_majority(id, proposal, &outcome);
+                self.clients.handle_outcome(proposal, &outcome, self.now);
+                self.outcomes.push((id, proposal, outcome));
             }
             Effect::ReadReady { id: read, revision } => {
                 let view = self.nodes[&id].replica.as_ref().unwrap().view();
@@ -174,25 +174,25 @@ impl World {
                 self.reads.push((id, read, Err(reason)));
             }
             Effect::RoleChanged { term, role: Role::Leader, .. } => {
-                self.checks.leads(NodeId(id), term);
-                crate::times::leads(self, id, term);
+                self.checks.check_leader(NodeId(id), term);
+                crate::times::record_leader(self, id, term);
             }
             Effect::RoleChanged { .. } => {}
             Effect::EpochBegan { epoch } => {
                 self.clients.epoch_began(epoch);
                 self.epochs.push((id, epoch));
             }
-            Effect::Applied { .. } if self.apart || self.blind => {}
+            Effect::Applied { .. } if self.expects_divergence || self.skips_checks => {}
             Effect::Applied { view } => {
-                crate::changes::applied(self, &view);
-                self.checks.applied(NodeId(id), &view);
-                crate::times::applied(self, &view);
+                crate::changes::check_view(self, &view);
+                self.checks.check_view(NodeId(id), &view);
+                crate::times::check_view(self, &view);
             }
         }
     }
 }
 
-fn joined(mut first: Vec<Effect>, then: Vec<Effect>) -> Vec<Effect> {
+fn concat(mut first: Vec<Effect>, then: Vec<Effect>) -> Vec<Effect> {
     if first.is_empty() {
         return then;
     }
@@ -202,6 +202,6 @@ fn joined(mut first: Vec<Effect>, then: Vec<Effect>) -> Vec<Effect> {
 }
 
 /// Whether the simulator caused this error.
-pub(super) fn has_failed(disk: &MemDisk, error: &LogError) -> bool {
+pub(super) fn is_injected(disk: &MemDisk, error: &LogError) -> bool {
     disk.failed_at().is_some() || matches!(error, LogError::Disk(error) if error.is_full())
 }

@@ -158,9 +158,9 @@ impl Transaction {
             return vec!["the table is missing or has a different version".into()];
         }
 
-        let entry = |element: &Element, what: &str| {
+        let describe = |element: &Element, fault: &str| {
             let value = element.value().map(|value| format!(" : {value}")).unwrap_or_default();
-            format!("{}{value} is {what} in {}", element.key(), element.set())
+            format!("{}{value} is {fault} in {}", element.key(), element.set())
         };
         let chains = self
             .put_chains
@@ -169,8 +169,8 @@ impl Transaction {
 
         chains
             .chain(self.delete_chains.iter().map(|name| format!("chain {name} is stale")))
-            .chain(self.add.iter().map(|element| entry(element, "missing")))
-            .chain(self.remove.iter().map(|element| entry(element, "stale")))
+            .chain(self.add.iter().map(|element| describe(element, "missing")))
+            .chain(self.remove.iter().map(|element| describe(element, "stale")))
             .collect()
     }
 
@@ -287,11 +287,11 @@ impl Report {
 
     /// The conditions, including one for failures that affect more than one pod.
     pub fn all_conditions(&self) -> Vec<Condition> {
-        let wide = self
+        let node_wide = self
             .failures
             .iter()
             .filter(|failure| !matches!(failure.subject, Subject::Pod(_) | Subject::SpareTunnel));
-        let reasons: Vec<String> = wide.map(|failure| failure.reason.to_string()).take(3).collect();
+        let reasons: Vec<String> = node_wide.map(|failure| failure.reason.to_string()).take(3).collect();
         let unavailable = (!reasons.is_empty()).then(|| Condition::NetworkUnavailable(reasons.join("; ")));
         let rules = self.rules_failure().map(|reason| Condition::RulesFailed(reason.to_string()));
 
@@ -305,7 +305,7 @@ impl Report {
 
     /// Why a pod's network failed, if it did.
     pub fn pod_failure(&self, uid: &PodUid) -> Option<&Reason> {
-        let about = |failure: &&Failure| failure.subject == Subject::Pod(uid.clone());
-        self.failures.iter().find(about).map(|failure| &failure.reason)
+        let is_about_pod = |failure: &&Failure| failure.subject == Subject::Pod(uid.clone());
+        self.failures.iter().find(is_about_pod).map(|failure| &failure.reason)
     }
 }

@@ -42,27 +42,28 @@ fn send(socket: &impl AsRawFd, frame: &[u8], link: &LinkAddr) {
 
 /// Sends gratuitous ARP for those addresses that are local. A lost announcement is covered by the next one.
 pub fn announce(addresses: &BTreeSet<Ipv4Addr>) {
-    let announced = || -> io::Result<()> {
-        let socket = open()?;
-        let all: Vec<InterfaceAddress> = getifaddrs()?.collect();
-        for held in &all {
-            let address = held.address.and_then(|address| Some(address.as_sockaddr_in()?.ip()));
-            let Some(address) = address.filter(|address| addresses.contains(address)) else { continue };
-
-            let is_its = |link: &&InterfaceAddress| {
-                format!("{:.12}{HELD_LABEL}", link.interface_name) == held.interface_name
-            };
-            for link in all.iter().filter(is_its) {
-                request(&socket, link, address, address);
-            }
-        }
-
-        Ok(())
-    };
-
-    if let Err(error) = announced() {
+    if let Err(error) = try_announce(addresses) {
         tracing::warn!(%error, ?addresses, "cannot announce addresses with ARP");
     }
+}
+
+fn try_announce(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
+    let socket = open()?;
+    let all: Vec<InterfaceAddress> = getifaddrs()?.collect();
+
+    for held in &all {
+        let address = held.address.and_then(|address| Some(address.as_sockaddr_in()?.ip()));
+        let Some(address) = address.filter(|address| addresses.contains(address)) else { continue };
+
+        let is_its_link = |link: &&InterfaceAddress| {
+            format!("{:.12}{HELD_LABEL}", link.interface_name) == held.interface_name
+        };
+        for link in all.iter().filter(is_its_link) {
+            request(&socket, link, address, address);
+        }
+    }
+
+    Ok(())
 }
 
 /// Announces an unassigned address on the interfaces in its subnet or, if there are none, on all interfaces.
@@ -75,14 +76,14 @@ pub fn announce_loose(address: Ipv4Addr) -> io::Result<()> {
         })
         .collect();
 
-    let subnets = all.iter().filter_map(|own| {
-        Some(((bits(own.address)? ^ address.to_bits()) & bits(own.netmask)? == 0, &own.interface_name))
+    let subnets = all.iter().filter_map(|link| {
+        Some(((bits(link.address)? ^ address.to_bits()) & bits(link.netmask)? == 0, &link.interface_name))
     });
     let socket = open()?;
     let subnets: BTreeSet<_> = subnets.collect();
-    let is_near = subnets.last().is_some_and(|(is_near, _)| *is_near);
+    let is_in_subnet = subnets.last().is_some_and(|(is_in_subnet, _)| *is_in_subnet);
 
-    for link in all.iter().filter(|link| subnets.contains(&(is_near, &link.interface_name))) {
+    for link in all.iter().filter(|link| subnets.contains(&(is_in_subnet, &link.interface_name))) {
         request(&socket, link, address, address);
     }
 
@@ -119,7 +120,7 @@ pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>>
     let links: Vec<InterfaceAddress> =
         getifaddrs()?.filter(|link| !is_our_link(&link.interface_name)).collect();
     for link in links.iter().filter(|link| link.flags.contains(InterfaceFlags::IFF_BROADCAST)) {
-        for address in addresses.iter() {
+        for address in addresses {
             request(&socket, link, Ipv4Addr::UNSPECIFIED, *address);
         }
     }
@@ -127,7 +128,8 @@ pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>>
     std::thread::sleep(TIMEOUT);
 
     // Two interfaces of this machine may receive each other's frames.
-    let own: Vec<[u8; 6]> = links.iter().filter_map(|link| link.address?.as_link_addr()?.addr()).collect();
+    let own_macs: Vec<[u8; 6]> =
+        links.iter().filter_map(|link| link.address?.as_link_addr()?.addr()).collect();
     let frames = std::iter::from_fn(|| {
         let mut frame = [0; 42];
         recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame).ok().map(|(_, from)| (frame, from))
@@ -138,7 +140,8 @@ pub fn claimed(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<BTreeSet<Ipv4Addr>>
         links.iter().filter_map(|link| Some(link.address?.as_link_addr()?.ifindex())).collect();
     let frames =
         frames.take(MAX_FRAMES).filter(|(_, from)| from.is_some_and(|from| probed.contains(&from.ifindex())));
-    let foreign = frames.map(|(frame, _)| frame).filter(|frame| own.iter().all(|mac| *mac != frame[22..28]));
+    let foreign =
+        frames.map(|(frame, _)| frame).filter(|frame| own_macs.iter().all(|mac| *mac != frame[22..28]));
     let senders = foreign.map(|frame| Ipv4Addr::new(frame[28], frame[29], frame[30], frame[31]));
 
     Ok(senders.filter(|sender| addresses.contains(sender)).collect())
@@ -152,8 +155,8 @@ fn open() -> io::Result<Socket> {
 
 /// Broadcasts an ARP request if `link` is an interface's link-layer entry. An interface that is down is skipped.
 fn request(socket: &Socket, link: &InterfaceAddress, sender: Ipv4Addr, target: Ipv4Addr) {
-    let Some(place) = link.address.as_ref().and_then(|address| address.as_link_addr()) else { return };
-    let Some(mac) = place.addr() else { return };
+    let Some(link_address) = link.address.as_ref().and_then(|address| address.as_link_addr()) else { return };
+    let Some(mac) = link_address.addr() else { return };
     let frame = [&[0xff; 6][..], &mac, &REQUEST, &mac, &sender.octets(), &[0; 6], &target.octets()].concat();
-    send(socket, &frame, place);
+    send(socket, &frame, link_address);
 }

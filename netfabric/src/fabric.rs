@@ -76,7 +76,7 @@ pub enum ResetError {
 #[derive(Debug)]
 pub struct Fabric {
     commands: UnboundedSender<Command>,
-    disturbed: Arc<Notify>,
+    drift: Arc<Notify>,
 }
 
 enum Command {
@@ -90,16 +90,16 @@ impl Fabric {
     pub async fn open(config: FabricConfig) -> Result<Self, OpenError> {
         let (commands, inbox) = unbounded_channel();
         let (ready, opened) = oneshot::channel();
-        let disturbed = Arc::new(Notify::new());
-        start(config, inbox, disturbed.clone(), ready);
+        let drift = Arc::new(Notify::new());
+        start(config, inbox, drift.clone(), ready);
         opened.await.map_err(|_| OpenError::Ended)??;
-        Ok(Self { commands, disturbed })
+        Ok(Self { commands, drift })
     }
 
     /// Waits until a pass is needed although the desired state is unchanged: another program changed the
     /// kernel, or an action failed.
     pub async fn disturbed(&self) {
-        self.disturbed.notified().await;
+        self.drift.notified().await;
     }
 
     /// Reconciles the kernel with `desired`, using the cached kernel state.
@@ -113,25 +113,25 @@ impl Fabric {
     }
 
     async fn pass(&mut self, desired: Arc<Desired>, full: bool) -> Report {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let _ = self.commands.send(Command::Reconcile { desired, full, reply });
-        answer.await.unwrap_or_else(|_| pass::thread_ended())
+        response.await.unwrap_or_else(|_| pass::thread_ended())
     }
 
     /// Rereads the kernel's state and reports each difference from `desired`, without changing anything.
     pub async fn check(&mut self, desired: Arc<Desired>) -> Vec<String> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let _ = self.commands.send(Command::Check { desired, reply });
-        answer.await.unwrap_or_else(|_| vec![OpenError::Ended.to_string()])
+        response.await.unwrap_or_else(|_| vec![OpenError::Ended.to_string()])
     }
 
     /// Removes all of skein's network configuration from the kernel (for `skein node reset`).
     pub async fn reset(config: FabricConfig) -> Result<(), ResetError> {
         let fabric = Self::open(config).await?;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let _ = fabric.commands.send(Command::Reset { reply });
-        let remains = answer.await.map_err(|_| OpenError::Ended)?;
-        if remains.is_empty() { Ok(()) } else { Err(ResetError::Remains(remains)) }
+        let leftovers = response.await.map_err(|_| OpenError::Ended)?;
+        if leftovers.is_empty() { Ok(()) } else { Err(ResetError::Remains(leftovers)) }
     }
 }
 
@@ -139,7 +139,7 @@ impl Fabric {
 fn start(
     config: FabricConfig,
     inbox: UnboundedReceiver<Command>,
-    disturbed: Arc<Notify>,
+    drift: Arc<Notify>,
     ready: oneshot::Sender<Result<(), OpenError>>,
 ) {
     std::thread::spawn(move || {
@@ -147,10 +147,12 @@ fn start(
         match worker {
             Ok(mut worker) => {
                 if ready.send(Ok(())).is_ok() {
-                    worker.run(inbox, &disturbed);
+                    worker.run(inbox, &drift);
                 }
             }
-            Err(error) => drop(ready.send(Err(error))),
+            Err(error) => {
+                let _ = ready.send(Err(error));
+            }
         }
     });
 }
@@ -191,8 +193,8 @@ impl Worker {
             enter().map_err(|error| OpenError::Namespace(path.clone(), error))?;
         }
 
-        let finds_sockets = probe::probe(pass::probe_script(true)).is_ok();
-        if !finds_sockets {
+        let has_socket_match = probe::probe(pass::probe_script(true)).is_ok();
+        if !has_socket_match {
             probe::probe(pass::probe_script(false))?;
             tracing::warn!("the kernel lacks nft_socket: DNS lookups may fail while this agent is down");
         }
@@ -207,7 +209,7 @@ impl Worker {
             observed: None,
             planner: Planner::default(),
             stale: true,
-            finds_sockets,
+            finds_sockets: has_socket_match,
             conditions: Vec::new(),
             disturbances: Vec::new(),
             ours: Pause::new(MAX_DRIFT_BACKOFF),
@@ -215,27 +217,27 @@ impl Worker {
         })
     }
 
-    fn run(&mut self, mut inbox: UnboundedReceiver<Command>, disturbed: &Notify) {
+    fn run(&mut self, mut inbox: UnboundedReceiver<Command>, drift: &Notify) {
         // Request a pass only once, until it happens.
         let mut pass_requested = false;
         loop {
-            let due = self.due().filter(|_| !pass_requested);
-            let rest = async {
+            let due = if pass_requested { None } else { self.due() };
+            let backoff = async {
                 match due {
                     Some(due) => tokio::time::sleep_until(due).await,
                     None => std::future::pending().await,
                 }
             };
 
-            let heard = async {
+            let notified = async {
                 self.monitor.hears().await;
                 tokio::time::sleep(BURST).await;
             };
             let command = self.route.wait(async {
                 tokio::select! {
                     command = inbox.recv() => Some(command),
-                    () = heard => None,
-                    () = rest => None,
+                    () = notified => None,
+                    () = backoff => None,
                 }
             });
 
@@ -246,14 +248,18 @@ impl Worker {
                     pass_requested = false;
                     let _ = reply.send(report);
                 }
-                Some(Some(Command::Reset { reply })) => drop(reply.send(self.reset())),
-                Some(Some(Command::Check { desired, reply })) => drop(reply.send(self.check(&desired))),
+                Some(Some(Command::Reset { reply })) => {
+                    let _ = reply.send(self.reset());
+                }
+                Some(Some(Command::Check { desired, reply })) => {
+                    let _ = reply.send(self.check(&desired));
+                }
                 None => self.listen(),
             }
 
             if !pass_requested && self.due().is_some_and(|due| due <= now()) {
                 pass_requested = true;
-                disturbed.notify_one();
+                drift.notify_one();
             }
         }
     }

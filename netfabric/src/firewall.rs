@@ -89,15 +89,16 @@ fn advice(
     verb: &str,
 ) -> Option<String> {
     let singular = if verb == "drop" { "drops" } else { verb };
-    let each =
-        |before: &str| -> String { ports.iter().map(|(port, of)| format!("{before} {port}/{of}")).collect() };
+    let per_port = |before: &str| -> String {
+        ports.iter().map(|(port, protocol)| format!("{before} {port}/{protocol}")).collect()
+    };
 
     let is_ufws = |chain| rules_of(chain, items).filter_map(target).any(|name| name.starts_with("ufw-"));
     if blocking.iter().any(is_ufws) {
         let links = "for on in skp+ skx+; do ufw allow in on $on; ufw route allow in on $on; ufw route allow out on $on; done";
         return Some(format!(
             "ufw {singular} the cluster's traffic; allow it, including NodePorts, with: {links}{}",
-            each("; ufw allow")
+            per_port("; ufw allow")
         ));
     }
 
@@ -110,7 +111,7 @@ fn advice(
     if blocking.iter().any(is_firewallds) {
         let ports = match ports {
             [] => String::new(),
-            _ => format!("firewall-cmd --permanent{}; ", each(" --add-port")),
+            _ => format!("firewall-cmd --permanent{}; ", per_port(" --add-port")),
         };
 
         return Some(format!(
@@ -129,14 +130,18 @@ fn advice(
         }
     }
 
-    commands.extend((!rules.is_empty()).then(|| format!("nft '{}'", rules.join("; "))));
-    (!names.is_empty()).then(|| {
-        format!(
-            "{} {verb} the cluster's traffic; allow it, both now and in the rules loaded at boot, with: {}",
-            names.join(" and "),
-            commands.join("; ")
-        )
-    })
+    if !rules.is_empty() {
+        commands.push(format!("nft '{}'", rules.join("; ")));
+    }
+    if names.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "{} {verb} the cluster's traffic; allow it, both now and in the rules loaded at boot, with: {}",
+        names.join(" and "),
+        commands.join("; ")
+    ))
 }
 
 /// The iptables variant that manages the chain. Rules added with nft can make its table unreadable for it.
@@ -160,23 +165,23 @@ fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
         policy: text("policy").unwrap_or("accept"),
     };
 
-    let looked_at =
+    let is_relevant =
         matches!(found.family, "ip" | "inet" | LEGACY) && matches!(found.hook, "forward" | "input");
     let ours = found.family == "inet" && [table::NAME, drill::TABLE].contains(&found.table);
 
-    (looked_at && !ours).then_some(found)
+    (is_relevant && !ours).then_some(found)
 }
 
 fn drops(chain: &ForeignChain<'_>, items: &[Value], networks: usize) -> bool {
     let rules: Vec<&Value> = rules_of(chain, items).collect();
     let mut seen = BTreeSet::new();
     let is_ours = |rule: &Value| rule["comment"].as_str().is_some_and(|comment| comment.contains(OPENED));
-    let say = |word: &str| rules.iter().any(|rule| is_ours(rule) && rule.to_string().contains(word));
+    let mentions = |word: &str| rules.iter().any(|rule| is_ours(rule) && rule.to_string().contains(word));
 
     // Rules that match an address range allow only one network. Rules that match our interfaces allow all.
-    let suffice = networks == 1 || say("skp*") || !say("prefix");
+    let covers_all_networks = networks == 1 || mentions("skp*") || !mentions("prefix");
     for rule in &rules {
-        if (is_ours(rule) && suffice) || opens(rule, chain, items, &mut seen) {
+        if (is_ours(rule) && covers_all_networks) || opens(rule, chain, items, &mut seen) {
             return false;
         }
         if let Some(verdict) = unconditional(rule, chain, items, &mut BTreeSet::new()) {
@@ -272,9 +277,9 @@ fn opening(chain: &ForeignChain<'_>, ports: &[(u16, &str)]) -> Vec<String> {
     let ours = |side: &str| ["skp*", "skx*"].map(|links| format!(r#"{side} "{links}""#)).to_vec();
     let more = match chain.hook {
         "forward" => ours("oifname"),
-        _ => ports.iter().map(|(port, of)| format!("{of} dport {port}")).collect(),
+        _ => ports.iter().map(|(port, protocol)| format!("{protocol} dport {port}")).collect(),
     };
-    let insert = |what| format!(r#"insert rule {} {what} accept comment "{OPENED}""#, place(chain));
+    let insert = |condition| format!(r#"insert rule {} {condition} accept comment "{OPENED}""#, place(chain));
 
     ours("iifname").into_iter().chain(more).map(insert).collect()
 }
@@ -284,10 +289,10 @@ fn iptables_opening(program: &str, chain: &ForeignChain<'_>, ports: &[(u16, &str
     let ours = |side: &str| ["skp+", "skx+"].map(|links| format!("{side} {links}")).to_vec();
     let more = match chain.hook {
         "forward" => ours("-o"),
-        _ => ports.iter().map(|(port, of)| format!("-p {of} --dport {port}")).collect(),
+        _ => ports.iter().map(|(port, protocol)| format!("-p {protocol} --dport {port}")).collect(),
     };
     let table = if chain.table == "filter" { String::new() } else { format!(" -t {}", chain.table) };
-    let insert = |what| format!("{program}{table} -I {} {what} -j ACCEPT", chain.name);
+    let insert = |condition| format!("{program}{table} -I {} {condition} -j ACCEPT", chain.name);
 
     ours("-i").into_iter().chain(more).map(insert).collect()
 }
@@ -329,7 +334,7 @@ mod tests {
 
     #[test]
     fn ufw_gets_a_ufw_command_until_one_of_its_chains_accepts_pods() {
-        let told = |verdict: &str| {
+        let advice_for = |verdict: &str| {
             let mut items = ruleset("drop", r#""expr": [{"jump": {"target": "ufw-user-forward"}}]"#);
             items.push(serde_json::json!({"rule": {
                 "family": "ip", "table": "filter", "chain": "ufw-user-forward",
@@ -338,8 +343,8 @@ mod tests {
             in_the_way(&items, 2, &[(6443, "tcp"), (4789, "udp")])
         };
 
-        assert!(told("drop").unwrap().ends_with("done; ufw allow 6443/tcp; ufw allow 4789/udp"));
-        assert_eq!(told("accept"), None);
+        assert!(advice_for("drop").unwrap().ends_with("done; ufw allow 6443/tcp; ufw allow 4789/udp"));
+        assert_eq!(advice_for("accept"), None);
     }
 
     fn legacy(rules: &str) -> Vec<Value> {

@@ -54,6 +54,7 @@ pub const OVERLAY_LINK_PREFIX: &str = "skx";
 pub const TUNNEL_LINK_PREFIX: &str = "skxwg";
 /// The label suffix of addresses that skein adds to the host's own interfaces.
 pub const HELD_LABEL: &str = ":sk";
+
 /// Whether an interface of this name, or an address with this label, is ours.
 pub fn is_our_link(name: &str) -> bool {
     let is_label = name.ends_with(HELD_LABEL) || name == LOOPBACK_LABEL;

@@ -243,13 +243,19 @@ impl Observed {
     /// Applies the effect of a successful action.
     pub fn absorb(&mut self, action: &Action) {
         match action.clone() {
-            Action::SetSysctl { path, value } => drop(self.sysctls.insert(path, value)),
+            Action::SetSysctl { path, value } => {
+                self.sysctls.insert(path, value);
+            }
             Action::CreateOverlay { link, vni, local, port, mac, mtu } => {
                 let kind = LinkKind::Vxlan { vni, local: Some(local), port, learning: false };
                 self.links.insert(link, Link { mac, mtu, up: true, kind });
             }
-            Action::SetChecksumOffload { link, on: true } => drop(self.without_offload.remove(&link)),
-            Action::SetChecksumOffload { link, on: false } => drop(self.without_offload.insert(link)),
+            Action::SetChecksumOffload { link, on: true } => {
+                self.without_offload.remove(&link);
+            }
+            Action::SetChecksumOffload { link, on: false } => {
+                self.without_offload.insert(link);
+            }
             Action::RepairLink { link, mac, mtu } => {
                 if mac.is_some() {
                     self.neighbours.retain(|(on, _), _| *on != link);
@@ -262,10 +268,18 @@ impl Observed {
                 }
             }
             Action::DeleteLink { link } => self.forget_link(&link),
-            Action::AddAddress { link, address } => drop(self.addresses.insert((link, address))),
-            Action::DeleteAddress { link, address } => drop(self.addresses.remove(&(link, address))),
-            Action::PutRoute { to, route, .. } => drop(self.routes.insert(to, route)),
-            Action::DeleteRoute { to, .. } => drop(self.routes.remove(&to)),
+            Action::AddAddress { link, address } => {
+                self.addresses.insert((link, address));
+            }
+            Action::DeleteAddress { link, address } => {
+                self.addresses.remove(&(link, address));
+            }
+            Action::PutRoute { to, route, .. } => {
+                self.routes.insert(to, route);
+            }
+            Action::DeleteRoute { to, .. } => {
+                self.routes.remove(&to);
+            }
             Action::AddRoutingRule(rule) => {
                 self.routing_rules.insert(rule);
             }
@@ -278,15 +292,23 @@ impl Observed {
             Action::PutNeighbour { link, address, mac } => {
                 self.neighbours.insert((link, address), mac);
             }
-            Action::DeleteNeighbour { link, address } => drop(self.neighbours.remove(&(link, address))),
-            Action::PutForwarding { link, mac, to } => drop(self.forwarding.insert((link, mac), to)),
-            Action::DeleteForwarding { link, mac, .. } => drop(self.forwarding.remove(&(link, mac))),
+            Action::DeleteNeighbour { link, address } => {
+                self.neighbours.remove(&(link, address));
+            }
+            Action::PutForwarding { link, mac, to } => {
+                self.forwarding.insert((link, mac), to);
+            }
+            Action::DeleteForwarding { link, mac, .. } => {
+                self.forwarding.remove(&(link, mac));
+            }
             Action::AttachPod { link, end } => {
                 let host = Link { mac: Mac::GATEWAY, mtu: end.mtu, up: true, kind: LinkKind::Veth };
                 self.links.insert(link.clone(), host);
                 self.pods.insert(link, end);
             }
-            Action::ResizePod { link, end } => drop(self.pods.insert(link, end)),
+            Action::ResizePod { link, end } => {
+                self.pods.insert(link, end);
+            }
             Action::CreateTunnel { link, mtu } => {
                 self.tunnels.insert(link.clone(), Device::default());
                 self.links.insert(link, Link { mac: Mac::NONE, mtu, up: true, kind: LinkKind::Wireguard });
@@ -304,10 +326,14 @@ impl Observed {
             }
             Action::Table(transaction) => self.absorb_transaction(transaction),
             Action::Forget { flows, dead } => {
-                flows.iter().for_each(|flow| _ = self.flows.remove(flow));
+                for flow in &flows {
+                    self.flows.remove(flow);
+                }
                 self.cut_blocks.extend(dead);
             }
-            Action::ForgetBypassing { frontends } => self.bypassed.retain(|one| !frontends.contains(one)),
+            Action::ForgetBypassing { frontends } => {
+                self.bypassed.retain(|frontend| !frontends.contains(frontend))
+            }
         }
     }
 
@@ -317,10 +343,10 @@ impl Observed {
         self.routes.retain(|_, route| {
             !matches!(route, Route::Pod { source, .. } if self.addresses.contains(&(link.clone(), *source)))
         });
+
         self.links.remove(link);
         self.pods.remove(link);
         self.tunnels.remove(link);
-
         self.without_offload.remove(link);
         self.addresses.retain(|(on, _)| on != link);
         self.neighbours.retain(|(on, _), _| on != link);

@@ -59,9 +59,9 @@ impl HostNetwork {
     /// Everything that `range` overlaps, subnets first. Default routes do not count, including the two halves
     /// with which a VPN overrides one.
     pub fn overlaps(&self, range: Ipv4Net) -> Vec<Overlap> {
-        let subnets = self.addresses.iter().filter(|own| own.subnet().overlaps(&range));
+        let subnets = self.addresses.iter().filter(|address| address.subnet().overlaps(&range));
         let routes = self.routes.iter().filter(|route| {
-            let is_connected = || self.addresses.iter().any(|own| own.subnet() == route.to);
+            let is_connected = || self.addresses.iter().any(|address| address.subnet() == route.to);
             route.to.length() > 1 && route.to.overlaps(&range) && !is_connected()
         });
         subnets.cloned().map(Overlap::Subnet).chain(routes.cloned().map(Overlap::Route)).collect()
@@ -80,7 +80,7 @@ impl HostNetwork {
         });
 
         let mut usable = candidates.filter(|range| {
-            !range.overlaps(&taken) && self.addresses.iter().all(|own| !own.subnet().overlaps(range))
+            !range.overlaps(&taken) && self.addresses.iter().all(|address| !address.subnet().overlaps(range))
         });
 
         usable.clone().find(|range| self.overlaps(*range).is_empty()).or_else(|| usable.next())

@@ -42,9 +42,9 @@ impl Planner {
         draft.plan.refused.extend(self.history.refused.values().flatten().cloned());
 
         let wanted = links::Wanted::of(desired, &peers, &pods, observed, &mut draft);
-
         wanted.remove_links(&mut draft);
-        let mut table = rules::Wanted::new(&scope, observed);
+
+        let mut table = rules::DesiredTable::new(&scope, observed);
         table.add_node(desired, &peers, &pods);
         table.add_services(desired, &frontends, &mut self.history.counts);
         table.add_chains(desired, &mut self.history);

@@ -123,7 +123,7 @@ impl Element {
             | Self::Home(address, _)
             | Self::Balanced(address) => address.to_string(),
             Self::PodSource(link, address) => format!("{link} . {address}"),
-            Self::Hairpin(own, _) => format!("{own} . {own}"),
+            Self::Hairpin(pod, _) => format!("{pod} . {pod}"),
             Self::Draw(frontend, _) | Self::Empty(frontend) | Self::Sticky(frontend) => {
                 frontend_key(*frontend)
             }

@@ -43,8 +43,8 @@ pub struct Scope<'a> {
 impl<'a> Scope<'a> {
     /// Looks up `name`, which must be in lower case and have no trailing dot.
     pub fn find(&self, name: &str) -> Meaning<'a> {
-        let links = self.client.iter().flat_map(|client| &client.links);
-        let name = links.into_iter().find(|(alias, _)| alias == name).map_or(name, |(_, target)| target);
+        let mut links = self.client.iter().flat_map(|client| &client.links);
+        let name = links.find(|(alias, _)| alias == name).map_or(name, |(_, target)| target);
 
         let namespace = self.client.and_then(|client| client.namespace.as_ref());
         let expanded = namespace.into_iter().flat_map(|namespace| {
@@ -67,8 +67,8 @@ impl<'a> Scope<'a> {
             return found;
         }
 
-        let completed = || self.completions(name).iter().find_map(|name| self.custom.find(name));
-        self.custom.find(name).or_else(completed).map_or(Meaning::Foreign, Meaning::Known)
+        let find_expanded = || self.completions(name).iter().find_map(|name| self.custom.find(name));
+        self.custom.find(name).or_else(find_expanded).map_or(Meaning::Foreign, Meaning::Known)
     }
 
     /// The search-domain expansions to query upstream before `name` itself. A name with dots is not expanded,

@@ -147,9 +147,9 @@ impl State {
     }
 
     fn cached(&self, key: &Key, now: Instant) -> Option<Forwarded> {
-        let kept = self.cache.get(key).filter(|kept| kept.until > now)?;
-        let age = now.duration_since(kept.since).as_secs() as u32;
-        let mut aged = kept.reply.clone();
+        let entry = self.cache.get(key).filter(|entry| entry.until > now)?;
+        let age = now.duration_since(entry.since).as_secs() as u32;
+        let mut aged = entry.reply.clone();
         for record in aged.answers.iter_mut().chain(&mut aged.authorities) {
             record.ttl = record.ttl.saturating_sub(age);
         }
@@ -169,9 +169,9 @@ impl State {
 
         if self.cache.len() >= CACHE_ENTRIES {
             // Evicts the half that expires first.
-            let mut ends: Vec<Instant> = self.cache.values().map(|kept| kept.until).collect();
-            let middle = *ends.select_nth_unstable(CACHE_ENTRIES / 2).1;
-            self.cache.retain(|_, kept| kept.until > middle);
+            let mut expiries: Vec<Instant> = self.cache.values().map(|entry| entry.until).collect();
+            let middle = *expiries.select_nth_unstable(CACHE_ENTRIES / 2).1;
+            self.cache.retain(|_, entry| entry.until > middle);
         }
 
         let until = now + Duration::from_secs(u64::from(seconds.min(LONGEST_SECONDS)));
@@ -186,28 +186,29 @@ fn now() -> Instant {
 
 /// One query to one server: over UDP, and over TCP if the response is truncated.
 async fn exchange(upstream: SocketAddr, netns: Option<&Path>, query: &Query) -> io::Result<Forwarded> {
-    let mut question = Message::query();
-    question.metadata.recursion_desired = true;
-    question.add_query(query.clone());
+    let mut request = Message::query();
+    request.metadata.recursion_desired = true;
+    request.add_query(query.clone());
 
-    let plain = question.to_vec().map_err(io::Error::other)?;
-    question.edns.insert(Edns::new()).set_max_payload(super::UDP_PAYLOAD);
+    let without_edns = request.to_vec().map_err(io::Error::other)?;
+    request.edns.insert(Edns::new()).set_max_payload(super::UDP_PAYLOAD);
 
-    let bytes = question.to_vec().map_err(io::Error::other)?;
-    let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-    let mut reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, netns, question.metadata.id, query, &bytes))
+    let bytes = request.to_vec().map_err(io::Error::other)?;
+    let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
+    let mut reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, netns, request.metadata.id, query, &bytes))
         .await
-        .map_err(late)??;
+        .map_err(timed_out)??;
 
     // The server does not support EDNS.
     if reply.metadata.response_code == ResponseCode::FormErr {
-        reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, netns, question.metadata.id, query, &plain))
+        reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, netns, request.metadata.id, query, &without_edns))
             .await
-            .map_err(late)??;
+            .map_err(timed_out)??;
     }
 
     if reply.metadata.truncation {
-        reply = timeout(UPSTREAM_TIMEOUT, by_tcp(upstream, netns, &plain)).await.map_err(late)??;
+        reply =
+            timeout(UPSTREAM_TIMEOUT, by_tcp(upstream, netns, &without_edns)).await.map_err(timed_out)??;
     }
 
     Ok(Forwarded {
@@ -241,7 +242,8 @@ async fn by_udp(
         let Some(reply) = parse_datagram(buffer.get(..length).unwrap_or_default()) else { continue };
 
         // Ignore a datagram that does not match this query, regardless of its sender.
-        if reply.metadata.id == id && reply.queries.first().is_none_or(|asked| asked.name() == query.name()) {
+        if reply.metadata.id == id && reply.queries.first().is_none_or(|echoed| echoed.name() == query.name())
+        {
             return Ok(reply);
         }
     }

@@ -75,11 +75,11 @@ async fn serve_udp(socket: Arc<UdpSocket>, handler: Handler) {
                 Outcome::Done(Some(response)) => {
                     _ = SockRef::from(&*socket).send_to(&response, &client.into())
                 }
-                Outcome::Foreign(foreign) => {
+                Outcome::Forward(query_to_forward) => {
                     let socket = socket.clone();
                     let handler = handler.clone();
                     tasks.spawn(async move {
-                        if let Some(response) = handler.finish(foreign).await {
+                        if let Some(response) = handler.finish(query_to_forward).await {
                             let _ = socket.send_to(&response, client).await;
                         }
                         drop(permit);
@@ -122,7 +122,7 @@ async fn exchange(stream: &mut TcpStream, client: SocketAddr, handler: &Handler)
     let query = timeout(TCP_TIMEOUT, read).await.ok()?.ok()?;
     let response = match handler.begin(query, client, Protocol::Tcp) {
         Outcome::Done(response) => response?,
-        Outcome::Foreign(foreign) => handler.finish(foreign).await?,
+        Outcome::Forward(query_to_forward) => handler.finish(query_to_forward).await?,
     };
     let framed = [&u16::try_from(response.len()).ok()?.to_be_bytes(), response.as_slice()].concat();
 

@@ -8,8 +8,13 @@ use parking_lot::Mutex;
 pub struct Quota {
     per_client: usize,
     total: usize,
-    /// The units in use: in total, and per client.
-    used: Mutex<(usize, BTreeMap<IpAddr, usize>)>,
+    used: Mutex<Usage>,
+}
+
+/// The units in use.
+struct Usage {
+    total: usize,
+    clients: BTreeMap<IpAddr, usize>,
 }
 
 /// One unit of a quota, released on drop.
@@ -17,11 +22,11 @@ pub struct Permit(&'static Quota, IpAddr);
 
 impl Quota {
     pub const fn new(per_client: usize, total: usize) -> Self {
-        Self { per_client, total, used: Mutex::new((0, BTreeMap::new())) }
+        Self { per_client, total, used: Mutex::new(Usage { total: 0, clients: BTreeMap::new() }) }
     }
 
     pub fn acquire(&'static self, client: IpAddr) -> Option<Permit> {
-        let (total, clients) = &mut *self.used.lock();
+        let Usage { total, clients } = &mut *self.used.lock();
         if *total >= self.total || clients.get(&client).is_some_and(|used| *used >= self.per_client) {
             return None;
         }
@@ -34,7 +39,7 @@ impl Quota {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let (total, clients) = &mut *self.0.used.lock();
+        let Usage { total, clients } = &mut *self.0.used.lock();
         *total -= 1;
         if let Some(used @ 2..) = clients.remove(&self.1) {
             clients.insert(self.1, used - 1);

@@ -220,13 +220,13 @@ impl Records {
     }
 
     /// Adds the records of other networks. A client in one of these ranges gets that range's records.
-    pub fn beside(self, apart: Vec<(Ipv4Net, Records)>) -> Self {
-        Self { apart, ..self }
+    pub fn beside(self, other_networks: Vec<(Ipv4Net, Records)>) -> Self {
+        Self { apart: other_networks, ..self }
     }
 
     /// A cluster name with one of these domains appended is not forwarded, so that it resolves while upstream servers are down.
     pub fn set_search(&mut self, search: &[String]) {
-        for (_, records) in self.apart.iter_mut() {
+        for (_, records) in &mut self.apart {
             records.set_search(search);
         }
         self.search = search.to_vec();
@@ -258,14 +258,15 @@ impl Records {
 
     /// The records for a client.
     pub fn seen_by(&self, address: Ipv4Addr) -> Scope<'_> {
-        let of = |address| {
+        let records_of = |address| {
             self.apart.iter().find(|(range, _)| range.contains(address)).map_or(self, |(_, records)| records)
         };
         let next = self.clients.range((address, String::new())..).next();
-        let client = next.filter(|((own, _), _)| *own == address).map(|(_, client)| client);
+        let client =
+            next.filter(|((client_address, _), _)| *client_address == address).map(|(_, client)| client);
         let networks = match client {
-            Some(client) => client.networks.iter().map(|range| of(range.address())).collect(),
-            None => vec![of(address)],
+            Some(client) => client.networks.iter().map(|range| records_of(range.address())).collect(),
+            None => vec![records_of(address)],
         };
 
         Scope { networks, client, node_search: &self.search, custom: &self.custom }
@@ -320,7 +321,9 @@ impl Claims {
                 self.add_ports(&name, &name, &service.ports);
             }
             // Without a ready endpoint the name does not exist (Kubernetes DNS specification, 2.4.1).
-            ServiceAddresses::Endpoints => _ = self.at(name.clone()),
+            ServiceAddresses::Endpoints => {
+                self.at(name.clone());
+            }
             ServiceAddresses::Alias(other) => {
                 self.at(name).alias = Some(other.trim_end_matches('.').to_lowercase());
                 return;
@@ -328,17 +331,17 @@ impl Claims {
         }
 
         for NamedEndpoint { address, hostname, ports } in &service.endpoints {
-            let own = format!("{}.{name}", hostname.clone().unwrap_or_else(|| dashed(*address)));
+            let endpoint_name = format!("{}.{name}", hostname.clone().unwrap_or_else(|| dashed(*address)));
             let is_headless = service.addresses == ServiceAddresses::Endpoints;
-            self.add_address(&own, *address);
+            self.add_address(&endpoint_name, *address);
 
             if is_headless || hostname.is_some() {
-                self.add_pointer(&own, *address);
+                self.add_pointer(&endpoint_name, *address);
             }
 
             if is_headless {
                 self.add_address(&name, *address);
-                self.add_ports(&name, &own, ports);
+                self.add_ports(&name, &endpoint_name, ports);
             }
         }
     }

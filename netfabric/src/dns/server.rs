@@ -165,7 +165,7 @@ impl Answer {
 }
 
 /// A query that other servers must answer. It borrows nothing, so the records can change meanwhile.
-pub(super) struct Foreign {
+pub(super) struct ExternalQuery {
     request: Request,
     /// The CNAME records that led to `name`.
     aliases: Vec<Record>,
@@ -179,29 +179,29 @@ pub(super) struct Foreign {
 pub(super) enum Outcome {
     /// The encoded response, or `None` if the message is not a query.
     Done(Option<Vec<u8>>),
-    Foreign(Box<Foreign>),
+    Forward(Box<ExternalQuery>),
 }
 
 impl Handler {
     /// Answers from the records, without waiting.
     pub(super) fn begin(&self, bytes: Vec<u8>, client: SocketAddr, protocol: Protocol) -> Outcome {
         let header = Header::from_bytes(&bytes).ok().map(|header| header.metadata);
-        let Some(asked) = header.filter(|asked| asked.message_type == MessageType::Query) else {
+        let Some(metadata) = header.filter(|metadata| metadata.message_type == MessageType::Query) else {
             return Outcome::Done(None);
         };
 
         match Request::from_bytes(bytes, client, protocol) {
             Ok(request) => self.answer(request),
             Err(_) => Outcome::Done(
-                Message::error_msg(asked.id, asked.op_code, ResponseCode::FormErr).to_vec().ok(),
+                Message::error_msg(metadata.id, metadata.op_code, ResponseCode::FormErr).to_vec().ok(),
             ),
         }
     }
 
-    pub(super) async fn finish(&self, mut foreign: Box<Foreign>) -> Option<Vec<u8>> {
-        let mut answer = self.forward(&foreign).await;
-        answer.answers.splice(0..0, foreign.aliases.drain(..));
-        encode(&foreign.request, &answer)
+    pub(super) async fn finish(&self, mut external: Box<ExternalQuery>) -> Option<Vec<u8>> {
+        let mut answer = self.forward(&external).await;
+        answer.answers.splice(0..0, external.aliases.drain(..));
+        encode(&external.request, &answer)
     }
 
     fn answer(&self, request: Request) -> Outcome {
@@ -243,14 +243,14 @@ impl Handler {
                 Meaning::Known(named) => break known(records, &name, &query, named, request.metadata.id),
                 Meaning::Unknown => break nothing(ResponseCode::NXDomain, &name),
                 Meaning::Foreign => {
-                    let completions = records.completions(&name);
+                    let expansions = records.completions(&name);
                     let upstream = records.upstream().clone();
-                    return Outcome::Foreign(Box::new(Foreign {
+                    return Outcome::Forward(Box::new(ExternalQuery {
                         request,
                         aliases,
                         name,
                         query,
-                        completions,
+                        completions: expansions,
                         upstream,
                     }));
                 }
@@ -261,18 +261,21 @@ impl Handler {
         Outcome::Done(encode(&request, &found))
     }
 
-    async fn forward(&self, Foreign { request, name, query, completions, upstream, .. }: &Foreign) -> Answer {
+    async fn forward(
+        &self,
+        ExternalQuery { request, name, query, completions: expansions, upstream, .. }: &ExternalQuery,
+    ) -> Answer {
         let client = request.src().ip();
-        let ask = async |name: &str, query: &Query| match upstream {
+        let resolve = async |name: &str, query: &Query| match upstream {
             Upstream::Node => self.forwarder.ask(client, name, query).await,
             Upstream::Own { servers, netns } => {
                 forward::ask_own(client, servers, netns.as_deref(), query).await
             }
         };
 
-        for longer in completions {
-            let Some(target) = absolute(longer) else { continue };
-            match ask(longer, &Query::query(target.clone(), query.query_type())).await {
+        for expanded in expansions {
+            let Some(target) = absolute(expanded) else { continue };
+            match resolve(expanded, &Query::query(target.clone(), query.query_type())).await {
                 Some(Forwarded { code: ResponseCode::NoError, mut answers, .. }) => {
                     if !answers.is_empty() {
                         answers.insert(0, record(query.name(), RData::CNAME(CNAME(target))));
@@ -284,7 +287,7 @@ impl Handler {
             }
         }
 
-        match ask(name, query).await {
+        match resolve(name, query).await {
             Some(Forwarded { code, answers, authorities }) => {
                 Answer { code, answers, authorities, ..Answer::default() }
             }
@@ -293,8 +296,8 @@ impl Handler {
     }
 }
 
-/// Builds the response for a known name. `turn` rotates the records, because clients use the first address.
-fn known(records: &Scope<'_>, name: &str, query: &Query, named: &Named, turn: u16) -> Answer {
+/// Builds the response for a known name. `rotation` rotates the records, because clients use the first address.
+fn known(records: &Scope<'_>, name: &str, query: &Query, named: &Named, rotation: u16) -> Answer {
     let data: Vec<RData> = match query.query_type() {
         // One record type is a sufficient response to ANY (RFC 8482).
         RecordType::A | RecordType::ANY => addresses(named).collect(),
@@ -320,7 +323,7 @@ fn known(records: &Scope<'_>, name: &str, query: &Query, named: &Named, turn: u1
         return nothing(ResponseCode::NoError, name);
     }
 
-    let first = if named.is_ordered { 0 } else { usize::from(turn) % data.len() };
+    let first = if named.is_ordered { 0 } else { usize::from(rotation) % data.len() };
     let mut answers: Vec<Record> = data.into_iter().map(|data| record(query.name(), data)).collect();
     answers.rotate_left(first);
 
@@ -357,8 +360,8 @@ fn absolute(name: &str) -> Option<Name> {
 
 fn start_of_authority() -> Option<RData> {
     static DATA: LazyLock<Option<RData>> = LazyLock::new(|| {
-        let person = absolute(&format!("hostmaster.{DOMAIN}"))?;
-        Some(RData::SOA(SOA::new(absolute(SERVER)?, person, 1, 7200, 1800, 86400, TTL_SECONDS)))
+        let mailbox = absolute(&format!("hostmaster.{DOMAIN}"))?;
+        Some(RData::SOA(SOA::new(absolute(SERVER)?, mailbox, 1, 7200, 1800, 86400, TTL_SECONDS)))
     });
 
     DATA.clone()
@@ -403,7 +406,7 @@ fn encode(request: &Request, answer: &Answer) -> Option<Vec<u8>> {
     let mut edns = Edns::new();
     edns.set_rcode_high(answer.code.high());
     edns.set_max_payload(
-        request.edns.as_ref().map_or(512, |asked| asked.max_payload().clamp(512, UDP_PAYLOAD)),
+        request.edns.as_ref().map_or(512, |requested| requested.max_payload().clamp(512, UDP_PAYLOAD)),
     );
 
     let mut builder = MessageResponseBuilder::from_message_request(request);

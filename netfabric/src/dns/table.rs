@@ -48,7 +48,9 @@ impl Table {
                     entry.claims.reserve_exact(usize::from(entry.claims.is_empty()));
                     entry.claims.insert(at, claim);
                 }
-                (Ok(at), false) => drop(entry.claims.remove(at)),
+                (Ok(at), false) => {
+                    entry.claims.remove(at);
+                }
                 (Err(_), false) => is_changed = false,
             }
 
@@ -56,10 +58,12 @@ impl Table {
         });
 
         let is_inside = name.strip_suffix(DOMAIN).is_some_and(|start| start.ends_with('.'));
+        if !(is_changed && has_records && is_inside) {
+            return;
+        }
+
         let parents = name.match_indices('.').map(|(dot, _)| &name[dot + 1..]);
-        for parent in
-            parents.filter(|parent| is_changed && has_records && is_inside && parent.len() >= DOMAIN.len())
-        {
+        for parent in parents.filter(|parent| parent.len() >= DOMAIN.len()) {
             self.change(parent, |entry| {
                 entry.descendants = entry.descendants.saturating_add_signed(if is_present { 1 } else { -1 })
             });

@@ -24,7 +24,9 @@ impl Published {
         let mut published = Published::default();
         for element in elements {
             match *element {
-                Element::NodeAddress(address) => _ = published.node_addresses.insert(address),
+                Element::NodeAddress(address) => {
+                    published.node_addresses.insert(address);
+                }
                 // SSH must survive an address pool that overlaps the nodes' addresses.
                 Element::Balanced(address) if nodes.iter().all(|node| *node.ip() != address) => {
                     published.balancers.insert(address);
@@ -86,7 +88,11 @@ pub fn inet(isolation: &Isolation, published: &Published) -> String {
     ];
 
     for protocol in PROTOCOLS {
-        let ports = published.ports.iter().filter(|(own, _)| *own == protocol).map(|(_, port)| port);
+        let ports = published
+            .ports
+            .iter()
+            .filter(|(port_protocol, _)| *port_protocol == protocol)
+            .map(|(_, port)| port);
         items.push(set(&format!("{}_ports", protocol.name()), "type inet_service", joined(ports)));
     }
 

@@ -30,8 +30,8 @@ pub fn listeners(pids: impl IntoIterator<Item = u32>) -> BTreeSet<(Protocol, Soc
             let table = table.unwrap_or_default();
             let sockets =
                 table.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-                    [_, local, _, own, _, _, _, _, _, inode, ..]
-                        if own == state && inodes.contains(inode) =>
+                    [_, local, _, socket_state, _, _, _, _, _, inode, ..]
+                        if socket_state == state && inodes.contains(inode) =>
                     {
                         address(local)
                     }

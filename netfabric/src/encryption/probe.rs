@@ -63,10 +63,10 @@ impl Prober {
 
         let vxlan = [[8, 0, 0, 0], (origin.vni << 8).to_be_bytes()].concat();
         for target in targets {
-            let [own, theirs] =
-                [&origin.name, &target.name].map(|node| Mac::of_overlay(&node.0, origin.network.0));
+            let source_mac = Mac::of_overlay(&origin.name.0, origin.network.0);
+            let target_mac = Mac::of_overlay(&target.name.0, origin.network.0);
             let packet = echo_request(origin.overlay, target.overlay, self.tag, size);
-            let frame = [&vxlan[..], &theirs.0, &own.0, &[8, 0], &packet].concat();
+            let frame = [&vxlan[..], &target_mac.0, &source_mac.0, &[8, 0], &packet].concat();
 
             // The target reports a probe that could not be sent as missing.
             let _ = socket.send_to(&frame, (target.through, origin.vxlan_port));

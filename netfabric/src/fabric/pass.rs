@@ -47,9 +47,9 @@ impl Worker {
             self.later.want();
         }
 
-        let disturbances = std::mem::take(&mut self.disturbances);
-        if report.changes > 0 && !disturbances.is_empty() {
-            let changed = disturbances.join(", ");
+        let drifted = std::mem::take(&mut self.disturbances);
+        if report.changes > 0 && !drifted.is_empty() {
+            let changed = drifted.join(", ");
             tracing::warn!(
                 changed,
                 "another program changed this node's network configuration; it has been restored"
@@ -72,49 +72,56 @@ impl Worker {
             self.later.want();
         }
 
-        let room = MAX_LOGGED.saturating_sub(self.disturbances.len());
-        self.disturbances.extend(drift.ours.into_iter().take(room));
+        let capacity = MAX_LOGGED.saturating_sub(self.disturbances.len());
+        self.disturbances.extend(drift.ours.into_iter().take(capacity));
     }
 
     /// The cached kernel state, or else a freshly read one.
     fn known(&mut self, desired: &Desired) -> Result<Observed, ObserveError> {
-        if let Some(observed) = self.observed.take_if(|_| !self.stale) {
+        if !self.stale
+            && let Some(observed) = self.observed.take()
+        {
             return Ok(observed);
         }
 
         self.planner = Planner::default();
         let began = now();
-        let seen = observe(&self.route, &self.netfilter, desired);
+        let observation = observe(&self.route, &self.netfilter, desired);
         self.later.record_pass(began, now() - began);
 
-        let seen = seen?;
+        let observation = observation?;
         keep_half_closed_connections();
-        self.indexes = seen.indexes;
-        self.conditions = seen.conditions;
+        self.indexes = observation.indexes;
+        self.conditions = observation.conditions;
 
         if self.observed.is_none() {
             // An older release may have created these interfaces.
-            seen.observed.links.keys().for_each(prepare);
+            for link in observation.observed.links.keys() {
+                prepare(link);
+            }
         }
 
-        Ok(Observed { finds_sockets: self.finds_sockets, ..seen.observed })
+        Ok(Observed { finds_sockets: self.finds_sockets, ..observation.observed })
     }
 
     /// What a pass would change or reject, and what other programs block.
     pub(super) fn check(&self, desired: &Desired) -> Vec<String> {
-        let seen = match observe(&self.route, &self.netfilter, desired) {
-            Ok(seen) => seen,
+        let observation = match observe(&self.route, &self.netfilter, desired) {
+            Ok(observation) => observation,
             Err(error) => return vec![error.to_string()],
         };
-        let plan = plan(desired, &Observed { finds_sockets: self.finds_sockets, ..seen.observed });
-        let steps = plan
-            .steps
-            .iter()
-            .flat_map(|step| step.action.differences().into_iter().map(|what| (&step.subject, what)));
+        let plan = plan(desired, &Observed { finds_sockets: self.finds_sockets, ..observation.observed });
+        let steps = plan.steps.iter().flat_map(|step| {
+            step.action.differences().into_iter().map(|difference| (&step.subject, difference))
+        });
         let refused = plan.refused.iter().map(|failure| (&failure.subject, failure.reason.to_string()));
-        let blocked = seen.conditions.iter().map(Condition::message).map(String::from);
+        let blocked = observation.conditions.iter().map(Condition::message).map(String::from);
 
-        refused.chain(steps).map(|(subject, what)| format!("{subject}: {what}")).chain(blocked).collect()
+        refused
+            .chain(steps)
+            .map(|(subject, difference)| format!("{subject}: {difference}"))
+            .chain(blocked)
+            .collect()
     }
 
     /// Applies the plan. Returns false if the cached state may be wrong afterwards.
@@ -129,7 +136,7 @@ impl Worker {
         report.node_port_addresses = observed.node_port_addresses(desired);
 
         let mut failed: BTreeSet<Subject> = BTreeSet::new();
-        let mut trusted = true;
+        let mut is_cache_valid = true;
         for step in plan.steps {
             if failed.contains(&step.subject) {
                 continue;
@@ -142,7 +149,7 @@ impl Worker {
                     report.changes += 1;
                 }
                 Err(error) => {
-                    trusted &= matches!(error, ApplyError::Attach { .. } | ApplyError::Sysctl { .. });
+                    is_cache_valid &= matches!(error, ApplyError::Attach { .. } | ApplyError::Sysctl { .. });
                     tracing::warn!(subject = %step.subject, %error, "network change failed");
                     report
                         .failures
@@ -155,7 +162,7 @@ impl Worker {
             }
         }
 
-        trusted
+        is_cache_valid
     }
 
     fn carry_out_one(
@@ -164,7 +171,7 @@ impl Worker {
         desired: &Desired,
         node_port_addresses: &BTreeSet<Ipv4Addr>,
     ) -> Result<(), ApplyError> {
-        let mut tools = Tools {
+        let mut applier = Tools {
             route: &self.route,
             netfilter: &self.netfilter,
             nft: &mut self.nft,
@@ -173,7 +180,7 @@ impl Worker {
             node_port_addresses,
         };
 
-        tools.apply(action)
+        applier.apply(action)
     }
 }
 
@@ -187,7 +194,7 @@ pub(super) fn thread_ended() -> Report {
 }
 
 /// A script that uses every nftables feature that our rules need.
-pub(super) fn probe_script(finds_sockets: bool) -> String {
+pub(super) fn probe_script(has_socket_match: bool) -> String {
     let nowhere = Ipv4Net::host(Ipv4Addr::LOCALHOST);
     let dns = crate::desired::DnsAddresses { local: Ipv4Addr::LOCALHOST, fallback: Ipv4Addr::LOCALHOST };
 
@@ -220,6 +227,6 @@ pub(super) fn probe_script(finds_sockets: bool) -> String {
     };
 
     let balancing = vec![layout::slot(0), layout::slot(1), layout::draw(1), layout::draw(2)];
-    let put_chains = [balancing, rules::common_chains(&desired, finds_sockets)].concat();
+    let put_chains = [balancing, rules::common_chains(&desired, has_socket_match)].concat();
     script::render(&Transaction { fresh: true, put_chains, ..Transaction::default() })
 }

@@ -21,8 +21,8 @@ pub struct Pause {
 }
 
 impl Pause {
-    pub const fn new(longest: Duration) -> Self {
-        Self { longest, pause: FIRST, until: None, wanted: false }
+    pub const fn new(max_delay: Duration) -> Self {
+        Self { longest: max_delay, pause: FIRST, until: None, wanted: false }
     }
 
     /// Records that the trigger has fired.
@@ -41,10 +41,10 @@ impl Pause {
             return;
         }
 
-        let goes_on = self.until.is_some_and(|until| now < until + self.pause);
-        self.pause = if goes_on { (self.pause * 2).min(self.longest) } else { FIRST };
+        let is_recurring = self.until.is_some_and(|until| now < until + self.pause);
+        self.pause = if is_recurring { (self.pause * 2).min(self.longest) } else { FIRST };
 
-        let share = if goes_on { took * SHARE } else { FIRST };
+        let share = if is_recurring { took * SHARE } else { FIRST };
         self.until = Some(now + self.pause.max(share));
     }
 }
@@ -56,17 +56,17 @@ mod tests {
     const LONGEST: Duration = Duration::from_secs(1);
 
     /// The times of the passes, in seconds, when the trigger fires every `every_ms` for ten seconds.
-    fn passes(pause: &mut Pause, start: Instant, every_ms: u64, took: Duration) -> Vec<f32> {
+    fn passes(backoff: &mut Pause, start: Instant, every_ms: u64, took: Duration) -> Vec<f32> {
         let mut passes = Vec::new();
         for passed in (0..10_000).step_by(10).map(Duration::from_millis) {
             let now = start + passed;
             if (passed.as_millis() as u64).is_multiple_of(every_ms) {
-                pause.want();
+                backoff.want();
             }
 
-            if pause.due(now).is_some_and(|due| due <= now) {
+            if backoff.due(now).is_some_and(|due| due <= now) {
                 passes.push(passed.as_secs_f32());
-                pause.record_pass(now, took);
+                backoff.record_pass(now, took);
             }
         }
 
@@ -80,23 +80,23 @@ mod tests {
 
     #[test]
     fn an_occasional_trigger_causes_an_immediate_pass() {
-        let found = passes(&mut Pause::new(LONGEST), start(), 2_500, Duration::from_millis(20));
-        assert_eq!(found, [0.0, 2.5, 5.0, 7.5]);
+        let times = passes(&mut Pause::new(LONGEST), start(), 2_500, Duration::from_millis(20));
+        assert_eq!(times, [0.0, 2.5, 5.0, 7.5]);
     }
 
     #[test]
     fn a_storm_backs_off_up_to_the_longest_pause() {
-        let mut pause = Pause::new(LONGEST);
+        let mut backoff = Pause::new(LONGEST);
         let start = start();
-        let found = passes(&mut pause, start, 20, Duration::from_millis(20));
-        assert_eq!(found[..5], [0.0, 0.1, 0.3, 0.7, 1.5]);
-        assert_eq!(found.len(), 13);
-        assert!(pause.due(start + 10 * LONGEST).is_some_and(|due| due <= start + 11 * LONGEST));
+        let times = passes(&mut backoff, start, 20, Duration::from_millis(20));
+        assert_eq!(times[..5], [0.0, 0.1, 0.3, 0.7, 1.5]);
+        assert_eq!(times.len(), 13);
+        assert!(backoff.due(start + 10 * LONGEST).is_some_and(|due| due <= start + 11 * LONGEST));
     }
 
     #[test]
     fn long_passes_take_a_tenth_of_the_time() {
-        let found = passes(&mut Pause::new(LONGEST), start(), 20, Duration::from_millis(400));
-        assert_eq!(found, [0.0, 0.1, 4.1, 8.1]);
+        let times = passes(&mut Pause::new(LONGEST), start(), 20, Duration::from_millis(400));
+        assert_eq!(times, [0.0, 0.1, 4.1, 8.1]);
     }
 }

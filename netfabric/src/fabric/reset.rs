@@ -19,17 +19,17 @@ impl Worker {
         let _ = crate::arp::yield_when_announced(&BTreeSet::new());
         let drill = crate::drill::remove().err().map(|error| error.to_string());
 
-        let nothing = nothing();
-        let observed = observe(&self.route, &self.netfilter, &nothing);
+        let empty = nothing();
+        let observed = observe(&self.route, &self.netfilter, &empty);
         let mut report = Report::default();
         match observed {
             Err(error) => return vec![error.to_string()],
             Ok(Observation { mut observed, indexes, .. }) => {
                 self.indexes = indexes;
-                let mut plan = crate::plan::plan(&nothing, &observed);
+                let mut plan = crate::plan::plan(&empty, &observed);
                 plan.refused.clear();
                 plan.steps.retain(|step| removes(&step.action));
-                self.carry_out(plan, &nothing, &mut observed, &mut report);
+                self.carry_out(plan, &empty, &mut observed, &mut report);
             }
         }
 

@@ -89,8 +89,8 @@ impl Tools<'_> {
         match action {
             Action::SetSysctl { path, value } => set_sysctl(path, value),
             Action::CreateOverlay { link, vni, local, port, mac, mtu } => {
-                let made = links::create_vxlan(self.route, link, *vni, (*local, *port).into(), *mac, *mtu);
-                self.said(format!("create {link} (VXLAN {vni})"), made)?;
+                let created = links::create_vxlan(self.route, link, *vni, (*local, *port).into(), *mac, *mtu);
+                self.said(format!("create {link} (VXLAN {vni})"), created)?;
                 prepare(link);
                 Ok(())
             }
@@ -98,17 +98,16 @@ impl Tools<'_> {
                 format!("change TX checksum offload of {link}"),
                 ethtool::set_tx_checksum(link.as_str(), *on),
             ),
-            Action::RepairLink { link, mac, mtu } => {
-                self.with(link, "repair", |tools, index| links::repair_link(tools.route, index, *mac, *mtu))
-            }
+            Action::RepairLink { link, mac, mtu } => self
+                .with(link, "repair", |applier, index| links::repair_link(applier.route, index, *mac, *mtu)),
             Action::DeleteLink { link } => {
                 self.indexes.remove(link);
-                let done = absent_is_fine(links::delete_link(self.route, link));
-                self.said(format!("remove {link}"), done)
+                let result = absent_is_fine(links::delete_link(self.route, link));
+                self.said(format!("remove {link}"), result)
             }
             Action::AddAddress { link, address } => {
-                self.with(link, &format!("add {address} to"), |tools, index| {
-                    present_is_fine(addresses::add(tools.route, index, *address, label(link).as_deref()))?;
+                self.with(link, &format!("add {address} to"), |applier, index| {
+                    present_is_fine(addresses::add(applier.route, index, *address, label(link).as_deref()))?;
                     if !link.is_ours() && !link.is_loopback() {
                         crate::arp::announce(&[*address].into());
                     }
@@ -116,8 +115,8 @@ impl Tools<'_> {
                 })
             }
             Action::DeleteAddress { link, address } => {
-                self.without(link, &format!("remove {address} from"), |tools, index| {
-                    addresses::delete(tools.route, index, *address, label(link).as_deref())
+                self.without(link, &format!("remove {address} from"), |applier, index| {
+                    addresses::delete(applier.route, index, *address, label(link).as_deref())
                 })
             }
             Action::AttachPod { link, end } => {
@@ -149,20 +148,20 @@ impl Tools<'_> {
             ),
             Action::Table(transaction) => Ok(self.run(&script::render(transaction))?),
             Action::Forget { flows, dead } => {
-                let done = self.forget(flows, dead);
-                self.said("delete tracked connections".to_owned(), done)
+                let result = self.forget(flows, dead);
+                self.said("delete tracked connections".to_owned(), result)
             }
             Action::ForgetBypassing { frontends } => {
-                let done = self.forget_bypassing(frontends);
-                self.said("delete tracked UDP flows".to_owned(), done)
+                let result = self.forget_bypassing(frontends);
+                self.said("delete tracked UDP flows".to_owned(), result)
             }
             Action::AddRoutingRule(rule) => {
-                let done = present_is_fine(rules::add(self.route, *rule));
-                self.said(format!("add the routing rule {rule}"), done)
+                let result = present_is_fine(rules::add(self.route, *rule));
+                self.said(format!("add the routing rule {rule}"), result)
             }
             Action::DeleteRoutingRule(rule) => {
-                let done = absent_is_fine(rules::delete(self.route, *rule));
-                self.said(format!("remove the routing rule {rule}"), done)
+                let result = absent_is_fine(rules::delete(self.route, *rule));
+                self.said(format!("remove the routing rule {rule}"), result)
             }
             Action::UpdateForwardChain { variant, update } => {
                 iptables::update(*variant, update).map_err(ApplyError::Iptables)
@@ -184,12 +183,12 @@ impl Tools<'_> {
         };
         let Some(info) = self.route_info(*to, route).transpose() else { return Ok(()) };
 
-        let done = info.and_then(|info| match action {
+        let result = info.and_then(|info| match action {
             Action::PutRoute { replace, .. } => routes::put_route(self.route, &info, *replace),
             _ => absent_is_fine(routes::delete_route(self.route, &info)),
         });
 
-        self.said(format!("change the route to {to}"), done)
+        self.said(format!("change the route to {to}"), result)
     }
 
     /// `None` if the interface, and therefore the route, no longer exists.
@@ -209,32 +208,34 @@ impl Tools<'_> {
     fn apply_entry(&mut self, action: &Action) -> Result<(), ApplyError> {
         match action {
             Action::PutNeighbour { link, address, mac } => {
-                self.with(link, &format!("add neighbour {address} to"), |tools, index| {
+                self.with(link, &format!("add neighbour {address} to"), |applier, index| {
                     neighbours::put_neighbour(
-                        tools.route,
+                        applier.route,
                         NeighbourInfo { link: index, address: *address, mac: *mac },
                     )
                 })
             }
             Action::DeleteNeighbour { link, address } => {
-                self.without(link, &format!("remove neighbour {address} from"), |tools, index| {
-                    neighbours::delete_neighbour(tools.route, index, *address)
+                self.without(link, &format!("remove neighbour {address} from"), |applier, index| {
+                    neighbours::delete_neighbour(applier.route, index, *address)
                 })
             }
-            Action::PutForwarding { link, mac, to } => {
-                self.with(link, &format!("add the forwarding entry for {mac} to {to} on"), |tools, index| {
+            Action::PutForwarding { link, mac, to } => self.with(
+                link,
+                &format!("add the forwarding entry for {mac} to {to} on"),
+                |applier, index| {
                     neighbours::put_forwarding(
-                        tools.route,
+                        applier.route,
                         NeighbourInfo { link: index, address: *to, mac: *mac },
                     )
-                })
-            }
+                },
+            ),
             Action::DeleteForwarding { link, mac, to } => self.without(
                 link,
                 &format!("remove the forwarding entry for {mac} to {to} on"),
-                |tools, index| {
+                |applier, index| {
                     let entry = NeighbourInfo { link: index, address: *to, mac: *mac };
-                    neighbours::delete_forwarding(tools.route, entry)
+                    neighbours::delete_forwarding(applier.route, entry)
                 },
             ),
             _ => Ok(()),
@@ -245,26 +246,33 @@ impl Tools<'_> {
         let flows: BTreeSet<&Flow> = flows.iter().collect();
         let protocols: Vec<Protocol> = flows.iter().map(|flow| flow.frontend.protocol()).collect();
 
-        let left = |found: &Translated| {
+        let is_stale = |connection: &Translated| {
             // The desired state no longer knows the address of a removed load balancer or host port.
-            let direct = Frontend::Vip { address: found.address, protocol: found.protocol, port: found.port };
-            let mut frontends = observe::frontend_of(found, self.desired, self.node_port_addresses)
+            let direct = Frontend::Vip {
+                address: connection.address,
+                protocol: connection.protocol,
+                port: connection.port,
+            };
+            let mut frontends = observe::frontend_of(connection, self.desired, self.node_port_addresses)
                 .into_iter()
                 .chain([direct]);
-            frontends.any(|frontend| flows.contains(&Flow { frontend, endpoint: found.endpoint }))
+            frontends.any(|frontend| flows.contains(&Flow { frontend, endpoint: connection.endpoint }))
         };
 
-        for found in conntrack::movable(self.netfilter, &protocols)?.iter().filter(|found| left(found)) {
-            conntrack::delete(self.netfilter, &found.key)?;
+        for connection in
+            conntrack::movable(self.netfilter, &protocols)?.iter().filter(|connection| is_stale(connection))
+        {
+            conntrack::delete(self.netfilter, &connection.key)?;
         }
 
         if dead.is_empty() {
             return Ok(());
         }
 
-        let cut = |found: &&Translated| dead.iter().any(|block| block.contains(found.endpoint.address));
-        for found in conntrack::translated(self.netfilter, Which::All)?.iter().filter(cut) {
-            conntrack::delete(self.netfilter, &found.key)?;
+        let is_to_dead_node =
+            |connection: &&Translated| dead.iter().any(|block| block.contains(connection.endpoint.address));
+        for connection in conntrack::translated(self.netfilter, Which::All)?.iter().filter(is_to_dead_node) {
+            conntrack::delete(self.netfilter, &connection.key)?;
         }
 
         Ok(())
@@ -304,8 +312,8 @@ impl Tools<'_> {
         let index = self.index(link).and_then(|index| {
             index.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the interface does not exist"))
         });
-        let done = index.and_then(|index| work(self, index));
-        self.said(format!("{what} {link}"), done)
+        let result = index.and_then(|index| work(self, index));
+        self.said(format!("{what} {link}"), result)
     }
 
     /// Removes something from an interface. Does nothing if the interface does not exist.
@@ -318,15 +326,15 @@ impl Tools<'_> {
         match self.index(link) {
             Ok(None) => Ok(()),
             Ok(Some(index)) => {
-                let done = absent_is_fine(work(self, index));
-                self.said(format!("{what} {link}"), done)
+                let result = absent_is_fine(work(self, index));
+                self.said(format!("{what} {link}"), result)
             }
             Err(source) => Err(ApplyError::Netlink { what: format!("find {link}"), source }),
         }
     }
 
-    fn said(&self, what: String, done: io::Result<()>) -> Result<(), ApplyError> {
-        done.map_err(|source| ApplyError::Netlink { what, source })
+    fn said(&self, what: String, result: io::Result<()>) -> Result<(), ApplyError> {
+        result.map_err(|source| ApplyError::Netlink { what, source })
     }
 }
 

@@ -85,10 +85,10 @@ pub enum Which {
 }
 
 /// Translated TCP and UDP connections over IPv4. (A kernel before 5.18 ignores the status and lists more.)
-pub fn translated(netfilter: &Requester, which: Which) -> io::Result<Vec<Translated>> {
-    let unanswered = matches!(which, Which::Unanswered);
+pub fn translated(netfilter: &Requester, filter: Which) -> io::Result<Vec<Translated>> {
+    let unanswered = matches!(filter, Which::Unanswered);
     let mask = if unanswered { Status::DstNat | Status::SeenReply } else { Status::DstNat };
-    dump(netfilter, (Status::DstNat, mask), matches!(which, Which::Udp), Entry::translated)
+    dump(netfilter, (Status::DstNat, mask), matches!(filter, Which::Udp), Entry::translated)
 }
 
 /// UDP flows over IPv4 whose destination was not translated.
@@ -118,7 +118,8 @@ fn dump<T>(
 
     let get = ConntrackMessage::Other { message_type: ConntrackMessageType::Get.into(), attributes };
     let mut found = Vec::new();
-    netfilter.exchange(request(get), NLM_F_DUMP, |answer| found.extend(read(answer).and_then(convert)))?;
+    netfilter
+        .exchange(request(get), NLM_F_DUMP, |response| found.extend(read(response).and_then(convert)))?;
 
     Ok(found)
 }
@@ -143,12 +144,14 @@ pub fn movable(netfilter: &Requester, protocols: &[Protocol]) -> io::Result<Vec<
     let mut found = Vec::new();
     if protocols.contains(&Protocol::Tcp) {
         let unanswered = translated(netfilter, Which::Unanswered)?.into_iter();
-        found.extend(unanswered.filter(|one| one.protocol == Protocol::Tcp && !one.answered));
+        found.extend(
+            unanswered.filter(|connection| connection.protocol == Protocol::Tcp && !connection.answered),
+        );
     }
 
     if protocols.contains(&Protocol::Udp) {
         let all = translated(netfilter, Which::Udp)?.into_iter();
-        found.extend(all.filter(|one| one.protocol == Protocol::Udp));
+        found.extend(all.filter(|connection| connection.protocol == Protocol::Udp));
     }
 
     Ok(found)
@@ -156,40 +159,44 @@ pub fn movable(netfilter: &Requester, protocols: &[Protocol]) -> io::Result<Vec<
 
 /// Deletes a connection. It is not an error if it has already ended.
 pub fn delete(netfilter: &Requester, key: &Key) -> io::Result<()> {
-    let which = vec![ConntrackAttribute::CtaTupleOrig(key.0.clone())];
-    match netfilter.change(request(ConntrackMessage::Delete(which))) {
+    let tuple = vec![ConntrackAttribute::CtaTupleOrig(key.0.clone())];
+    match netfilter.change(request(ConntrackMessage::Delete(tuple))) {
         Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(()),
         result => result,
     }
 }
 
 /// Also returns `None` for an entry that the crate cannot decode, so that connection is left alone.
-fn read(answer: Raw<'_>) -> Option<Entry> {
-    let message = NetlinkMessage::<NetfilterMessage>::deserialize(answer.into_inner()).ok()?;
+fn read(response: Raw<'_>) -> Option<Entry> {
+    let message = NetlinkMessage::<NetfilterMessage>::deserialize(response.into_inner()).ok()?;
     let NetlinkPayload::InnerMessage(message) = message.payload else { return None };
     let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = message.inner else {
         return None;
     };
 
     let mut original = Vec::new();
-    let mut answer = Vec::new();
+    let mut reply = Vec::new();
     let mut status = Status::empty();
     for attribute in attributes {
         match attribute {
             ConntrackAttribute::CtaTupleOrig(tuples) => original = tuples,
-            ConntrackAttribute::CtaTupleReply(tuples) => answer = tuples,
+            ConntrackAttribute::CtaTupleReply(tuples) => reply = tuples,
             ConntrackAttribute::CtaStatus(flags) => status = flags,
             _ => {}
         }
     }
 
-    Some(Entry { first: direction(&original), back: direction(&answer), key: Key(original), status })
+    Some(Entry { first: direction(&original), back: direction(&reply), key: Key(original), status })
 }
 
 impl Entry {
     fn translated(self) -> Option<Translated> {
-        let Entry { key, first, back, status } = self;
-        let protocol = match first.protocol.filter(|_| status.contains(Status::DstNat))? {
+        let Entry { key, first: original, back: reply, status } = self;
+        if !status.contains(Status::DstNat) {
+            return None;
+        }
+
+        let protocol = match original.protocol? {
             Number::Tcp => Protocol::Tcp,
             Number::Udp => Protocol::Udp,
             _ => return None,
@@ -197,24 +204,24 @@ impl Entry {
 
         Some(Translated {
             protocol,
-            address: first.destination?,
-            port: first.destination_port?,
-            endpoint: Endpoint { address: back.source?, port: back.source_port? },
+            address: original.destination?,
+            port: original.destination_port?,
+            endpoint: Endpoint { address: reply.source?, port: reply.source_port? },
             answered: status.contains(Status::SeenReply),
             key,
         })
     }
 
     fn untranslated(self) -> Option<Untranslated> {
-        let Entry { key, first, back, status } = self;
-        if status.contains(Status::DstNat) || first.protocol? != Number::Udp {
+        let Entry { key, first: original, back: reply, status } = self;
+        if status.contains(Status::DstNat) || original.protocol? != Number::Udp {
             return None;
         }
 
-        let replies_to = SocketAddrV4::new(back.destination?, back.destination_port?);
+        let replies_to = SocketAddrV4::new(reply.destination?, reply.destination_port?);
         Some(Untranslated {
-            source: first.source?,
-            destination: SocketAddrV4::new(first.destination?, first.destination_port?),
+            source: original.source?,
+            destination: SocketAddrV4::new(original.destination?, original.destination_port?),
             masqueraded_as: status.contains(Status::SrcNat).then_some(replies_to),
             key,
         })
@@ -225,8 +232,16 @@ fn direction(tuples: &[Tuple]) -> Direction {
     let mut direction = Direction::default();
     for tuple in tuples {
         match tuple {
-            Tuple::Ip(parts) => parts.iter().for_each(|part| take_address(&mut direction, part)),
-            Tuple::Proto(parts) => parts.iter().for_each(|part| take_protocol(&mut direction, part)),
+            Tuple::Ip(parts) => {
+                for part in parts {
+                    take_address(&mut direction, part);
+                }
+            }
+            Tuple::Proto(parts) => {
+                for part in parts {
+                    take_protocol(&mut direction, part);
+                }
+            }
             _ => {}
         }
     }

@@ -30,7 +30,9 @@ pub fn filter_tables(nft_items: &[Value]) -> BTreeMap<Iptables, FilterTable> {
         }
 
         match save(variant) {
-            Ok(table) if table.is_relevant() => _ = tables.insert(variant, table),
+            Ok(table) if table.is_relevant() => {
+                tables.insert(variant, table);
+            }
             Ok(_) => {}
             // A DROP policy is then reported like that of any other firewall.
             Err(error) => {
@@ -38,6 +40,7 @@ pub fn filter_tables(nft_items: &[Value]) -> BTreeMap<Iptables, FilterTable> {
             }
         }
     }
+
     tables
 }
 

@@ -81,13 +81,13 @@ impl Monitor {
         }
     }
 
-    /// The external changes since the last call. Removes deleted interfaces from the cached state. `own` are
+    /// The external changes since the last call. Removes deleted interfaces from the cached state. `own_ports` are
     /// the ports of our nft processes.
-    pub fn drift(&self, own: &BTreeSet<u32>, indexes: &mut Indexes, observed: &mut Observed) -> Drift {
+    pub fn drift(&self, own_ports: &BTreeSet<u32>, indexes: &mut Indexes, observed: &mut Observed) -> Drift {
         let mut notifications = Notifications::default();
-        let whole = self.route.drain(|message| notifications.take(message)).is_ok();
+        let is_complete = self.route.drain(|message| notifications.take(message)).is_ok();
 
-        let foreign = |message: &Raw<'_>| !own.contains(&message.port_number());
+        let foreign = |message: &Raw<'_>| !own_ports.contains(&message.port_number());
         let rules = self.netfilter.drain(|message| {
             if foreign(&message) {
                 notifications.rules = true;
@@ -97,7 +97,7 @@ impl Monitor {
             }
         });
 
-        notifications.lost = !whole || rules.is_err();
+        notifications.lost = !is_complete || rules.is_err();
         notifications.against(indexes, observed)
     }
 }
@@ -143,32 +143,37 @@ impl Notifications {
         }
     }
 
-    fn take_link(&mut self, message: &LinkMessage, there: bool) {
+    fn take_link(&mut self, message: &LinkMessage, exists: bool) {
         let link = read_link(message);
         let name = LinkName::foreign(link.name.clone());
 
         // A bridge's message about its port has little information on the interface.
         if message.header.interface_family == AddressFamily::Unspec && name.is_ours() {
-            self.links.insert(name, Some(link).filter(|link| there && link.group == LINK_GROUP));
+            let is_ours = exists && link.group == LINK_GROUP;
+            self.links.insert(name, is_ours.then_some(link));
         }
     }
 
     /// Another program's route to the same destination may have replaced ours.
-    fn take_route(&mut self, message: &RouteMessage, there: bool) {
+    fn take_route(&mut self, message: &RouteMessage, exists: bool) {
         let ours = read_route(message).is_some();
-        if let Some(to) = read_target(message).filter(|_| ours || there) {
-            self.routes.insert(to, ours && there);
+        if (ours || exists)
+            && let Some(to) = read_target(message)
+        {
+            self.routes.insert(to, ours && exists);
         }
     }
 
-    fn take_rule(&mut self, message: &RuleMessage, there: bool) {
+    fn take_rule(&mut self, message: &RuleMessage, exists: bool) {
         match read_rule(message) {
-            RuleInfo::Ours(rule) => _ = self.routing_rules.insert(rule, there),
+            RuleInfo::Ours(rule) => {
+                self.routing_rules.insert(rule, exists);
+            }
             RuleInfo::Foreign(_) => self.foreign_routing_rules = true,
         }
     }
 
-    fn take_entry(&mut self, message: &NeighbourMessage, there: bool) {
+    fn take_entry(&mut self, message: &NeighbourMessage, exists: bool) {
         // Up to Linux 6.12, a new forwarding entry is announced twice: by the VXLAN driver, and then by generic code
         // that omits the destination. The second message must not replace the first.
         let has_destination = message
@@ -176,19 +181,19 @@ impl Notifications {
             .iter()
             .any(|attribute| matches!(attribute, NeighbourAttribute::Destination(_)));
 
-        if there && !has_destination {
+        if exists && !has_destination {
             return;
         }
 
         let index = message.header.ifindex;
         let (address, mac) = read_entry(message);
-        let there = there && is_permanent(message.header.state);
+        let exists = exists && is_permanent(message.header.state);
         match (message.header.family, address, mac) {
             (AddressFamily::Inet, Some(address), mac) => {
-                self.neighbours.insert((index, address), mac.filter(|_| there));
+                self.neighbours.insert((index, address), mac.filter(|_| exists));
             }
             (AddressFamily::Bridge, address, Some(mac)) => {
-                self.forwarding.insert((index, mac), address.filter(|_| there));
+                self.forwarding.insert((index, mac), address.filter(|_| exists));
             }
             _ => {}
         }
@@ -213,37 +218,41 @@ impl Notifications {
         }
 
         let names: BTreeMap<u32, &LinkName> = indexes.iter().map(|(name, index)| (*index, name)).collect();
-        let on = |index: u32| names.get(&index).map(|name| (*name).clone());
+        let name_of = |index: u32| names.get(&index).map(|name| (*name).clone());
 
-        for ((index, address), there) in self.addresses {
-            let own = match (address, on(index)) {
+        for ((index, address), exists) in self.addresses {
+            let is_ours = match (address, name_of(index)) {
                 (IpAddr::V4(address), Some(name)) => observed.addresses.contains(&(name, address)),
                 _ => false,
             };
-            if own {
-                drift.compare("address", address, there, true);
+            if is_ours {
+                drift.compare("address", address, exists, true);
             } else {
                 // The host's addresses may change freely, but published ports follow them.
-                drift.unknown |= there != observed.underlays.contains_key(&address);
+                drift.unknown |= exists != observed.underlays.contains_key(&address);
             }
         }
 
-        for (to, there) in self.routes {
-            drift.compare("route to", to, there, observed.routes.contains_key(&to));
+        for (to, exists) in self.routes {
+            drift.compare("route to", to, exists, observed.routes.contains_key(&to));
         }
 
         for ((index, address), mac) in self.neighbours {
-            let Some(name) = on(index).filter(|name| observed.links.contains_key(name)) else { continue };
+            let Some(name) = name_of(index).filter(|name| observed.links.contains_key(name)) else {
+                continue;
+            };
             drift.compare("neighbour", address, mac, observed.neighbours.get(&(name, address)).copied());
         }
 
         for ((index, mac), to) in self.forwarding {
-            let Some(name) = on(index).filter(|name| observed.links.contains_key(name)) else { continue };
+            let Some(name) = name_of(index).filter(|name| observed.links.contains_key(name)) else {
+                continue;
+            };
             drift.compare("forwarding entry", mac, to, observed.forwarding.get(&(name, mac)).copied());
         }
 
-        for (rule, there) in self.routing_rules {
-            drift.compare("routing rule", rule, there, observed.routing_rules.contains(&rule));
+        for (rule, exists) in self.routing_rules {
+            drift.compare("routing rule", rule, exists, observed.routing_rules.contains(&rule));
         }
 
         // Our routing rules follow those of other programs, and our iptables chain follows Docker's networks.
@@ -264,9 +273,9 @@ impl Drift {
         self.unknown = true;
     }
 
-    fn compare<T: PartialEq>(&mut self, what: &str, which: impl Display, notifications: T, known: T) {
-        if notifications != known {
-            self.see(format!("{what} {which}"));
+    fn compare<T: PartialEq>(&mut self, what: &str, id: impl Display, notified: T, known: T) {
+        if notified != known {
+            self.see(format!("{what} {id}"));
         }
     }
 }

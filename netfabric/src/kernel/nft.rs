@@ -126,18 +126,22 @@ impl Session {
         self.scripts += 1;
         self.ports.insert(running.child.id());
 
-        let answer = running.ask(script, &format!("@done{}", self.scripts))?;
+        let output = running.ask(script, &format!("@done{}", self.scripts))?;
         self.running = Some(running);
 
-        match complaint(&answer) {
+        match complaint(&output) {
             None => Ok(()),
-            Some(complaint) => Err(NftError::Refused(complaint)),
+            Some(error) => Err(NftError::Refused(error)),
         }
     }
 
     /// Runs a script with any number of lines as one transaction, in a separate process.
     pub fn run_in_new_process(&mut self, script: &str) -> Result<(), NftError> {
-        self.isolating(script, |session, script| run_file(script, |process| session.ports.extend([process])))
+        self.isolating(script, |session, script| {
+            run_file(script, |process| {
+                session.ports.insert(process);
+            })
+        })
     }
 
     /// The netlink ports that made our changes since the last call.
@@ -158,23 +162,23 @@ impl Running {
             .stderr(Stdio::piped())
             .spawn()?;
 
-        let gone = || io::Error::other("the nft process has no pipes");
-        let input = child.stdin.take().ok_or_else(gone)?;
-        let errors = child.stderr.take().ok_or_else(gone)?;
+        let no_pipes = || io::Error::other("the nft process has no pipes");
+        let input = child.stdin.take().ok_or_else(no_pipes)?;
+        let errors = child.stderr.take().ok_or_else(no_pipes)?;
 
         Ok(Self { child, input, errors, sent: 0 })
     }
 
     /// Sends the script and the invalid marker line, and reads up to nft's error about the marker.
-    fn ask(&mut self, script: &str, wrong: &str) -> Result<String, NftError> {
-        let line = format!("{script}\n{wrong}\n");
+    fn ask(&mut self, script: &str, marker: &str) -> Result<String, NftError> {
+        let line = format!("{script}\n{marker}\n");
         self.sent += line.len();
         self.input.write_all(line.as_bytes()).map_err(|error| NftError::Lost(error.to_string()))?;
 
-        let end = format!("{wrong}\n^\n");
-        let mut answer = Vec::new();
+        let end = format!("{marker}\n^\n");
+        let mut output = Vec::new();
         let mut chunk = [0; 16 * 1024];
-        while !answer.ends_with(end.as_bytes()) {
+        while !output.ends_with(end.as_bytes()) {
             let mut ready = [PollFd::new(self.errors.as_fd(), PollFlags::POLLIN)];
             match poll(&mut ready, PollTimeout::from(TIMEOUT_MS)) {
                 Ok(0) => return Err(NftError::Lost(format!("no output for {TIMEOUT_MS} ms"))),
@@ -188,21 +192,21 @@ impl Running {
                 self.child.wait().map_or(Ok(()), check_for_crash)?;
                 return Err(NftError::Lost(format!(
                     "the process exited: {}",
-                    String::from_utf8_lossy(&answer).trim()
+                    String::from_utf8_lossy(&output).trim()
                 )));
             }
 
-            answer.extend_from_slice(chunk.get(..length).unwrap_or_default());
+            output.extend_from_slice(chunk.get(..length).unwrap_or_default());
         }
 
-        let own = answer.len() - end.len();
-        Ok(String::from_utf8_lossy(answer.get(..own).unwrap_or_default()).into_owned())
+        let script_output_len = output.len() - end.len();
+        Ok(String::from_utf8_lossy(output.get(..script_output_len).unwrap_or_default()).into_owned())
     }
 }
 
 /// The first error in the output, other than the last one, which is about the marker line.
-fn complaint(answer: &str) -> Option<String> {
-    let mut errors = answer.lines().filter(|line| line.contains("Error:"));
+fn complaint(output: &str) -> Option<String> {
+    let mut errors = output.lines().filter(|line| line.contains("Error:"));
     let first = errors.next()?;
     errors.next().map(|_| first.trim().to_owned())
 }

@@ -158,13 +158,14 @@ fn take_addresses(observed: &mut Observed, route: &Routing, links: &[LinkInfo]) 
             || found.label == LOOPBACK_LABEL
             || found.label.ends_with(HELD_LABEL);
         match found.address {
-            IpAddr::V4(address) if ours => drop(observed.addresses.insert((name, address))),
+            IpAddr::V4(address) if ours => {
+                observed.addresses.insert((name, address));
+            }
             _ if ours => {}
-            address => drop(
-                observed
-                    .underlays
-                    .insert(address, Underlay { link: name, mtu: link.mtu, length: found.length }),
-            ),
+            address => {
+                let underlay = Underlay { link: name, mtu: link.mtu, length: found.length };
+                observed.underlays.insert(address, underlay);
+            }
         }
     }
 
@@ -196,7 +197,9 @@ fn take_routing_rules(observed: &mut Observed, route: &Routing) -> Result<(), Ob
         super::rtnl::rules::list(route).map_err(|error| ObserveError::Netlink("routing rules", error))?;
     for rule in rules {
         match rule {
-            RuleInfo::Ours(rule) => _ = observed.routing_rules.insert(rule),
+            RuleInfo::Ours(rule) => {
+                observed.routing_rules.insert(rule);
+            }
             RuleInfo::Foreign(rule) => observed.foreign_rules.push(rule),
         }
     }
@@ -254,8 +257,12 @@ fn take_pods(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
     for wanted in &desired.pods {
         let name = wanted.link();
         let Some(link) = links.iter().find(|link| link.name == name.as_str()) else { continue };
-        let Some(index) = link.peer.filter(|_| observed.links.contains_key(&name)) else { continue };
-        let Some(network) = desired.networks.iter().find(|one| one.cidr.contains(wanted.address)) else {
+        let Some(index) = link.peer else { continue };
+        if !observed.links.contains_key(&name) {
+            continue;
+        }
+        let Some(network) = desired.networks.iter().find(|network| network.cidr.contains(wanted.address))
+        else {
             continue;
         };
 
@@ -306,12 +313,12 @@ pub fn bypassed_by(
         desired.networks.iter().any(|network| network.block.contains(flow.source))
             && !desired.pods.iter().any(|pod| pod.address == flow.source)
     };
-    let places = [Some(flow.destination), flow.masqueraded_as.filter(is_orphaned)];
+    let sockets = [Some(flow.destination), flow.masqueraded_as.filter(is_orphaned)];
 
-    places.into_iter().flatten().flat_map(|place| {
-        let address = *place.ip();
+    sockets.into_iter().flatten().flat_map(|socket| {
+        let address = *socket.ip();
         let protocol = Protocol::Udp;
-        let port = place.port();
+        let port = socket.port();
         let node_port = node_port_addresses.contains(&address);
         let node_port = node_port.then_some(Frontend::NodePort { protocol, port });
         node_port.into_iter().chain([Frontend::Vip { address, protocol, port }])

@@ -19,9 +19,13 @@ const EVERYWHERE: Ipv4Net = Ipv4Net::around(Ipv4Addr::UNSPECIFIED, 0);
 pub fn attach(routing: &Routing, link: &LinkName, end: &PodEnd) -> io::Result<()> {
     let namespace = File::open(&end.netns)?;
     links::create_veth(routing, link, end, namespace.as_fd())?;
+
     let inner = end.clone();
     let configured = inside(&end.netns, move || configure(&Routing::open()?, &inner));
-    configured.inspect_err(|_| drop(links::delete_link(routing, link)))
+    if configured.is_err() {
+        let _ = links::delete_link(routing, link);
+    }
+    configured
 }
 
 fn configure(inner: &Routing, end: &PodEnd) -> io::Result<()> {

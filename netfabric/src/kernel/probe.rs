@@ -80,14 +80,14 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "a namespace belongs to a thread")]
     fn an_unsupported_interface_kind_is_reported_as_unsupported_needs_root() {
-        let asked = std::thread::spawn(|| {
+        let thread = std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             links::create(&Routing::open().unwrap(), "skx0", "no-such-kind").unwrap_err()
         });
-        let answer = asked.join().unwrap();
-        assert_eq!(answer.raw_os_error(), Some(libc::EOPNOTSUPP));
+        let error = thread.join().unwrap();
+        assert_eq!(error.raw_os_error(), Some(libc::EOPNOTSUPP));
 
-        let text = ProbeError::Vxlan(answer).to_string();
+        let text = ProbeError::Vxlan(error).to_string();
         assert!(
             text.starts_with("this kernel cannot create VXLAN devices (Operation not supported"),
             "{text}"
@@ -100,8 +100,8 @@ mod tests {
         let text = |error: &str, version: &str| {
             blame(NftError::Refused(error.into()), Some(version.into())).to_string()
         };
-        let syntax = "Error: syntax error";
 
+        let syntax = "Error: syntax error";
         let kernel = "Error: Could not process rule: No such file";
         assert!(text(syntax, "0.9.8").starts_with("nft 0.9.8 does not support"));
         assert!(text(kernel, "0.9.8").starts_with("nft 0.9.8 does not support"));

@@ -49,13 +49,13 @@ impl Routing {
 
     /// Sends a request and waits for its acknowledgement.
     fn execute<T>(&self, request: impl Future<Output = Result<T, Error>>) -> io::Result<T> {
-        let answered = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, request).await });
-        answered.map_err(|_| silent())?.map_err(into_io)
+        let response = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, request).await });
+        response.map_err(|_| silent())?.map_err(into_io)
     }
 
     /// Sends a dump request and collects all responses.
-    fn collect<T>(&self, answers: impl Stream<Item = Result<T, Error>>) -> io::Result<Vec<T>> {
-        self.execute(answers.try_collect())
+    fn collect<T>(&self, responses: impl Stream<Item = Result<T, Error>>) -> io::Result<Vec<T>> {
+        self.execute(responses.try_collect())
     }
 }
 

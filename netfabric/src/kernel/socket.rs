@@ -52,15 +52,19 @@ impl Listener {
     }
 
     /// Reads all pending messages. An error means that some were lost.
-    pub fn drain(&self, mut take: impl FnMut(Raw<'_>)) -> io::Result<()> {
+    pub fn drain(&self, mut handle: impl FnMut(Raw<'_>)) -> io::Result<()> {
         let mut buffer = Vec::with_capacity(BUFFER);
-        let mut whole = Ok(());
+        let mut result = Ok(());
         loop {
             buffer.clear();
             match self.socket.get_ref().recv(&mut buffer, 0) {
-                Ok(_) => messages(&buffer).for_each(&mut take),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return whole,
-                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => whole = Err(error),
+                Ok(_) => {
+                    for message in messages(&buffer) {
+                        handle(message);
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return result,
+                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => result = Err(error),
                 Err(error) => return Err(error),
             }
         }
@@ -90,7 +94,7 @@ impl Requester {
         &self,
         mut request: NetlinkMessage<T>,
         flags: u16,
-        mut take: impl FnMut(Raw<'_>),
+        mut handle: impl FnMut(Raw<'_>),
     ) -> io::Result<()> {
         let sequence = self.sequence.get();
         self.sequence.set(sequence.wrapping_add(1));
@@ -107,19 +111,19 @@ impl Requester {
             buffer.clear();
             self.socket.recv(&mut buffer, 0)?;
 
-            for answer in messages(&buffer).filter(|answer| answer.sequence_number() == sequence) {
-                match answer.message_type() {
-                    NLMSG_ERROR => return verdict(&answer),
+            for response in messages(&buffer).filter(|response| response.sequence_number() == sequence) {
+                match response.message_type() {
+                    NLMSG_ERROR => return verdict(&response),
                     NLMSG_DONE => return Ok(()),
-                    _ => take(answer),
+                    _ => handle(response),
                 }
             }
         }
     }
 }
 
-fn verdict(answer: &Raw<'_>) -> io::Result<()> {
-    match ErrorBuffer::new_checked(answer.payload()) {
+fn verdict(response: &Raw<'_>) -> io::Result<()> {
+    match ErrorBuffer::new_checked(response.payload()) {
         Ok(error) => error.code().map_or(Ok(()), |code| Err(io::Error::from_raw_os_error(code.get().abs()))),
         Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, error.to_string())),
     }
@@ -162,6 +166,6 @@ mod tests {
 
         let mut endless = empty(16);
         endless[0] = 0;
-        assert_eq!(messages(&endless).count(), 0, "a length of nothing");
+        assert_eq!(messages(&endless).count(), 0, "a length of zero");
     }
 }

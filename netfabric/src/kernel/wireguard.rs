@@ -47,7 +47,11 @@ pub fn read(link: &LinkName) -> io::Result<Device> {
         match attribute {
             WireguardAttribute::PublicKey(key) => device.public_key = Some(PublicKey(key)),
             WireguardAttribute::ListenPort(port) => device.port = port,
-            WireguardAttribute::Peers(peers) => peers.iter().for_each(|peer| read_peer(&mut device, peer)),
+            WireguardAttribute::Peers(peers) => {
+                for peer in &peers {
+                    read_peer(&mut device, peer);
+                }
+            }
             _ => {}
         }
     }
@@ -136,17 +140,17 @@ fn request(
 
     let flags = if cmd == WireguardCmd::GetDevice { NLM_F_DUMP } else { NLM_F_ACK };
     let mut found = Vec::new();
-    let mut is_whole = true;
-    socket.exchange(NetlinkMessage::from(message), flags, |answer| {
-        let answer = NetlinkMessage::<GenlMessage<WireguardMessage>>::deserialize(answer.into_inner());
-        match answer.map(|answer| answer.payload) {
-            Ok(NetlinkPayload::InnerMessage(answer)) => found.extend(answer.payload.attributes),
-            _ => is_whole = false,
+    let mut is_complete = true;
+    socket.exchange(NetlinkMessage::from(message), flags, |response| {
+        let response = NetlinkMessage::<GenlMessage<WireguardMessage>>::deserialize(response.into_inner());
+        match response.map(|response| response.payload) {
+            Ok(NetlinkPayload::InnerMessage(response)) => found.extend(response.payload.attributes),
+            _ => is_complete = false,
         }
     })?;
 
     // The decoder's error may quote the message, which holds the private key.
-    if is_whole { Ok(found) } else { Err(io::Error::other("the kernel's response cannot be decoded")) }
+    if is_complete { Ok(found) } else { Err(io::Error::other("the kernel's response cannot be decoded")) }
 }
 
 /// Looks up WireGuard's generic netlink family ID.
@@ -154,10 +158,10 @@ fn family(socket: &Requester) -> io::Result<u16> {
     let nlas = vec![GenlCtrlAttrs::FamilyName("wireguard".into())];
     let message = GenlMessage::from_payload(GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas });
     let mut family = None;
-    socket.exchange(NetlinkMessage::from(message), NLM_F_ACK, |answer| {
-        let answer = NetlinkMessage::<GenlMessage<GenlCtrl>>::deserialize(answer.into_inner());
-        if let Ok(NetlinkPayload::InnerMessage(answer)) = answer.map(|answer| answer.payload) {
-            family = answer.payload.nlas.iter().find_map(|attribute| match attribute {
+    socket.exchange(NetlinkMessage::from(message), NLM_F_ACK, |response| {
+        let response = NetlinkMessage::<GenlMessage<GenlCtrl>>::deserialize(response.into_inner());
+        if let Ok(NetlinkPayload::InnerMessage(response)) = response.map(|response| response.payload) {
+            family = response.payload.nlas.iter().find_map(|attribute| match attribute {
                 GenlCtrlAttrs::FamilyId(id) => Some(*id),
                 _ => None,
             });

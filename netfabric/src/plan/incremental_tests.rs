@@ -67,10 +67,12 @@ fn any_change() -> impl Strategy<Value = Change> {
     ]
 }
 
-fn toggle<T: PartialEq>(all: &mut Vec<T>, one: T) {
-    match all.iter().position(|other| *other == one) {
-        Some(index) => drop(all.remove(index)),
-        None => all.push(one),
+fn toggle<T: PartialEq>(all: &mut Vec<T>, item: T) {
+    match all.iter().position(|other| *other == item) {
+        Some(index) => {
+            all.remove(index);
+        }
+        None => all.push(item),
     }
 }
 
@@ -122,14 +124,20 @@ proptest! {
 
     #[test]
     fn every_plan_equals_that_of_a_new_planner(rounds in vec(vec(any_change(), 0..4), 1..24)) {
-        let (mut state, mut observed, mut planner) = (crowded(), empty_machine(), Planner::default());
+        let mut state = crowded();
+        let mut observed = empty_machine();
+        let mut planner = Planner::default();
         let frontend = Frontend::NodePort { protocol: Protocol::Tcp, port: 30_040 };
         observed.flows.extend([10, 11].map(|last| Flow { frontend, endpoint: Endpoint { address: pod(last).address, port: 8080 } }));
         for changes in rounds {
-            changes.into_iter().for_each(|change| apply(&mut state, change));
+            for change in changes {
+                apply(&mut state, change);
+            }
             let planned = planner.plan(&state, &observed);
             prop_assert_eq!(&planned, &plan(&state, &observed));
-            planned.steps.iter().for_each(|step| observed.absorb(&step.action));
+            for step in &planned.steps {
+                observed.absorb(&step.action);
+            }
         }
     }
 }
@@ -139,7 +147,7 @@ fn a_later_pass_does_not_look_at_unchanged_services() {
     let mut state = crowded();
     let mut observed = empty_machine();
     let mut planner = Planner::default();
-    for step in planner.plan(&state, &observed).steps.iter() {
+    for step in &planner.plan(&state, &observed).steps {
         observed.absorb(&step.action);
     }
 

@@ -22,7 +22,7 @@ const BROKEN_OFFLOAD: &str = "vmxnet3";
 #[derive(Default)]
 pub struct Wanted {
     overlays: BTreeMap<LinkName, (Subject, Overlay)>,
-    tunnels: Vec<tunnels::Wanted>,
+    tunnels: Vec<tunnels::DesiredTunnel>,
     pods: BTreeMap<LinkName, (Subject, PodEnd)>,
     addresses: BTreeMap<(LinkName, Ipv4Addr), Subject>,
     routes: BTreeMap<Ipv4Net, (Subject, Route)>,
@@ -164,14 +164,14 @@ impl Wanted {
             let nearest = subnets(observed)
                 .filter(|(subnet, _)| subnet.contains(address))
                 .max_by_key(|(subnet, _)| subnet.length());
-            let usual = observed.underlays.get(&desired.node.underlay).map(|underlay| &underlay.link);
+            let underlay_link = observed.underlays.get(&desired.node.underlay).map(|underlay| &underlay.link);
 
             if observed.underlays.contains_key(&address.into()) {
                 draft.refuse(
                     subject,
                     format!("{address} is this node's own address: remove it from its address pool"),
                 );
-            } else if let Some(link) = nearest.map(|(_, link)| link).or(usual) {
+            } else if let Some(link) = nearest.map(|(_, link)| link).or(underlay_link) {
                 self.addresses.insert((link.clone(), address), subject);
             }
         }
@@ -212,7 +212,7 @@ impl Wanted {
         }
 
         self.tunnels = tunnels::wanted(desired, peers, draft);
-        for tunnels::Wanted { subject, link, address, tunnel, .. } in &self.tunnels {
+        for tunnels::DesiredTunnel { subject, link, address, tunnel, .. } in &self.tunnels {
             self.addresses.insert((link.clone(), *address), subject.clone());
             let route = Route::Source { link: link.clone(), source: *address };
             self.routes.insert(tunnel.slot.range(), (subject.clone(), route));
@@ -290,8 +290,8 @@ impl Wanted {
         }
 
         let Some((_, end)) = self.pods.get(name) else { return false };
-        let is_right = |known: &PodEnd| PodEnd { mtu: end.mtu, ..known.clone() } == *end;
-        link.kind == LinkKind::Veth && draft.after.pods.get(name).is_some_and(is_right)
+        let matches = |known: &PodEnd| PodEnd { mtu: end.mtu, ..known.clone() } == *end;
+        link.kind == LinkKind::Veth && draft.after.pods.get(name).is_some_and(matches)
     }
 
     /// Plans everything else, in dependency order.
@@ -299,7 +299,7 @@ impl Wanted {
         // Before any forwarding entry names a tunnel address, which would otherwise take the default route.
         self.put_routes(self.routes.get_key_value(&encryption::RANGE), draft);
 
-        for tunnel in self.tunnels.iter() {
+        for tunnel in &self.tunnels {
             tunnel.settle(self.mtu + VXLAN_OVERHEAD, draft);
         }
 
@@ -444,8 +444,8 @@ impl Wanted {
 fn repair(link: &LinkName, known: &Link, mac: Mac, mtu: u32) -> Option<Action> {
     let new_mac = (known.mac != mac).then_some(mac);
     let new_mtu = (known.mtu != mtu).then_some(mtu);
-    let wrong = new_mac.is_some() || new_mtu.is_some() || !known.up;
-    wrong.then(|| Action::RepairLink { link: link.clone(), mac: new_mac, mtu: new_mtu })
+    let needs_repair = new_mac.is_some() || new_mtu.is_some() || !known.up;
+    needs_repair.then(|| Action::RepairLink { link: link.clone(), mac: new_mac, mtu: new_mtu })
 }
 
 fn overlay_mtu(desired: &Desired, observed: &Observed, draft: &mut Draft) -> u32 {

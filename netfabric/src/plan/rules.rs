@@ -17,7 +17,7 @@ use crate::table::layout::chosen;
 use crate::table::{Chain, Element, VERSION, draw_chain, layout, slot_chain};
 
 /// The desired contents of the table within a scope.
-pub struct Wanted<'a> {
+pub struct DesiredTable<'a> {
     scope: &'a Scope<'a>,
     observed: &'a Observed,
     /// The elements that the table has within the scope.
@@ -36,7 +36,7 @@ pub struct Changes {
     pub cleanup: Transaction,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> DesiredTable<'a> {
     pub fn new(scope: &'a Scope<'a>, observed: &'a Observed) -> Self {
         let present = observed.table.as_ref().map(|table| scope.elements(table)).unwrap_or_default();
         Self {
@@ -54,8 +54,8 @@ impl<'a> Wanted<'a> {
         let observed = self.observed;
         elements.extend(peers.iter().map(|peer| Element::Peer(peer.underlay)));
 
-        if let IpAddr::V4(own) = desired.node.underlay {
-            elements.remove(&Element::Peer(own));
+        if let IpAddr::V4(own_address) = desired.node.underlay {
+            elements.remove(&Element::Peer(own_address));
         }
 
         elements.extend(observed.node_port_addresses(desired).into_iter().map(Element::NodeAddress));
@@ -78,10 +78,12 @@ impl<'a> Wanted<'a> {
         for element in &self.present {
             match element {
                 Element::Slot(frontend, slot, endpoint) => {
-                    _ = current.entry(*frontend).or_default().insert(*slot, *endpoint)
+                    current.entry(*frontend).or_default().insert(*slot, *endpoint);
                 }
                 // In a full pass `counts` starts empty, so there is nothing to decrement.
-                Element::Draw(_, count) => _ = counts.entry(*count).and_modify(|users| *users -= 1),
+                Element::Draw(_, count) => {
+                    counts.entry(*count).and_modify(|users| *users -= 1);
+                }
                 _ => {}
             }
         }
@@ -92,7 +94,7 @@ impl<'a> Wanted<'a> {
             self.elements.extend(of_frontend(*frontend, &slots));
 
             if let Some((vip, seconds)) =
-                service.and_then(|one| Some((one.vip, one.traffic.affinity_seconds?)))
+                service.and_then(|service| Some((service.vip, service.traffic.affinity_seconds?)))
             {
                 self.elements.insert(Element::Sticky(*frontend));
                 self.chains.push(chosen::sticky(*frontend, vip, endpoints, seconds));
@@ -105,8 +107,8 @@ impl<'a> Wanted<'a> {
 
     /// Adds the chains that belong to no single frontend. Those that an earlier pass has installed are not rendered.
     pub fn add_chains(&mut self, desired: &Desired, history: &mut History) {
-        let most = history.counts.keys().next_back().copied().unwrap_or(0);
-        for slot in 0..most {
+        let max_endpoints = history.counts.keys().next_back().copied().unwrap_or(0);
+        for slot in 0..max_endpoints {
             self.add_once(slot_chain(slot), || layout::slot(slot));
         }
 
@@ -127,11 +129,11 @@ impl<'a> Wanted<'a> {
 
     /// Adds a chain whose name determines its rules.
     fn add_once(&mut self, name: String, render: impl FnOnce() -> Chain) {
-        let table = self.observed.table.as_ref().filter(|_| !self.scope.is_whole);
-        if table.is_some_and(|table| table.chains.contains_key(&name)) {
-            _ = self.kept.insert(name);
+        let table = self.observed.table.as_ref();
+        if !self.scope.is_whole && table.is_some_and(|table| table.chains.contains_key(&name)) {
+            self.kept.insert(name);
         } else {
-            self.chains.push(render())
+            self.chains.push(render());
         }
     }
 
@@ -160,9 +162,9 @@ impl<'a> Wanted<'a> {
 
         let add: Vec<Element> = self.elements.difference(&self.present).cloned().collect();
         let slots: BTreeSet<(Frontend, u16)> = self.elements.iter().filter_map(slot_key).collect();
-        let gone = self.present.difference(&self.elements).cloned();
+        let obsolete = self.present.difference(&self.elements).cloned();
         let (surplus, remove): (Vec<Element>, Vec<Element>) =
-            gone.partition(|element| slot_key(element).is_some_and(|key| !slots.contains(&key)));
+            obsolete.partition(|element| slot_key(element).is_some_and(|key| !slots.contains(&key)));
 
         Changes {
             first: Transaction { put_chains, remove, add, ..Transaction::default() },
@@ -191,10 +193,10 @@ fn service_networks(desired: &Desired, services: &[&Service]) -> Vec<Element> {
 }
 
 /// The chains that depend neither on endpoints nor on policies.
-pub fn common_chains(desired: &Desired, finds_sockets: bool) -> Vec<Chain> {
+pub fn common_chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
     [chosen::stand_in(desired), chosen::ranges(desired)]
         .into_iter()
-        .chain(layout::chains(desired, finds_sockets))
+        .chain(layout::chains(desired, has_socket_match))
         .collect()
 }
 
@@ -203,8 +205,8 @@ fn of_frontend(frontend: Frontend, slots: &[Endpoint]) -> Vec<Element> {
         return vec![Element::Empty(frontend)];
     }
 
-    let places = (0..).zip(slots).map(|(slot, endpoint)| Element::Slot(frontend, slot, *endpoint));
-    places.chain([Element::Draw(frontend, slots.len() as u16)]).collect()
+    let slot_elements = (0..).zip(slots).map(|(slot, endpoint)| Element::Slot(frontend, slot, *endpoint));
+    slot_elements.chain([Element::Draw(frontend, slots.len() as u16)]).collect()
 }
 
 fn slot_key(element: &Element) -> Option<(Frontend, u16)> {

@@ -44,7 +44,11 @@ impl<K> Default for Index<K> {
 impl<K: Ord + Copy> Index<K> {
     fn set(&mut self, key: K, service: &Service, is_present: bool) -> K {
         let entry = (key, service.id.clone());
-        _ = if is_present { self.0.insert(entry) } else { self.0.remove(&entry) };
+        if is_present {
+            self.0.insert(entry);
+        } else {
+            self.0.remove(&entry);
+        }
         key
     }
 
@@ -92,16 +96,21 @@ impl History {
         for (old, new) in desired.services.changes_since(last.as_ref().map_or(&none, |last| &last.services)) {
             for (service, is_present) in [(old, false), (new, true)] {
                 let Some(service) = service.filter(|service| desired.serves(service)) else { continue };
-                frontends
-                    .extend(of_service(service).map(|(one, _)| self.claims.set(one, service, is_present)));
+                for (frontend, _) in of_service(service) {
+                    frontends.insert(self.claims.set(frontend, service, is_present));
+                }
                 vips.insert(self.vips.set(service.vip, service, is_present));
             }
         }
 
         vips.extend(desired.dns.iter().flat_map(|dns| [dns.local, dns.fallback]));
         frontends.append(&mut self.local);
-        self.local =
-            pods.iter().flat_map(of_pod).chain(other_registry(desired)).map(|(one, _)| one).collect();
+        self.local = pods
+            .iter()
+            .flat_map(of_pod)
+            .chain(other_registry(desired))
+            .map(|(frontend, _)| frontend)
+            .collect();
         frontends.extend(&self.local);
         self.last = Some((desired.clone(), addresses));
 
@@ -128,10 +137,13 @@ impl Scope<'_> {
         // Node-wide elements sort before and after the elements of Services.
         let is_of_node = |element: &&Element| !element.is_of_one_service();
         let of_node = all.iter().take_while(is_of_node).chain(all.iter().rev().take_while(is_of_node));
-        let of_frontends = self.frontends.iter().flat_map(|&one| {
-            let draw = all.range(Element::Draw(one, 0)..=Element::Draw(one, u16::MAX));
-            let slots = all.range(Element::Slot(one, 0, LOWEST)..=Element::Slot(one, u16::MAX, HIGHEST));
-            draw.chain(slots).chain(all.get(&Element::Empty(one))).chain(all.get(&Element::Sticky(one)))
+        let of_frontends = self.frontends.iter().flat_map(|&frontend| {
+            let draw = all.range(Element::Draw(frontend, 0)..=Element::Draw(frontend, u16::MAX));
+            let slots =
+                all.range(Element::Slot(frontend, 0, LOWEST)..=Element::Slot(frontend, u16::MAX, HIGHEST));
+            draw.chain(slots)
+                .chain(all.get(&Element::Empty(frontend)))
+                .chain(all.get(&Element::Sticky(frontend)))
         });
 
         let homes = self.vips.iter().flat_map(|&vip| {
@@ -150,7 +162,7 @@ impl Scope<'_> {
 
         let before = table.chains.range(..STICKY_PREFIX.to_owned());
         let after = table.chains.range(format!("{STICKY_PREFIX}{}", char::MAX)..);
-        let sticky = self.frontends.iter().map(|one| sticky_chain(*one));
+        let sticky = self.frontends.iter().map(|frontend| sticky_chain(*frontend));
         let sticky = sticky.filter(|name| table.chains.contains_key(name));
 
         before.chain(after).map(|(name, _)| name.clone()).chain(sticky).collect()

@@ -34,7 +34,10 @@ pub fn frontends<'a>(
     scope: &Scope<'a>,
     refused: &mut BTreeMap<Frontend, Vec<Failure>>,
 ) -> Frontends<'a> {
-    scope.frontends.iter().for_each(|frontend| _ = refused.remove(frontend));
+    for frontend in &scope.frontends {
+        refused.remove(frontend);
+    }
+
     let mut frontends = Frontends::new();
     let mut owners: BTreeMap<Frontend, &str> = BTreeMap::new();
     if let Some((frontend, endpoints)) = other_registry(desired) {
@@ -97,10 +100,12 @@ pub fn frontends<'a>(
 /// The other frontends that would receive some of this one's connections: a port on all of the node's
 /// `addresses` overlaps the same port on each of them.
 fn overlapping(frontend: Frontend, addresses: &BTreeSet<Ipv4Addr>) -> impl Iterator<Item = Frontend> {
-    addresses.iter().filter_map(move |own| match frontend {
-        Frontend::NodePort { protocol, port } => Some(Frontend::Vip { address: *own, protocol, port }),
+    addresses.iter().filter_map(move |node_address| match frontend {
+        Frontend::NodePort { protocol, port } => {
+            Some(Frontend::Vip { address: *node_address, protocol, port })
+        }
         Frontend::Vip { address, protocol, port } => {
-            (address == *own).then_some(Frontend::NodePort { protocol, port })
+            (address == *node_address).then_some(Frontend::NodePort { protocol, port })
         }
     })
 }
@@ -108,9 +113,9 @@ fn overlapping(frontend: Frontend, addresses: &BTreeSet<Ipv4Addr>) -> impl Itera
 pub fn of_pod(pod: &Pod<'_>) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoint>)> {
     let address = pod.pod.address;
     let is_open = !pod.network.options.is_internal;
-    pod.pod.host_ports.iter().filter(move |_| is_open).map(move |found| {
-        let frontend = found.frontend();
-        (frontend, BTreeSet::from([Endpoint { address, port: found.target }]))
+    pod.pod.host_ports.iter().filter(move |_| is_open).map(move |host_port| {
+        let frontend = host_port.frontend();
+        (frontend, BTreeSet::from([Endpoint { address, port: host_port.target }]))
     })
 }
 
@@ -130,8 +135,10 @@ pub fn of_service(service: &Service) -> impl Iterator<Item = (Frontend, BTreeSet
             entry.node_port.map(|port| (Frontend::NodePort { protocol, port }, traffic.external_local));
 
         // If this node does not hold the address, all of its clients are local.
-        let balancer =
-            traffic.balancer.as_ref().map(|one| (at(one.address), traffic.external_local && one.held));
+        let balancer = traffic
+            .balancer
+            .as_ref()
+            .map(|balancer| (at(balancer.address), traffic.external_local && balancer.held));
         let all =
             [Some((at(service.vip), traffic.internal_local)), node_port, balancer].into_iter().flatten();
 
@@ -153,18 +160,18 @@ pub fn other_registry(desired: &Desired) -> Option<(Frontend, BTreeSet<Endpoint>
 pub fn assign(current: Option<&BTreeMap<u16, Endpoint>>, wanted: &BTreeSet<Endpoint>) -> Vec<Endpoint> {
     let none = BTreeMap::new();
     let current = current.unwrap_or(&none);
-    let mut left = wanted.clone();
+    let mut unassigned = wanted.clone();
     let mut slots: Vec<Option<Endpoint>> = vec![None; wanted.len()];
     for (slot, endpoint) in current {
-        if let Some(place) = slots.get_mut(usize::from(*slot))
-            && left.remove(endpoint)
+        if let Some(entry) = slots.get_mut(usize::from(*slot))
+            && unassigned.remove(endpoint)
         {
-            *place = Some(*endpoint);
+            *entry = Some(*endpoint);
         }
     }
 
-    let mut left = left.into_iter();
-    slots.into_iter().filter_map(|slot| slot.or_else(|| left.next())).collect()
+    let mut unassigned = unassigned.into_iter();
+    slots.into_iter().filter_map(|slot| slot.or_else(|| unassigned.next())).collect()
 }
 
 /// Deletes the conntrack entries of those `flows` that point to removed endpoints.
@@ -176,7 +183,7 @@ pub fn forget(
     draft: &mut Draft,
 ) {
     flows.retain(|flow| {
-        frontends.get(&flow.frontend).is_none_or(|now| !now.endpoints.contains(&flow.endpoint))
+        frontends.get(&flow.frontend).is_none_or(|target| !target.endpoints.contains(&flow.endpoint))
     });
 
     let dead: Vec<_> = desired.dead_blocks.difference(&observed.cut_blocks).copied().collect();
@@ -189,7 +196,7 @@ pub fn forget(
 /// against the rules, and a sender that keeps sending keeps its flow from expiring.
 pub fn bypassed(frontends: &Frontends<'_>, change: &Transaction, observed: &Observed) -> BTreeSet<Frontend> {
     let has_new_address = change.add.iter().any(|element| matches!(element, Element::NodeAddress(_)));
-    let drawn = |elements: &[Element]| -> BTreeSet<Frontend> {
+    let served_frontends = |elements: &[Element]| -> BTreeSet<Frontend> {
         let frontends = elements.iter().filter_map(|element| match element {
             Element::Draw(frontend, _) => Some(*frontend),
             _ => None,
@@ -198,9 +205,10 @@ pub fn bypassed(frontends: &Frontends<'_>, change: &Transaction, observed: &Obse
     };
 
     // A frontend in both sets only changes its number of endpoints.
-    let opened = &drawn(&change.add) - &drawn(&change.remove);
-    let served =
-        frontends.iter().filter(|(one, to)| one.protocol() == Protocol::Udp && !to.endpoints.is_empty());
+    let opened = &served_frontends(&change.add) - &served_frontends(&change.remove);
+    let served = frontends
+        .iter()
+        .filter(|(frontend, target)| frontend.protocol() == Protocol::Udp && !target.endpoints.is_empty());
     let is_affected = |frontend: &Frontend| {
         opened.contains(frontend)
             || observed.bypassed.contains(frontend)

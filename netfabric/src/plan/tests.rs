@@ -19,7 +19,7 @@ use crate::table::Element;
 fn settle(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
     let plan = plan(desired, observed);
     let actions: Vec<Action> = plan.steps.into_iter().map(|step| step.action).collect();
-    for action in actions.iter() {
+    for action in &actions {
         observed.absorb(action);
     }
     actions
@@ -78,7 +78,7 @@ fn a_pod_keeps_its_host_port_against_a_later_pod_regardless_of_uids() {
     let mut state = desired();
     let wanted = Frontend::NodePort { protocol: Protocol::Tcp, port: 8080 };
     for holder in [0, 1] {
-        for pod in state.pods.iter_mut() {
+        for pod in &mut state.pods {
             pod.host_ports.clear();
         }
 
@@ -341,10 +341,27 @@ fn damage(observed: &mut Observed, which: usize) {
         4 => observed.forwarding.clear(),
         5 => observed.addresses.clear(),
         6 => observed.pods.clear(),
-        7 => observed.links.values_mut().for_each(|link| (link.up, link.mac) = (false, Mac([0; 6]))),
-        8 => observed.table.iter_mut().for_each(|table| drop(table.chains.pop_first())),
-        9 => observed.table.iter_mut().for_each(|table| drop(table.elements.pop_last())),
-        10 => observed.table.iter_mut().for_each(|table| table.version.clear()),
+        7 => {
+            for link in observed.links.values_mut() {
+                link.up = false;
+                link.mac = Mac([0; 6]);
+            }
+        }
+        8 => {
+            if let Some(table) = &mut observed.table {
+                table.chains.pop_first();
+            }
+        }
+        9 => {
+            if let Some(table) = &mut observed.table {
+                table.elements.pop_last();
+            }
+        }
+        10 => {
+            if let Some(table) = &mut observed.table {
+                table.version.clear();
+            }
+        }
         _ => {}
     }
 }
@@ -356,7 +373,9 @@ proptest! {
         for (state, damaged, killed_after) in history {
             // The agent is killed partway through, and the state then changes without its knowledge.
             let steps = plan(&state, &observed).steps;
-            steps.iter().take(killed_after).for_each(|step| observed.absorb(&step.action));
+            for step in steps.iter().take(killed_after) {
+                observed.absorb(&step.action);
+            }
             damage(&mut observed, damaged);
             settle(&state, &mut observed);
             prop_assert_eq!(&plan(&state, &observed).steps, &[]);
@@ -422,7 +441,7 @@ fn another_interface_with_a_fixed_address_leaves_the_first_alone() {
     let steps = plan(&state, &observed).steps;
     assert!(!steps.iter().any(|step| matches!(step.action, Action::DeleteLink { .. })));
 
-    for step in steps.iter() {
+    for step in &steps {
         observed.absorb(&step.action);
     }
 

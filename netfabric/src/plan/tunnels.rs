@@ -11,7 +11,7 @@ use crate::encryption::{DevicePeer, PublicKey, Tunnel};
 use crate::net::LinkName;
 
 /// One desired device.
-pub struct Wanted {
+pub struct DesiredTunnel {
     pub subject: Subject,
     pub link: LinkName,
     pub address: Ipv4Addr,
@@ -19,9 +19,9 @@ pub struct Wanted {
     peers: BTreeMap<PublicKey, DevicePeer>,
 }
 
-pub fn wanted(desired: &Desired, peers: &[AcceptedPeer<'_>], draft: &mut Draft) -> Vec<Wanted> {
+pub fn wanted(desired: &Desired, peers: &[AcceptedPeer<'_>], draft: &mut Draft) -> Vec<DesiredTunnel> {
     let encryption = &desired.encryption;
-    let one = |tunnel: &Tunnel| {
+    let plan_tunnel = |tunnel: &Tunnel| {
         let sends = encryption.sends_through == Some(tunnel.slot);
         let subject = if sends { Subject::Tunnel } else { Subject::SpareTunnel };
 
@@ -41,15 +41,15 @@ pub fn wanted(desired: &Desired, peers: &[AcceptedPeer<'_>], draft: &mut Draft) 
         });
 
         let address = encryption.address(tunnel.slot, &desired.node.name)?;
-        Some(Wanted { subject, link, address, tunnel: tunnel.clone(), peers: peers.collect() })
+        Some(DesiredTunnel { subject, link, address, tunnel: tunnel.clone(), peers: peers.collect() })
     };
 
-    encryption.tunnels.iter().filter_map(one).collect()
+    encryption.tunnels.iter().filter_map(plan_tunnel).collect()
 }
 
-impl Wanted {
+impl DesiredTunnel {
     pub fn settle(&self, mtu: u32, draft: &mut Draft) {
-        let Wanted { subject, link, tunnel, .. } = self;
+        let DesiredTunnel { subject, link, tunnel, .. } = self;
         let device = draft.after.tunnels.get(link).cloned().unwrap_or_default();
 
         // Use `Subject::Node`, whose actions are never skipped after a failure, so that a revoked key is

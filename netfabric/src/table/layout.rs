@@ -1,6 +1,6 @@
 //! The table's fixed chains, which every packet on the node traverses. They depend only on the networks, the
 //! Service range and the DNS address. Pods, peers and Services are in sets and maps, or in the chains of
-//! `chosen`.
+//! `services`. A function that returns rules is named after the chain that holds them.
 
 pub mod chosen;
 mod forgery;
@@ -53,14 +53,14 @@ pub const ADDED_SETS: &[&str] = &[
 const DNS_ALIVE_MS: u128 = 3 * crate::dns::HEARTBEAT.as_millis();
 
 /// All chains that do not depend on numbers of endpoints. Chains come after those that they jump to.
-pub fn chains(desired: &Desired, finds_sockets: bool) -> Vec<Chain> {
+pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
     let local_dns = desired.dns.map(|dns| dns.local);
     // Matches where a socket listens.
-    let listening = if finds_sockets { "socket transparent 0 " } else { "" };
+    let listening = if has_socket_match { "socket transparent 0 " } else { "" };
 
     // Without a fallback node, ignore the heartbeat: a slow DNS server is better than none.
-    let has_stand_in = desired.peers.iter().any(|peer| peer.serves_dns);
-    let alive = if has_stand_in { "ip daddr @dns_alive " } else { "" };
+    let has_fallback = desired.peers.iter().any(|peer| peer.serves_dns);
+    let alive = if has_fallback { "ip daddr @dns_alive " } else { "" };
     let fixed = [
         plain("outsider", outsider(&desired.allowed_sources)),
         plain("refuse", refuse()),
@@ -268,18 +268,18 @@ fn confined() -> Vec<String> {
 }
 
 fn from_overlay(desired: &Desired, network: &Network) -> Chain {
-    let is_away = |(address, node): &(&Ipv4Addr, &NodeName)| {
+    let is_remote = |(address, node): &(&Ipv4Addr, &NodeName)| {
         network.block.contains(**address) && **node != desired.node.name
     };
-    let away: Vec<_> = network.options.fixed.iter().filter(is_away).map(|(address, _)| address).collect();
-    let except = if away.is_empty() { String::new() } else { format!(" ip saddr != {}", listed(away)) };
-    let wrong = [
+    let remote: Vec<_> = network.options.fixed.iter().filter(is_remote).map(|(address, _)| address).collect();
+    let except = if remote.is_empty() { String::new() } else { format!(" ip saddr != {}", listed(remote)) };
+    let spoofed = [
         format!("saddr != {}", network.cidr),
         format!("saddr {}{except}", network.block),
         "daddr 127.0.0.0/8".into(),
     ];
 
-    let rules = wrong.map(|what| format!("ip {what} counter name spoofed drop"));
+    let rules = spoofed.map(|condition| format!("ip {condition} counter name spoofed drop"));
     plain(&format!("from_{}", LinkName::of_overlay(network.id.0)), rules.into())
 }
 

@@ -67,15 +67,16 @@ fn read_rule(table: &mut Table, body: &Value) {
 fn read_elements(table: &mut Table, body: &Value) {
     let set = text(body, "name").unwrap_or_default();
     // These sets are filled by packets, not by plans.
-    let Some(elements) =
-        body.get("elem").and_then(Value::as_array).filter(|_| !matches!(set, "clients" | "dns_alive"))
-    else {
+    if matches!(set, "clients" | "dns_alive") {
         return;
-    };
+    }
+    let Some(elements) = body.get("elem").and_then(Value::as_array) else { return };
 
     for element in elements {
         match read_element(set, element) {
-            Some(element) => drop(table.elements.insert(element)),
+            Some(element) => {
+                table.elements.insert(element);
+            }
             None => UNREADABLE.clone_into(&mut table.version),
         }
     }

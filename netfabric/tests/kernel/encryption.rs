@@ -31,9 +31,9 @@ async fn apply(
     (slots, sends_through, refuses_clear_text): (&[Slot], Option<Slot>, bool),
 ) {
     let tunnel = |slot: &Slot| {
-        let key = |node: usize, part: usize| {
+        let key = |node: usize, part: usize| -> [u8; 32] {
             let text = KEYS[(node + *slot as usize) % 2][part];
-            std::array::from_fn(|at| u8::from_str_radix(&text[2 * at..][..2], 16).unwrap())
+            hex::decode(text).unwrap().try_into().unwrap()
         };
         let peers = [(world.nodes[1 - index].name.as_str().into(), PublicKey(key(1 - index, 1)))].into();
         let private_key = PrivateKey(key(index, 0));
@@ -137,7 +137,7 @@ async fn a_connection_survives_every_phase_and_pods_cannot_enter_the_tunnel() {
             assert_ne!(spoofed(), before);
         }
 
-        for through in probed {
+        if let Some(through) = probed {
             probe(&world, through);
         }
     }

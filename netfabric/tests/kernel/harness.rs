@@ -26,10 +26,10 @@ impl Netns {
             unshare(CloneFlags::CLONE_NEWNET).expect("tests need root");
             OwnedFd::from(std::fs::File::open("/proc/thread-self/ns/net").unwrap())
         });
-        let found = Self { file: Arc::new(file.join().unwrap()) };
-        found.sh("ip link set lo up");
+        let netns = Self { file: Arc::new(file.join().unwrap()) };
+        netns.sh("ip link set lo up");
 
-        found
+        netns
     }
 
     pub fn path(&self) -> PathBuf {
@@ -92,29 +92,28 @@ impl Netns {
             (TcpListener::bind(all).unwrap(), UdpSocket::bind(all).unwrap())
         });
 
-        let said = name.to_owned();
+        let server_name = name.to_owned();
         std::thread::spawn(move || {
-            for stream in tcp.incoming().flatten() {
-                let mut stream = stream;
-                let said = said.clone();
-                std::thread::spawn(move || converse(&mut stream, &said));
+            for mut stream in tcp.incoming().flatten() {
+                let server_name = server_name.clone();
+                std::thread::spawn(move || converse(&mut stream, &server_name));
             }
         });
 
-        let said = name.to_owned();
+        let server_name = name.to_owned();
         std::thread::spawn(move || {
             let mut buffer = [0; 2000];
             while let Ok((_, from)) = udp.recv_from(&mut buffer) {
-                let _ = udp.send_to(format!("{said} {}", from.ip()).as_bytes(), from);
+                let _ = udp.send_to(format!("{server_name} {}", from.ip()).as_bytes(), from);
             }
         });
     }
 }
 
 /// Sends the greeting, then echoes until the client disconnects.
-fn converse(stream: &mut TcpStream, said: &str) {
+fn converse(stream: &mut TcpStream, name: &str) {
     let from = stream.peer_addr().map(|from| from.ip().to_string()).unwrap_or_default();
-    let _ = stream.write_all(format!("{said} {from}\n").as_bytes());
+    let _ = stream.write_all(format!("{name} {from}\n").as_bytes());
 
     let mut buffer = [0; 4096];
     while let Ok(length @ 1..) = stream.read(&mut buffer) {
@@ -124,13 +123,13 @@ fn converse(stream: &mut TcpStream, said: &str) {
     }
 }
 
-pub fn tcp(to: SocketAddr, patience: Duration) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(&to, patience)?;
-    stream.set_read_timeout(Some(patience))?;
+pub fn tcp(to: SocketAddr, timeout: Duration) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&to, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
     stream.shutdown(std::net::Shutdown::Write)?;
-    let mut said = String::new();
-    stream.read_to_string(&mut said)?;
-    Ok(said.trim().to_owned())
+    let mut greeting = String::new();
+    stream.read_to_string(&mut greeting)?;
+    Ok(greeting.trim().to_owned())
 }
 
 pub fn udp(socket: &UdpSocket) -> io::Result<String> {

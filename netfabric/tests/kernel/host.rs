@@ -66,8 +66,8 @@ async fn published_ports_follow_the_hosts_addresses_in_the_ranges() {
     pass(&mut world, 0, ranges).await;
     world.nodes[0].netns.sh("ip addr add 192.168.77.70/24 dev u0; ip addr add 192.168.77.200/24 dev u0");
 
-    let disturbed = world.nodes[0].fabric.as_ref().unwrap().disturbed();
-    tokio::time::timeout(stretch(Duration::from_secs(10)), disturbed).await.unwrap();
+    let drift = world.nodes[0].fabric.as_ref().unwrap().disturbed();
+    tokio::time::timeout(stretch(Duration::from_secs(10)), drift).await.unwrap();
 
     let report = pass(&mut world, 0, ranges).await;
     assert_eq!(
@@ -83,7 +83,10 @@ async fn published_ports_follow_the_hosts_addresses_in_the_ranges() {
 async fn pods_reach_each_other_with_checksum_offload_off_and_on_another_port() {
     let mut world = World::running(2, 1).await;
     let set = |offload| {
-        move |desired: &mut Desired| (desired.vxlan_port, desired.checksum_offload) = (8472, offload)
+        move |desired: &mut Desired| {
+            desired.vxlan_port = 8472;
+            desired.checksum_offload = offload;
+        }
     };
 
     for index in 0..2 {

@@ -7,8 +7,8 @@ use crate::harness::{Netns, World, plug};
 #[tokio::test]
 async fn vxlan_from_a_stranger_is_dropped() {
     let world = World::running(2, 1).await;
-    let stranger = Netns::new();
-    plug(&world.bridge, &stranger, 66);
+    let outsider = Netns::new();
+    plug(&world.bridge, &outsider, 66);
 
     let victim = &world.nodes[0];
     let mac = victim.netns.sh("cat /sys/class/net/skx0/address 2>/dev/null || ip -o link show skx0 | grep -o 'ether [^ ]*' | cut -c7-");
@@ -23,8 +23,8 @@ async fn vxlan_from_a_stranger_is_dropped() {
         )
     };
 
-    stranger.sh(&join(4200));
-    stranger.try_sh(&format!("ping -c2 -i0.2 -W1 {}", victim.pods[0].address));
+    outsider.sh(&join(4200));
+    outsider.try_sh(&format!("ping -c2 -i0.2 -W1 {}", victim.pods[0].address));
     let counter = victim.netns.sh("nft list counter inet skein strangers");
     assert!(counter.contains("packets 2"), "{counter}");
 
@@ -37,30 +37,31 @@ async fn a_pod_cannot_pretend() {
     let mut world = World::running(2, 2).await;
     world.outside.serve("outside", 9000);
 
-    let [liar, other] = [world.nodes[0].pods[0].clone(), world.nodes[0].pods[1].clone()];
+    let [spoofer, other] = [world.nodes[0].pods[0].clone(), world.nodes[0].pods[1].clone()];
     let far = world.nodes[1].pods[0].address;
 
     for source in [other.address.to_string(), "10.42.2.99".to_owned()] {
-        liar.netns.sh(&format!("ip addr add {source}/32 dev eth0"));
+        spoofer.netns.sh(&format!("ip addr add {source}/32 dev eth0"));
         for to in [far, other.address, world.nodes[0].underlay()] {
             if source == to.to_string() {
                 continue;
             }
 
             let ping = format!("ping -c1 -W1 -I {source} {to}");
-            assert!(!liar.netns.try_sh(&ping).status.success(), "{ping}");
+            assert!(!spoofer.netns.try_sh(&ping).status.success(), "{ping}");
         }
 
-        liar.netns.sh(&format!("ip addr del {source}/32 dev eth0"));
+        spoofer.netns.sh(&format!("ip addr del {source}/32 dev eth0"));
     }
 
     let spoofed = world.nodes[0].netns.sh("nft list counter inet skein spoofed");
     assert!(!spoofed.contains("packets 0"), "{spoofed}");
-    assert!(liar.netns.pings(far, 56), "with its own address it is heard");
+    assert!(spoofer.netns.pings(far, 56), "its own address works");
 
     // After masquerading, the pod's VXLAN packets would appear to come from a node.
     let peer = world.nodes[1].underlay();
-    liar.netns
+    spoofer
+        .netns
         .sh(&format!("echo x > /dev/udp/{peer}/4789 2>/dev/null || bash -c 'echo x > /dev/udp/{peer}/4789'"));
     let after = world.nodes[0].netns.sh("nft list counter inet skein spoofed");
     assert_ne!(spoofed, after, "a pod's VXLAN to a peer is dropped");

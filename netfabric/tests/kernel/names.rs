@@ -54,11 +54,11 @@ fn serve(
     (server, sender)
 }
 
-async fn dig(netns: &Netns, what: &str) -> String {
+async fn dig(netns: &Netns, arguments: &str) -> String {
     let netns = netns.clone();
-    let what = what.to_owned();
-    let asked = tokio::task::spawn_blocking(move || netns.sh(&format!("dig +tries=1 +time=3 {what}")));
-    asked.await.unwrap()
+    let arguments = arguments.to_owned();
+    let task = tokio::task::spawn_blocking(move || netns.sh(&format!("dig +tries=1 +time=3 {arguments}")));
+    task.await.unwrap()
 }
 
 fn at(world: &World, index: usize) -> Vec<SocketAddr> {
@@ -71,13 +71,14 @@ async fn pods_find_services_and_pods_by_name() {
     let (_server, _sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
 
     let pod = &world.nodes[0].pods[0].netns;
-    let short = async |what: &str| dig(pod, &format!("@{LOCAL} +short {what}")).await.trim().to_owned();
+    let short =
+        async |arguments: &str| dig(pod, &format!("@{LOCAL} +short {arguments}")).await.trim().to_owned();
     assert_eq!(short("web.default.svc.cluster.local").await, "10.43.1.1");
     assert_eq!(short("+tcp WEB.default.SVC.cluster.local").await, "10.43.1.1");
     assert_eq!(
         short("other.default.svc.cluster.local").await,
         "web.default.svc.cluster.local.\n10.43.1.1",
-        "a name for another one"
+        "an alias"
     );
 
     assert_eq!(short("TXT dns-version.cluster.local").await, "\"1.1.0\"");
@@ -115,11 +116,11 @@ async fn record_changes_take_effect_immediately() {
     let world = World::running(1, 1).await;
     let (_server, sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
     let pod = &world.nodes[0].pods[0].netns;
-    let question = format!("@{LOCAL} +short s7.default.svc.cluster.local");
-    assert_eq!(dig(pod, &question).await, "");
+    let query = format!("@{LOCAL} +short s7.default.svc.cluster.local");
+    assert_eq!(dig(pod, &query).await, "");
 
     sender.send(records(8)).unwrap();
-    assert_eq!(dig(pod, &question).await.trim(), "10.43.2.7");
+    assert_eq!(dig(pod, &query).await.trim(), "10.43.2.7");
 }
 
 #[tokio::test]
@@ -151,11 +152,11 @@ async fn other_names_are_forwarded_and_cached() {
 
     is_ready.recv().unwrap();
     let pod = &world.nodes[0].pods[0].netns;
-    let question = "@10.42.1.0 +short -x 10.43.1.1";
-    assert_eq!(dig(pod, question).await.trim(), "web.default.svc.cluster.local.");
+    let query = "@10.42.1.0 +short -x 10.43.1.1";
+    assert_eq!(dig(pod, query).await.trim(), "web.default.svc.cluster.local.");
 
     drop(server);
-    assert_eq!(dig(pod, question).await.trim(), "web.default.svc.cluster.local.", "from the cache");
+    assert_eq!(dig(pod, query).await.trim(), "web.default.svc.cluster.local.", "from the cache");
 
     drop(stop);
     thread.join().unwrap();
@@ -167,10 +168,10 @@ async fn other_nodes_answer_while_the_local_server_is_down() {
     let mut servers: Vec<_> =
         (0..3).map(|index| serve(&world.nodes[index].netns, at(&world, index), Vec::new())).collect();
     let pod = &world.nodes[0].pods[0].netns;
-    let ask = |server: &str| format!("@{server} +short web.default.svc.cluster.local");
+    let query_to = |server: &str| format!("@{server} +short web.default.svc.cluster.local");
 
     for _ in 0..6 {
-        assert_eq!(dig(pod, &ask(FALLBACK)).await.trim(), "10.43.1.1");
+        assert_eq!(dig(pod, &query_to(FALLBACK)).await.trim(), "10.43.1.1");
     }
 
     let tracked = world.nodes[0].netns.sh("conntrack -L -p udp 2>/dev/null");
@@ -179,11 +180,11 @@ async fn other_nodes_answer_while_the_local_server_is_down() {
     drop(servers.remove(0));
     tokio::task::yield_now().await;
 
-    for how in ["+notcp", "+tcp"] {
-        assert_eq!(dig(pod, &format!("{how} {}", ask(LOCAL))).await.trim(), "10.43.1.1");
+    for options in ["+notcp", "+tcp"] {
+        assert_eq!(dig(pod, &format!("{options} {}", query_to(LOCAL))).await.trim(), "10.43.1.1");
     }
 
-    assert_eq!(dig(pod, &ask(FALLBACK)).await.trim(), "10.43.1.1");
+    assert_eq!(dig(pod, &query_to(FALLBACK)).await.trim(), "10.43.1.1");
 }
 
 #[tokio::test]
@@ -198,15 +199,15 @@ async fn responses_fit_the_clients_size_limit_and_are_complete_over_tcp() {
     let world = World::running(1, 1).await;
     let (_server, _sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
 
-    for (how, expected) in [
+    for (options, expected) in [
         ("+ignore +noedns many.default.svc", " tc "),
         ("+ignore +bufsize=600 many.default.svc", " tc "),
         ("+ignore many.default.svc", "ANSWER: 50"),
         ("SRV many.default.svc", "ANSWER: 50, AUTHORITY: 0, ADDITIONAL: 51"),
         ("+edns=1 +noednsnegotiation web.default.svc", "status: BADVERS"),
     ] {
-        let answer = dig(&world.nodes[0].pods[0].netns, &format!("@{LOCAL} {how}.cluster.local")).await;
-        assert!(answer.contains(expected), "{how}: {answer}");
+        let answer = dig(&world.nodes[0].pods[0].netns, &format!("@{LOCAL} {options}.cluster.local")).await;
+        assert!(answer.contains(expected), "{options}: {answer}");
     }
 }
 
@@ -238,8 +239,9 @@ async fn another_node_answers_for_a_frozen_server() {
     });
 
     for client in [&node.pods[0].netns, &node.netns] {
-        for how in ["+notcp", "+tcp"] {
-            let answer = dig(client, &format!("{how} @{LOCAL} +short web.default.svc.cluster.local")).await;
+        for options in ["+notcp", "+tcp"] {
+            let answer =
+                dig(client, &format!("{options} @{LOCAL} +short web.default.svc.cluster.local")).await;
             assert_eq!(answer.trim(), "10.43.1.1");
         }
     }
@@ -262,7 +264,7 @@ async fn one_pod_cannot_take_all_tcp_connections() {
     let mut surplus = tokio::net::TcpStream::from_std(surplus).unwrap();
     assert!(tokio::time::timeout(Duration::from_secs(5), surplus.read_u8()).await.unwrap().is_err());
 
-    let question = format!("@{LOCAL} +short web.default.svc.cluster.local");
-    assert_eq!(dig(other, &format!("+tcp {question}")).await.trim(), "10.43.1.1");
-    assert_eq!(dig(greedy, &question).await.trim(), "10.43.1.1");
+    let query = format!("@{LOCAL} +short web.default.svc.cluster.local");
+    assert_eq!(dig(other, &format!("+tcp {query}")).await.trim(), "10.43.1.1");
+    assert_eq!(dig(greedy, &query).await.trim(), "10.43.1.1");
 }

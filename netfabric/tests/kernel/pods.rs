@@ -10,8 +10,8 @@ async fn pods_reach_each_other_on_one_node_and_across() {
         assert!(from.netns.pings(to.address, 56), "{} to {}", from.uid, to.uid);
         assert!(from.netns.pings(to.address, 1450 - 28), "{} to {} at the MTU", from.uid, to.uid);
         assert!(!from.netns.pings(to.address, 1450 - 27), "one byte more cannot be sent unfragmented");
-        let heard = from.netns.tcp(&format!("{}:8080", to.address)).unwrap();
-        assert_eq!(heard, format!("{} {}", to.uid, from.address), "the source is the pod's own");
+        let greeting = from.netns.tcp(&format!("{}:8080", to.address)).unwrap();
+        assert_eq!(greeting, format!("{} {}", to.uid, from.address), "the source is the pod's own");
     }
 }
 
@@ -34,6 +34,6 @@ async fn what_pods_send_outside_carries_the_nodes_address() {
     let world = World::running(1, 1).await;
     world.outside.serve("outside", 9000);
     let node = &world.nodes[0];
-    let heard = node.pods[0].netns.tcp(&format!("{OUTSIDE}:9000")).unwrap();
-    assert_eq!(heard, format!("outside {}", node.underlay()));
+    let greeting = node.pods[0].netns.tcp(&format!("{OUTSIDE}:9000")).unwrap();
+    assert_eq!(greeting, format!("outside {}", node.underlay()));
 }

@@ -63,7 +63,7 @@ fn send_in_all_ways(pod: &Pod, from: Ipv4Addr, to: Ipv4Addr) {
     });
 
     let own = Mac::of_pod(pod.address);
-    for (way, to_mac, from_mac, kind) in [
+    for (method, to_mac, from_mac, kind) in [
         ("frame", Mac::GATEWAY, own, IPV4),
         ("forged MAC", Mac::GATEWAY, Mac::of_pod(to), IPV4),
         ("direct MAC", Mac::of_pod(to), own, IPV4),
@@ -72,7 +72,7 @@ fn send_in_all_ways(pod: &Pod, from: Ipv4Addr, to: Ipv4Addr) {
         ("VLAN 5", Mac::GATEWAY, own, &[0x81, 0, 0, 5, 8, 0]),
         ("two tags", Mac::GATEWAY, own, &[0x88, 0xa8, 0, 0, 0x81, 0, 0, 0, 8, 0]),
     ] {
-        send_frame(pod, to_mac, from_mac, kind, &datagram(from, to, way));
+        send_frame(pod, to_mac, from_mac, kind, &datagram(from, to, method));
     }
 }
 
@@ -109,7 +109,7 @@ async fn a_forged_source_is_dropped_however_it_is_sent() {
         send_in_all_ways(sender, sender.address, to);
         let honest = received(&socket, &sender.netns, to);
         assert!(
-            ["raw IP", "frame", "VLAN 0"].iter().all(|way| honest.contains(&way.to_string())),
+            ["raw IP", "frame", "VLAN 0"].iter().all(|method| honest.contains(&method.to_string())),
             "{honest:?}"
         );
 
@@ -138,8 +138,8 @@ async fn networks_and_policies_hold_for_crafted_packets() {
     let [sender, friend, protected] = [0, 1, 2].map(|index| world.nodes[0].pods[index].clone());
     let far = world.nodes[1].pods[0].clone();
     let overlay = world.nodes[0].overlay();
-    let apart = Netns::new();
-    let apart_address = Ipv4Addr::new(10, 50, 1, 10);
+    let isolated = Netns::new();
+    let isolated_address = Ipv4Addr::new(10, 50, 1, 10);
 
     let mut desired = world.desired(0);
     desired.networks.push(Network {
@@ -153,10 +153,10 @@ async fn networks_and_policies_hold_for_crafted_packets() {
     });
 
     let uid = "apart".into();
-    let netns = apart.path();
+    let netns = isolated.path();
     desired.pods.push(LocalPod {
         uid,
-        address: apart_address,
+        address: isolated_address,
         netns,
         host_ports: Vec::new(),
         interface: Default::default(),
@@ -171,7 +171,7 @@ async fn networks_and_policies_hold_for_crafted_packets() {
     assert!(far.netns.pings(friend.address, 56));
 
     for (netns, to, witness) in
-        [(&protected.netns, protected.address, &friend.netns), (&apart, apart_address, node)]
+        [(&protected.netns, protected.address, &friend.netns), (&isolated, isolated_address, node)]
     {
         // As on a host that is configured as a router; its pods inherit the setting.
         for netns in [node, netns] {

@@ -19,7 +19,7 @@ async fn a_second_pass_changes_nothing() {
     for index in 0..2 {
         assert_eq!(world.pass(index).await.changes, 0);
         let report = world.full_pass(index).await;
-        assert_eq!((report.changes, report.failures), (0, vec![]), "nor does looking at everything afresh");
+        assert_eq!((report.changes, report.failures), (0, vec![]), "nor does a full pass");
     }
 }
 
@@ -98,7 +98,10 @@ async fn external_damage_is_repaired() {
 
             let pod = &world.nodes[0].pods[0];
             let far = world.nodes[1].pods[0].address;
-            assert!(pod.netns.tcp(&format!("{far}:8080")).is_ok(), "{breakage}: no way to the other node");
+            assert!(
+                pod.netns.tcp(&format!("{far}:8080")).is_ok(),
+                "{breakage}: the other node is unreachable"
+            );
             assert!(pod.netns.tcp(&format!("{VIP}:80")).is_ok(), "{breakage}: the service does not answer");
             assert_eq!(world.full_pass(0).await.changes, 0, "{breakage}");
         }
@@ -108,22 +111,22 @@ async fn external_damage_is_repaired() {
 /// Waits for the fabric to report an external change, then runs a pass.
 pub async fn told(world: &mut World, what: &str) -> Report {
     let fabric = world.nodes[0].fabric.as_ref().unwrap();
-    let told = tokio::time::timeout(stretch(Duration::from_secs(10)), fabric.disturbed()).await;
-    assert!(told.is_ok(), "{what}: nobody heard of it");
+    let drift = tokio::time::timeout(stretch(Duration::from_secs(10)), fabric.disturbed()).await;
+    assert!(drift.is_ok(), "{what}: no drift was reported");
     world.pass(0).await
 }
 
 async fn mended(world: &mut World, what: &str) {
     let report = told(world, what).await;
     assert_eq!(report.failures, [], "{what}");
-    assert!(report.changes > 0, "{what} was not mended");
+    assert!(report.changes > 0, "{what} was not repaired");
 }
 
 /// Asserts that the fabric reports no further changes.
 pub async fn quiet(world: &World, what: &str) {
     let fabric = world.nodes[0].fabric.as_ref().unwrap();
-    let told = tokio::time::timeout(Duration::from_millis(300), fabric.disturbed()).await;
-    assert!(told.is_err(), "{what} disturbs the fabric");
+    let drift = tokio::time::timeout(Duration::from_millis(300), fabric.disturbed()).await;
+    assert!(drift.is_err(), "{what} was reported as drift");
 }
 
 #[tokio::test]
@@ -136,13 +139,13 @@ async fn own_changes_and_changes_to_foreign_objects_do_not_trigger_a_pass() {
     world.nodes[0].netns.sh("ip link del skx0");
     mended(&mut world, "the overlay's device").await;
 
-    quiet(&world, "what it mended").await;
+    quiet(&world, "its own repair").await;
     world.web(&all[1..]);
     world.nodes[0].serving_pod();
     world.settle().await;
-    quiet(&world, "what it was asked for").await;
+    quiet(&world, "a requested change").await;
     world.nodes[0].netns.sh("ip link add theirs type bridge; ip link set theirs up; ip route add 10.98.0.0/16 dev theirs; ip link del theirs");
-    quiet(&world, "what is others' alone").await;
+    quiet(&world, "a foreign object").await;
 }
 
 #[tokio::test]
@@ -179,12 +182,12 @@ async fn foreign_objects_are_not_touched() {
                    nft add table ip theirs; nft add chain ip theirs c '{ type nat hook postrouting priority 100; }'; \
                    nft add rule ip theirs c ip daddr 10.97.0.0/16 counter; ip addr add 10.96.0.1/32 dev lo";
 
-    let look = "ip -o link | grep -v 'sk[px][0-9]' | sed 's/^[0-9]*: //; s/ link-netnsid.*//'; ip route | grep -v 'proto 83'; \
+    let list_state = "ip -o link | grep -v 'sk[px][0-9]' | sed 's/^[0-9]*: //; s/ link-netnsid.*//'; ip route | grep -v 'proto 83'; \
                 ip neigh show nud permanent | grep -v sk; nft list table ip theirs; ip -o addr show dev lo | grep -v skein | sed 's/^[0-9]*: //'; \
                 ip -o link show skx7 | sed 's/^[0-9]*: //'; ip -o link show skpfeedbeef | sed 's/^[0-9]*: //'";
     world.nodes[0].netns.sh(foreign);
 
-    let before = world.nodes[0].netns.sh(look);
+    let before = world.nodes[0].netns.sh(list_state);
     for node in &mut world.nodes {
         node.serving_pod();
         node.open().await;
@@ -192,21 +195,21 @@ async fn foreign_objects_are_not_touched() {
 
     world.settle().await;
     assert!(world.nodes[0].pods[0].netns.pings(world.nodes[1].pods[0].address, 56));
-    assert_eq!(world.nodes[0].netns.sh(look), before);
+    assert_eq!(world.nodes[0].netns.sh(list_state), before);
 
     world.nodes[0].pods.clear();
     world.settle().await;
     world.nodes[0].fabric = None;
     Fabric::reset(FabricConfig { netns: Some(world.nodes[0].netns.path()) }).await.unwrap();
-    assert_eq!(world.nodes[0].netns.sh(look), before);
+    assert_eq!(world.nodes[0].netns.sh(list_state), before);
 }
 
 #[tokio::test]
 async fn reset_leaves_nothing() {
     let mut world = World::bare(2);
-    let look = "ip -o link | sed 's/^[0-9]*: //; s/@if[0-9]*//; s/ link-netnsid.*//' | sort; ip -4 -o addr | sed 's/^[0-9]*: //' | sort; \
+    let list_state = "ip -o link | sed 's/^[0-9]*: //; s/@if[0-9]*//; s/ link-netnsid.*//' | sort; ip -4 -o addr | sed 's/^[0-9]*: //' | sort; \
                 ip route | sort; ip neigh show nud permanent; bridge fdb show | grep -v 33:33 | sort; nft list ruleset";
-    let before = world.nodes[0].netns.sh(look);
+    let before = world.nodes[0].netns.sh(list_state);
 
     for node in &mut world.nodes {
         node.serving_pod();
@@ -216,11 +219,11 @@ async fn reset_leaves_nothing() {
     let pod = world.nodes[0].pods[0].address;
     world.web(&[pod]);
     world.settle().await;
-    assert_ne!(world.nodes[0].netns.sh(look), before);
+    assert_ne!(world.nodes[0].netns.sh(list_state), before);
 
     world.nodes[0].fabric = None;
     Fabric::reset(FabricConfig { netns: Some(world.nodes[0].netns.path()) }).await.unwrap();
-    assert_eq!(world.nodes[0].netns.sh(look), before);
+    assert_eq!(world.nodes[0].netns.sh(list_state), before);
 }
 
 #[tokio::test]
@@ -267,7 +270,7 @@ async fn a_foreign_firewall_is_reported_with_a_command_that_fixes_it() {
     let line = text.split_once("with: ").unwrap().1;
     netns.sh(line);
     assert!(world.nodes[0].pods[0].netns.pings(far, 56), "{line}");
-    assert_eq!(told(&mut world, "the line that helps").await.conditions, []);
+    assert_eq!(told(&mut world, "the suggested command").await.conditions, []);
 
     netns.sh("nft add chain ip filter INPUT '{ type filter hook input priority 0; policy drop; }'");
     let report = told(&mut world, "another chain").await;

@@ -135,12 +135,12 @@ struct Load {
 impl Load {
     fn start(from: &[&Netns], to: &str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let made = Arc::new(AtomicUsize::new(0));
+        let connections = Arc::new(AtomicUsize::new(0));
 
         let to: SocketAddr = to.parse().unwrap();
         let threads = from.iter().map(|netns| {
             let stop = stop.clone();
-            let made = made.clone();
+            let connections = connections.clone();
             netns.spawn(move || {
                 let mut failures = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
@@ -148,35 +148,35 @@ impl Load {
                     if let Err(error) = tcp(to, Duration::from_millis(900)) {
                         failures.push(format!("after {:?}: {error}", started.elapsed()));
                     }
-                    made.fetch_add(1, Ordering::Relaxed);
+                    connections.fetch_add(1, Ordering::Relaxed);
                 }
 
                 failures
             })
         });
 
-        Self { threads: threads.collect(), stop, made }
+        Self { threads: threads.collect(), stop, made: connections }
     }
 
     /// Waits until every client has reconnected.
     async fn goes_on(&self) {
         let enough = self.made.load(Ordering::Relaxed) + 2 * self.threads.len();
-        let made = async {
+        let progress = async {
             while self.made.load(Ordering::Relaxed) < enough {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(stretch(Duration::from_secs(10)), made).await.expect("connections are made");
+        tokio::time::timeout(stretch(Duration::from_secs(10)), progress).await.expect("connections are made");
     }
 
     fn stop(self) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         let failures: Vec<String> =
             self.threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
-        let made = self.made.load(Ordering::Relaxed);
-        assert_eq!(failures, Vec::<String>::new(), "of {made}");
+        let connections = self.made.load(Ordering::Relaxed);
+        assert_eq!(failures, Vec::<String>::new(), "of {connections}");
 
-        made
+        connections
     }
 }
 
@@ -203,9 +203,9 @@ async fn scaling_up_and_down_loses_no_connection() {
         }
     }
 
-    let made = load.stop();
-    println!("{made} new connections while endpoints changed 80 times");
-    assert!(made > 300, "only {made} connections: nothing was tested");
+    let connections = load.stop();
+    println!("{connections} new connections while endpoints changed 80 times");
+    assert!(connections > 300, "only {connections} connections: nothing was tested");
 }
 
 #[tokio::test]
@@ -231,12 +231,12 @@ async fn every_endpoint_gets_its_share() {
     world.web(&all);
     world.settle().await;
 
-    let heard: Vec<String> = world.nodes[0].netns.run(|| {
+    let greetings: Vec<String> = world.nodes[0].netns.run(|| {
         let to = (VIP, 80).into();
         (0..400).map(|_| tcp(to, stretch(Duration::from_secs(1))).unwrap()).collect()
     });
     for pod in &world.nodes[0].pods {
-        let count = heard.iter().filter(|said| said.starts_with(&pod.uid)).count();
+        let count = greetings.iter().filter(|greeting| greeting.starts_with(&pod.uid)).count();
         assert!((50..150).contains(&count), "{} got {count} of 400", pod.uid);
     }
 }
@@ -278,25 +278,25 @@ async fn a_syn_to_an_unresponsive_endpoint_is_retried_elsewhere() {
         (tcp((VIP, 80).into(), Duration::from_secs(10)), started.elapsed())
     });
     let node = world.nodes[0].netns.clone();
-    let is_under_way = || {
+    let is_in_flight = || {
         let table = node.sh("conntrack -L -p tcp 2>/dev/null");
         table.lines().any(|line| line.contains("dst=10.43.1.1") && line.contains("SYN_SENT"))
     };
-    let under_way = async {
-        while !is_under_way() {
+    let in_flight = async {
+        while !is_in_flight() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
 
-    tokio::time::timeout(stretch(Duration::from_secs(5)), under_way).await.expect("the SYN is under way");
+    tokio::time::timeout(stretch(Duration::from_secs(5)), in_flight).await.expect("the SYN is in flight");
     world.web(&[near]);
     let report = world.pass(0).await;
     assert_eq!(report.failures, []);
 
-    let (said, took) = client.join().unwrap();
-    assert!(said.unwrap().starts_with("n1-10"));
+    let (greeting, took) = client.join().unwrap();
+    assert!(greeting.unwrap().starts_with("n1-10"));
 
-    println!("a SYN that was under way was answered elsewhere after {took:?}");
+    println!("a SYN that was in flight was answered elsewhere after {took:?}");
     assert!(took < Duration::from_millis(2500), "{took:?}");
 }
 
@@ -314,7 +314,7 @@ async fn established_connections_persist_until_the_node_is_dead() {
     };
     world.web(&[near]);
     world.settle().await;
-    assert_eq!(tracked(&world), 1, "a graceful leave cuts nobody");
+    assert_eq!(tracked(&world), 1, "a graceful removal keeps the connection");
 
     world.dead = vec![2];
     assert_eq!(world.pass(0).await.failures, []);

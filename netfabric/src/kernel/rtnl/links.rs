@@ -109,8 +109,8 @@ pub fn repair_link(routing: &Routing, index: u32, mac: Option<Mac>, mtu: Option<
 
 /// Removes an interface.
 pub fn delete_link(routing: &Routing, link: &LinkName) -> io::Result<()> {
-    let which = LinkUnspec::new_with_name(link.as_str()).build();
-    routing.execute(routing.handle.link().del_with_message(which).execute())
+    let selector = LinkUnspec::new_with_name(link.as_str()).build();
+    routing.execute(routing.handle.link().del_with_message(selector).execute())
 }
 
 /// All interfaces.
@@ -130,14 +130,14 @@ pub fn link_by_name(routing: &Routing, name: &str) -> io::Result<Option<LinkInfo
 /// The crate's own request does not ask for an acknowledgement, so it would hang on a response that it cannot
 /// decode.
 async fn get(routing: &Routing, name: &str) -> Result<Option<LinkInfo>, Error> {
-    let which = LinkUnspec::new_with_name(name).build();
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(which));
+    let selector = LinkUnspec::new_with_name(name).build();
+    let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetLink(selector));
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
 
-    let mut answers = routing.handle.clone().request(request)?;
+    let mut responses = routing.handle.clone().request(request)?;
     let mut found = None;
-    while let Some(answer) = answers.next().await {
-        match answer.payload {
+    while let Some(response) = responses.next().await {
+        match response.payload {
             NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)) => {
                 found = Some(read_link(&link))
             }

@@ -117,7 +117,10 @@ pub fn list_foreign(routing: &Routing) -> io::Result<Vec<(Ipv4Net, Option<u32>)>
 
 /// The destination of any route in the main table.
 pub fn read_target(message: &RouteMessage) -> Option<Ipv4Net> {
-    destination(message).filter(|_| message.header.table == RouteHeader::RT_TABLE_MAIN)
+    if message.header.table != RouteHeader::RT_TABLE_MAIN {
+        return None;
+    }
+    destination(message)
 }
 
 fn destination(message: &RouteMessage) -> Option<Ipv4Net> {
@@ -137,7 +140,10 @@ fn destination(message: &RouteMessage) -> Option<Ipv4Net> {
 /// Parses one of our routes; `None` for another program's.
 pub fn read_route(message: &RouteMessage) -> Option<RouteInfo> {
     let header = &message.header;
-    let to = read_target(message).filter(|_| u8::from(header.protocol) == ROUTE_PROTOCOL)?;
+    if u8::from(header.protocol) != ROUTE_PROTOCOL {
+        return None;
+    }
+    let to = read_target(message)?;
 
     let mut link = None;
     let mut via = None;

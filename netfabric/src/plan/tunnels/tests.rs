@@ -44,7 +44,7 @@ fn in_phase(phase: usize) -> Desired {
 
 fn settle(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
     let actions: Vec<Action> = plan(desired, observed).steps.into_iter().map(|step| step.action).collect();
-    for action in actions.iter() {
+    for action in &actions {
         observed.absorb(action);
     }
 
@@ -132,7 +132,9 @@ proptest! {
         failing in proptest::sample::subsequence(vec![Subject::Rules, Subject::Tunnel], 0..=2),
     ) {
         let mut observed = if deleted.is_some() { settled(phase) } else { empty_machine() };
-        deleted.into_iter().for_each(|link| observed.absorb(&Action::DeleteLink { link }));
+        if let Some(link) = deleted {
+            observed.absorb(&Action::DeleteLink { link });
+        }
         for step in plan(&in_phase(phase), &observed).steps.iter().filter(|step| !failing.contains(&step.subject)) {
             observed.absorb(&step.action);
             prop_assert!(is_sealed(&observed), "after {:?}", step.action);

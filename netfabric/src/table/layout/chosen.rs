@@ -24,8 +24,8 @@ pub fn stand_ins(desired: &Desired, network: &Network) -> Vec<Ipv4Addr> {
         .collect();
 
     ring.sort_by_key(|(name, _)| (**name < desired.node.name, *name));
-    let chosen: Vec<_> = ring.into_iter().map(|(_, overlay)| overlay).take(STAND_INS).collect();
-    if chosen.is_empty() { vec![network.overlay] } else { chosen }
+    let servers: Vec<_> = ring.into_iter().map(|(_, overlay)| overlay).take(STAND_INS).collect();
+    if servers.is_empty() { vec![network.overlay] } else { servers }
 }
 
 /// A query stays in its pod's network, because the server selects the records by its source.
@@ -73,11 +73,11 @@ pub fn sticky(frontend: Frontend, vip: Ipv4Addr, endpoints: &BTreeSet<Endpoint>,
         let key = format!("ip saddr . (meta mark & 0x0 | {pair:#x})");
 
         let protocol = frontend.protocol().name();
-        let lead = format!(
+        let translate = format!(
             "update @clients {{ {key} timeout {seconds}s }} meta l4proto {protocol} dnat ip to {endpoint}"
         );
-        known.push(format!("{key} @clients {lead}"));
-        new.push(format!("numgen random mod {} 0 {lead}", endpoints.len() - index));
+        known.push(format!("{key} @clients {translate}"));
+        new.push(format!("numgen random mod {} 0 {translate}", endpoints.len() - index));
     }
 
     plain(&sticky_chain(frontend), [known, new].concat())

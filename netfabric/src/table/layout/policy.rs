@@ -35,7 +35,9 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
             arms.insert(filter.pod, format!("{} : jump {name}", filter.pod));
         }
 
-        entry.extend((!arms.is_empty()).then(|| format!("ip {side} vmap {}", listed(arms.values()))));
+        if !arms.is_empty() {
+            entry.push(format!("ip {side} vmap {}", listed(arms.values())));
+        }
     }
 
     let entry = (!chains.is_empty()).then(|| plain("policies", entry));
@@ -43,34 +45,37 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
 }
 
 /// The rule that sends these packets through the policies.
-pub fn jump(desired: &Desired, which: &str) -> Option<String> {
-    (!desired.filters.is_empty()).then(|| format!("{which}jump policies"))
+pub fn jump(desired: &Desired, condition: &str) -> Option<String> {
+    (!desired.filters.is_empty()).then(|| format!("{condition}jump policies"))
 }
 
 fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
     let is_egress = filter.direction == Direction::Egress;
     let mut rules = Vec::new();
     for Allowed { peers, proxies, ports } in &filter.allowed {
-        let mut whom = Vec::from_iter((!peers.is_empty()).then(|| {
-            format!("ip {} {}", if is_egress { "daddr" } else { "saddr" }, merged(peers, Ipv4Addr::to_bits))
-        }));
+        let mut peer_matches = Vec::new();
+        if !peers.is_empty() {
+            let side = if is_egress { "daddr" } else { "saddr" };
+            peer_matches.push(format!("ip {side} {}", merged(peers, Ipv4Addr::to_bits)));
+        }
 
         // A fallback DNS server counts as this node's own.
         if let Some(dns) =
             desired.dns.filter(|dns| is_egress && peers.iter().any(|range| range.contains(&dns.local)))
         {
-            whom.push(format!("ct original ip daddr {} th dport 53", listed([dns.local, dns.fallback])));
+            peer_matches
+                .push(format!("ct original ip daddr {} th dport 53", listed([dns.local, dns.fallback])));
         }
 
         match (proxies, is_egress) {
-            (true, false) => whom.extend([
+            (true, false) => peer_matches.extend([
                 format!("ip ttl {PROXY_TTL}"),
                 format!(r#"iifname "skx*" ip ttl {}"#, PROXY_TTL - 1),
             ]),
             (true, true) => {
                 let own = own_address(desired).map(|address| address.to_string());
                 let nodes = ["@peers", "@node_addresses"].into_iter().chain(own.as_deref());
-                whom.extend(nodes.map(|nodes| format!("ip daddr {nodes} th dport {{ 80, 443 }}")));
+                peer_matches.extend(nodes.map(|nodes| format!("ip daddr {nodes} th dport {{ 80, 443 }}")));
             }
             _ => {}
         }
@@ -84,8 +89,8 @@ fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
             [only] => format!("meta l4proto {protocol} th dport {} ", span(only)),
             _ => format!("meta l4proto {protocol} th dport {} ", merged(ports, u32::from)),
         });
-        for what in all.chain(ports.is_none().then(String::new)) {
-            rules.extend(whom.iter().map(|whom| format!("{what}{whom} return")));
+        for port_match in all.chain(ports.is_none().then(String::new)) {
+            rules.extend(peer_matches.iter().map(|peer_match| format!("{port_match}{peer_match} return")));
         }
     }
 

@@ -81,7 +81,7 @@ pub enum Action {
     /// Delete tracked connections, so that their next packet is translated again.
     Forget { flows: Vec<Flow>, dead: Vec<Ipv4Net> },
     /// Delete the tracked UDP flows that began before these frontends had endpoints, and so bypass them.
-    ForgetBypassing { frontends: BTreeSet<Frontend> },
+    DeleteBypassingFlows { frontends: BTreeSet<Frontend> },
 }
 
 impl Action {
@@ -132,7 +132,7 @@ impl Action {
             Self::DeleteTunnelPeer { link, key } => format!("key {key:?} on {link} belongs to no node"),
             Self::Table(transaction) => return transaction.differences(),
             // Tracked connections are transient, so they are not configuration differences.
-            Self::Forget { .. } | Self::ForgetBypassing { .. } => return Vec::new(),
+            Self::Forget { .. } | Self::DeleteBypassingFlows { .. } => return Vec::new(),
         }]
     }
 }

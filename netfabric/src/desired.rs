@@ -316,7 +316,7 @@ impl Desired {
     }
 
     /// The served Services that have a load balancer address.
-    pub(crate) fn balanced(&self) -> impl Iterator<Item = (&Service, &Balancer)> {
+    pub(crate) fn load_balancers(&self) -> impl Iterator<Item = (&Service, &Balancer)> {
         let served = self.services.balanced().filter(|service| self.serves(service));
         served.filter_map(|service| Some((service, service.traffic.balancer.as_ref()?)))
     }

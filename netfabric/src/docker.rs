@@ -202,7 +202,7 @@ mod tests {
     const DOCKER: &str = ":FORWARD DROP [0:0]\n:DOCKER - [0:0]\n-A FORWARD -o docker0 -j DOCKER\n";
 
     #[test]
-    fn only_a_policy_that_docker_alone_explains_gets_our_chain() {
+    fn chain_is_added_only_for_dockers_drop_policy() {
         for (saved, is_needed) in [
             (DOCKER.to_owned(), true),
             (format!("{DOCKER}-A FORWARD -j ts-forward"), true),
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn dockers_networks_are_closed_only_if_skein_kept_it_from_setting_its_policy() {
+    fn dockers_networks_are_closed_if_it_lost_its_policy() {
         let rules = |saved: &str, forwarding| FilterTable::parse(saved).wanted_rules(forwarding);
         let open = DOCKER.replace("DROP", "ACCEPT");
 
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_update_is_not_needed() {
+    fn second_update_is_empty() {
         let mut table = FilterTable::parse(DOCKER);
         for forwarding in [Forwarding::EnabledByOthers, Forwarding::Unused] {
             let update = table.update(forwarding).unwrap();

@@ -27,7 +27,7 @@ use crate::kernel::rtnl::Routing;
 use crate::kernel::socket::Requester;
 use crate::observed::Observed;
 use crate::plan::Planner;
-use pause::Pause;
+use pause::Backoff;
 
 /// The maximum backoff between passes when another program keeps changing skein's configuration.
 const MAX_DRIFT_BACKOFF: Duration = Duration::from_secs(1);
@@ -170,12 +170,12 @@ struct Worker {
     planner: Planner,
     /// The cache may be outdated, so the kernel must be reread.
     stale: bool,
-    finds_sockets: bool,
+    has_socket_match: bool,
     conditions: Vec<crate::action::Condition>,
     /// External changes to skein's configuration since the last pass.
-    disturbances: Vec<String>,
-    ours: Pause,
-    later: Pause,
+    drifted: Vec<String>,
+    drift_backoff: Backoff,
+    retry_backoff: Backoff,
 }
 
 #[expect(clippy::disallowed_methods, reason = "driver: schedules checks for external changes")]
@@ -209,11 +209,11 @@ impl Worker {
             observed: None,
             planner: Planner::default(),
             stale: true,
-            finds_sockets: has_socket_match,
+            has_socket_match,
             conditions: Vec::new(),
-            disturbances: Vec::new(),
-            ours: Pause::new(MAX_DRIFT_BACKOFF),
-            later: Pause::new(MAX_RETRY_BACKOFF),
+            drifted: Vec::new(),
+            drift_backoff: Backoff::new(MAX_DRIFT_BACKOFF),
+            retry_backoff: Backoff::new(MAX_RETRY_BACKOFF),
         })
     }
 
@@ -230,7 +230,7 @@ impl Worker {
             };
 
             let notified = async {
-                self.monitor.hears().await;
+                self.monitor.notified().await;
                 tokio::time::sleep(BURST).await;
             };
             let command = self.route.wait(async {
@@ -254,7 +254,7 @@ impl Worker {
                 Some(Some(Command::Check { desired, reply })) => {
                     let _ = reply.send(self.check(&desired));
                 }
-                None => self.listen(),
+                None => self.process_notifications(),
             }
 
             if !pass_requested && self.due().is_some_and(|due| due <= now()) {
@@ -267,6 +267,6 @@ impl Worker {
     /// When the next pass is due because of external changes or failed actions.
     fn due(&self) -> Option<Instant> {
         let now = now();
-        self.ours.due(now).into_iter().chain(self.later.due(now)).min()
+        self.drift_backoff.due(now).into_iter().chain(self.retry_backoff.due(now)).min()
     }
 }

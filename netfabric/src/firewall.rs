@@ -17,7 +17,7 @@ use crate::{drill, table};
 use iptables::LEGACY;
 
 /// A chain counts as allowing our traffic if a rule's comment contains this text.
-const OPENED: &str = "skein";
+const ALLOW_COMMENT: &str = "skein";
 
 /// The netfilter hook at which a firewall sees a pod's packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ struct ForeignChain<'a> {
 pub fn blocked(items: &[Value], desired: &Desired) -> Option<Condition> {
     let tunnels = desired.encryption.tunnels.iter().map(|tunnel| tunnel.port);
     let ports: Vec<_> = [desired.vxlan_port].into_iter().chain(tunnels).map(|port| (port, "udp")).collect();
-    in_the_way(items, desired.networks.len(), &ports).map(Condition::NetworkBlocked)
+    describe_blocking(items, desired.networks.len(), &ports).map(Condition::NetworkBlocked)
 }
 
 /// Keeps a DROP policy that Docker has set from being reported: the agent lets its traffic pass that itself.
@@ -65,7 +65,7 @@ pub fn ignore_dockers_policy(items: &mut [Value], tables: &BTreeMap<Iptables, Fi
 ///
 /// The command is for the program that owns the rules, because rules added with nft are lost when that
 /// program restarts.
-pub fn in_the_way(items: &[Value], networks: usize, ports: &[(u16, &str)]) -> Option<String> {
+pub fn describe_blocking(items: &[Value], networks: usize, ports: &[(u16, &str)]) -> Option<String> {
     let chains = items.iter().filter_map(|item| foreign_chain(item.get("chain")?));
     let blocking: Vec<_> = chains.filter(|chain| drops(chain, items, networks)).collect();
     let verb = if blocking.len() == 1 { "drops" } else { "drop" };
@@ -120,13 +120,13 @@ fn advice(
         ));
     }
 
-    let names: Vec<_> = blocking.iter().map(|chain| format!("chain {}", place(chain))).collect();
+    let names: Vec<_> = blocking.iter().map(|chain| format!("chain {}", qualified_name(chain))).collect();
     let mut commands = Vec::new();
     let mut rules = Vec::new();
     for chain in blocking {
         match iptables_program(chain, items) {
-            Some(program) => commands.extend(iptables_opening(program, chain, ports)),
-            None => rules.extend(opening(chain, ports)),
+            Some(program) => commands.extend(iptables_allow_commands(program, chain, ports)),
+            None => rules.extend(nft_allow_commands(chain, ports)),
         }
     }
 
@@ -175,16 +175,17 @@ fn foreign_chain(chain: &Value) -> Option<ForeignChain<'_>> {
 fn drops(chain: &ForeignChain<'_>, items: &[Value], networks: usize) -> bool {
     let rules: Vec<&Value> = rules_of(chain, items).collect();
     let mut seen = BTreeSet::new();
-    let is_ours = |rule: &Value| rule["comment"].as_str().is_some_and(|comment| comment.contains(OPENED));
+    let is_ours =
+        |rule: &Value| rule["comment"].as_str().is_some_and(|comment| comment.contains(ALLOW_COMMENT));
     let mentions = |word: &str| rules.iter().any(|rule| is_ours(rule) && rule.to_string().contains(word));
 
     // Rules that match an address range allow only one network. Rules that match our interfaces allow all.
     let covers_all_networks = networks == 1 || mentions("skp*") || !mentions("prefix");
     for rule in &rules {
-        if (is_ours(rule) && covers_all_networks) || opens(rule, chain, items, &mut seen) {
+        if (is_ours(rule) && covers_all_networks) || accepts_pods(rule, chain, items, &mut seen) {
             return false;
         }
-        if let Some(verdict) = unconditional(rule, chain, items, &mut BTreeSet::new()) {
+        if let Some(verdict) = unconditional_verdict(rule, chain, items, &mut BTreeSet::new()) {
             return verdict == "drop" || (verdict == "return" && chain.policy == "drop");
         }
     }
@@ -205,7 +206,7 @@ fn has_drop<'a>(chain: &ForeignChain<'_>, items: &'a [Value], seen: &mut BTreeSe
 }
 
 /// Whether the rule, or one in the chains that it jumps to, accepts pods' interfaces. Each chain is visited once.
-fn opens<'a>(
+fn accepts_pods<'a>(
     rule: &'a Value,
     chain: &ForeignChain<'_>,
     items: &'a [Value],
@@ -218,7 +219,7 @@ fn opens<'a>(
 
     target(rule).filter(|name| seen.insert(name)).is_some_and(|name| {
         let next = ForeignChain { name, ..*chain };
-        rules_of(&next, items).any(|rule| opens(rule, &next, items, seen))
+        rules_of(&next, items).any(|rule| accepts_pods(rule, &next, items, seen))
     })
 }
 
@@ -248,7 +249,7 @@ fn verdict(part: &Value) -> Option<&'static str> {
 }
 
 /// The verdict of a rule that matches every packet, which may be that of the chain that it jumps to.
-fn unconditional<'a>(
+fn unconditional_verdict<'a>(
     rule: &'a Value,
     chain: &ForeignChain<'_>,
     items: &'a [Value],
@@ -265,27 +266,29 @@ fn unconditional<'a>(
 
     rules_of(&next, items)
         .take_while(|rule| !returns(rule))
-        .find_map(|rule| unconditional(rule, &next, items, seen))
+        .find_map(|rule| unconditional_verdict(rule, &next, items, seen))
 }
 
-fn place(chain: &ForeignChain<'_>) -> String {
+fn qualified_name(chain: &ForeignChain<'_>) -> String {
     format!("{} {} {}", chain.family, chain.table, chain.name)
 }
 
 /// The nft commands that allow our traffic through a chain.
-fn opening(chain: &ForeignChain<'_>, ports: &[(u16, &str)]) -> Vec<String> {
+fn nft_allow_commands(chain: &ForeignChain<'_>, ports: &[(u16, &str)]) -> Vec<String> {
     let ours = |side: &str| ["skp*", "skx*"].map(|links| format!(r#"{side} "{links}""#)).to_vec();
     let more = match chain.hook {
         "forward" => ours("oifname"),
         _ => ports.iter().map(|(port, protocol)| format!("{protocol} dport {port}")).collect(),
     };
-    let insert = |condition| format!(r#"insert rule {} {condition} accept comment "{OPENED}""#, place(chain));
+    let insert = |condition| {
+        format!(r#"insert rule {} {condition} accept comment "{ALLOW_COMMENT}""#, qualified_name(chain))
+    };
 
     ours("iifname").into_iter().chain(more).map(insert).collect()
 }
 
 /// The iptables commands that allow our traffic through a chain.
-fn iptables_opening(program: &str, chain: &ForeignChain<'_>, ports: &[(u16, &str)]) -> Vec<String> {
+fn iptables_allow_commands(program: &str, chain: &ForeignChain<'_>, ports: &[(u16, &str)]) -> Vec<String> {
     let ours = |side: &str| ["skp+", "skx+"].map(|links| format!("{side} {links}")).to_vec();
     let more = match chain.hook {
         "forward" => ours("-o"),
@@ -318,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drop_policy_is_reported_with_a_command_that_fixes_it() {
+    fn drop_policy_is_reported_with_a_fix() {
         let found = blocked(&ruleset("drop", r#""expr": []"#), &samples::desired());
         let Some(Condition::NetworkBlocked(text)) = found else { panic!("not found") };
         assert!(text.contains("chain ip filter FORWARD drops"), "{text}");
@@ -326,21 +329,21 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_that_allows_our_traffic_is_not_reported() {
+    fn chain_that_allows_our_traffic_is_not_reported() {
         assert!(!is_blocked("drop", r#""comment": "skein", "expr": [{"accept": null}]"#));
         assert!(!is_blocked("drop", r#""expr": [{"counter": {}}, {"accept": null}]"#));
         assert!(!is_blocked("accept", r#""expr": []"#));
     }
 
     #[test]
-    fn ufw_gets_a_ufw_command_until_one_of_its_chains_accepts_pods() {
+    fn ufw_gets_a_ufw_command() {
         let advice_for = |verdict: &str| {
             let mut items = ruleset("drop", r#""expr": [{"jump": {"target": "ufw-user-forward"}}]"#);
             items.push(serde_json::json!({"rule": {
                 "family": "ip", "table": "filter", "chain": "ufw-user-forward",
                 "expr": [{"match": {"op": "==", "left": {"meta": {"key": "iifname"}}, "right": "skp*"}}, {verdict: null}],
             }}));
-            in_the_way(&items, 2, &[(6443, "tcp"), (4789, "udp")])
+            describe_blocking(&items, 2, &[(6443, "tcp"), (4789, "udp")])
         };
 
         assert!(advice_for("drop").unwrap().ends_with("done; ufw allow 6443/tcp; ufw allow 4789/udp"));
@@ -352,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn jumps_are_followed_and_only_unconditional_drops_are_certain() {
+    fn only_unconditional_drops_are_certain() {
         for (rules, is_certain, is_suspected) in [
             (
                 r#"-A INPUT -m comment --comment "no \" -j ACCEPT" -j REJECT --reject-with tcp-reset"#,
@@ -367,7 +370,8 @@ mod tests {
             ("-A INPUT -j OWN\n-A OWN -j OWN\n-A INPUT -j LOG", false, false),
         ] {
             let items = legacy(rules);
-            let found = (in_the_way(&items, 1, &[]).is_some(), suspects(&items, Hook::Input).is_some());
+            let found =
+                (describe_blocking(&items, 1, &[]).is_some(), suspects(&items, Hook::Input).is_some());
             assert_eq!(found, (is_certain, is_suspected), "{rules}");
         }
     }
@@ -376,19 +380,19 @@ mod tests {
     fn ufw_and_firewalld_are_recognized_on_top_of_iptables() {
         for (chain, command) in [("ufw-before-input", "ufw allow"), ("INPUT_ZONES", "firewall-cmd")] {
             let items = legacy(&format!("-A INPUT -j {chain}\n-A INPUT -j REJECT"));
-            assert!(in_the_way(&items, 1, &[]).unwrap().contains(command), "{chain}");
+            assert!(describe_blocking(&items, 1, &[]).unwrap().contains(command), "{chain}");
         }
     }
 
     #[test]
-    fn an_iptables_target_without_a_name_is_only_suspected() {
+    fn unnamed_iptables_target_is_only_suspected() {
         let items = ruleset("accept", r#""expr": [{"counter": {}}, {"xt": null}]"#);
-        assert_eq!(in_the_way(&items, 1, &[]), None);
+        assert_eq!(describe_blocking(&items, 1, &[]), None);
         assert!(suspects(&items, Hook::Forward).unwrap().contains("iptables-nft -I FORWARD -i skp+"));
     }
 
     #[test]
-    fn a_final_reject_rule_blocks_like_a_policy() {
+    fn final_reject_rule_blocks_like_a_policy() {
         assert!(is_blocked("accept", r#""expr": [{"reject": null}]"#));
         assert!(!is_blocked("accept", r#""expr": [{"match": {}}, {"drop": null}]"#));
     }

@@ -58,7 +58,7 @@ pub struct Observed {
     /// The blocks of dead nodes whose connections have been dropped.
     pub cut_blocks: BTreeSet<Ipv4Net>,
     /// Whether rules can match on a listening socket (the nft_socket module).
-    pub finds_sockets: bool,
+    pub has_socket_match: bool,
 }
 
 /// A host interface that can carry the overlay.
@@ -267,7 +267,7 @@ impl Observed {
                     known.up = true;
                 }
             }
-            Action::DeleteLink { link } => self.forget_link(&link),
+            Action::DeleteLink { link } => self.remove_link(&link),
             Action::AddAddress { link, address } => {
                 self.addresses.insert((link, address));
             }
@@ -331,7 +331,7 @@ impl Observed {
                 }
                 self.cut_blocks.extend(dead);
             }
-            Action::ForgetBypassing { frontends } => {
+            Action::DeleteBypassingFlows { frontends } => {
                 self.bypassed.retain(|frontend| !frontends.contains(frontend))
             }
         }
@@ -339,7 +339,7 @@ impl Observed {
 
     /// Deleting an interface also deletes everything that depends on it, including the routes through other
     /// interfaces that have its address as their source.
-    fn forget_link(&mut self, link: &LinkName) {
+    fn remove_link(&mut self, link: &LinkName) {
         self.routes.retain(|_, route| {
             !matches!(route, Route::Pod { source, .. } if self.addresses.contains(&(link.clone(), *source)))
         });

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_avoids_subnets_the_other_range_and_if_possible_routes() {
+    fn proposed_range_avoids_subnets_and_routes() {
         let free = |host: HostNetwork, length| host.free_range(length, net("10.43.0.0/16"));
         assert_eq!(free(host(&[([10, 42, 7, 5], 24)], &[]), 16), Some(net("10.44.0.0/16")));
         assert_eq!(free(host(&[], &[]), 12), Some(net("10.48.0.0/12")));

@@ -34,7 +34,7 @@ impl Planner {
     /// rules no longer refer to.
     pub fn plan(&mut self, desired: &Desired, observed: &Observed) -> Plan {
         let mut draft = Draft::new(observed);
-        let desired = &*links::without_clashes(desired, &mut draft);
+        let desired = &*links::without_overlapping_networks(desired, &mut draft);
         let pods = pods::accepted(desired, &mut draft);
         let peers = links::accepted_peers(desired, &mut draft);
         let scope = self.history.advance(desired, &pods, observed);
@@ -55,13 +55,13 @@ impl Planner {
         services::forget(desired, &frontends, table.flows(), observed, &mut draft);
 
         if !bypassed.is_empty() {
-            draft.push(Subject::Rules, Action::ForgetBypassing { frontends: bypassed });
+            draft.push(Subject::Rules, Action::DeleteBypassingFlows { frontends: bypassed });
         }
 
         forwarding::enable(&mut draft);
         wanted.settle(&mut draft);
         routing_rules::settle(desired, observed, &mut draft);
-        forwarding::settle_chains(desired, observed, &mut draft);
+        forwarding::reconcile_chains(desired, observed, &mut draft);
         draft.table(changes.cleanup);
 
         draft.plan

@@ -76,7 +76,7 @@ pub enum Element {
     /// reaches itself through a Service.
     Hairpin(Ipv4Addr, Ipv4Addr),
     /// `vip_draw`, `port_draw`: the number of endpoints to select from.
-    Draw(Frontend, u16),
+    EndpointCount(Frontend, u16),
     /// `vip_slots`, `port_slots`: the endpoint in a slot.
     Slot(Frontend, u16, Endpoint),
     /// `vip_empty`, `port_empty`: a frontend without endpoints.
@@ -84,15 +84,22 @@ pub enum Element {
     /// `vip_sticky`, `port_sticky`: a frontend with session affinity.
     Sticky(Frontend),
     /// `homes`: the network of a Service outside the default network; `None` for all networks.
-    Home(Ipv4Addr, Option<NetworkId>),
+    ServiceNetwork(Ipv4Addr, Option<NetworkId>),
     /// `balanced`: a load balancer's address.
-    Balanced(Ipv4Addr),
+    LoadBalancer(Ipv4Addr),
 }
 
 impl Element {
     /// Whether it belongs to one frontend or virtual address. These variants must stay next to each other.
-    pub const fn is_of_one_service(&self) -> bool {
-        matches!(self, Self::Draw(..) | Self::Slot(..) | Self::Empty(_) | Self::Sticky(_) | Self::Home(..))
+    pub const fn belongs_to_a_service(&self) -> bool {
+        matches!(
+            self,
+            Self::EndpointCount(..)
+                | Self::Slot(..)
+                | Self::Empty(_)
+                | Self::Sticky(_)
+                | Self::ServiceNetwork(..)
+        )
     }
 
     /// The set or map it belongs to.
@@ -102,16 +109,16 @@ impl Element {
             Self::NodeAddress(_) => "node_addresses",
             Self::PodSource(..) => "pod_sources",
             Self::Hairpin(..) => "hairpin",
-            Self::Draw(Frontend::Vip { .. }, _) => "vip_draw",
-            Self::Draw(Frontend::NodePort { .. }, _) => "port_draw",
+            Self::EndpointCount(Frontend::Vip { .. }, _) => "vip_draw",
+            Self::EndpointCount(Frontend::NodePort { .. }, _) => "port_draw",
             Self::Slot(Frontend::Vip { .. }, ..) => "vip_slots",
             Self::Slot(Frontend::NodePort { .. }, ..) => "port_slots",
             Self::Empty(Frontend::Vip { .. }) => "vip_empty",
             Self::Empty(Frontend::NodePort { .. }) => "port_empty",
             Self::Sticky(Frontend::Vip { .. }) => "vip_sticky",
             Self::Sticky(Frontend::NodePort { .. }) => "port_sticky",
-            Self::Home(..) => "homes",
-            Self::Balanced(_) => "balanced",
+            Self::ServiceNetwork(..) => "homes",
+            Self::LoadBalancer(_) => "balanced",
         }
     }
 
@@ -120,11 +127,11 @@ impl Element {
         match self {
             Self::Peer(address)
             | Self::NodeAddress(address)
-            | Self::Home(address, _)
-            | Self::Balanced(address) => address.to_string(),
+            | Self::ServiceNetwork(address, _)
+            | Self::LoadBalancer(address) => address.to_string(),
             Self::PodSource(link, address) => format!("{link} . {address}"),
             Self::Hairpin(pod, _) => format!("{pod} . {pod}"),
-            Self::Draw(frontend, _) | Self::Empty(frontend) | Self::Sticky(frontend) => {
+            Self::EndpointCount(frontend, _) | Self::Empty(frontend) | Self::Sticky(frontend) => {
                 frontend_key(*frontend)
             }
             Self::Slot(frontend, slot, _) => {
@@ -137,13 +144,13 @@ impl Element {
     pub fn value(&self) -> Option<String> {
         match self {
             Self::Hairpin(_, source) => Some(source.to_string()),
-            Self::Draw(_, count) => Some(format!("jump {}", draw_chain(*count))),
+            Self::EndpointCount(_, count) => Some(format!("jump {}", draw_chain(*count))),
             Self::Slot(_, _, endpoint) => Some(format!("{} . {}", endpoint.address, endpoint.port)),
             Self::Sticky(frontend) => Some(format!("jump {}", sticky_chain(*frontend))),
-            Self::Home(_, network) => Some(format!("goto {}", home_chain(*network))),
+            Self::ServiceNetwork(_, network) => Some(format!("goto {}", home_chain(*network))),
             Self::Peer(_)
             | Self::NodeAddress(_)
-            | Self::Balanced(_)
+            | Self::LoadBalancer(_)
             | Self::PodSource(..)
             | Self::Empty(_) => None,
         }

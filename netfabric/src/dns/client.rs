@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::DOMAIN;
 use super::custom::CustomRecords;
-use super::records::{Meaning, Records};
+use super::records::{LookupResult, Records};
 use crate::net::Ipv4Net;
 
 /// The DNS settings of a pod that needs more than the defaults for its source address.
@@ -42,7 +42,7 @@ pub struct Scope<'a> {
 
 impl<'a> Scope<'a> {
     /// Looks up `name`, which must be in lower case and have no trailing dot.
-    pub fn find(&self, name: &str) -> Meaning<'a> {
+    pub fn find(&self, name: &str) -> LookupResult<'a> {
         let mut links = self.client.iter().flat_map(|client| &client.links);
         let name = links.find(|(alias, _)| alias == name).map_or(name, |(_, target)| target);
 
@@ -58,22 +58,23 @@ impl<'a> Scope<'a> {
         // An entry without records is only the ancestor of a name.
         let with_records = |name: &str| {
             let mut all = self.networks.iter().map(|records| records.find(name));
-            all.find(|found| matches!(found, Meaning::Known(named) if !named.is_empty()))
+            all.find(|found| matches!(found, LookupResult::Known(named) if !named.is_empty()))
         };
         let found = expanded.into_iter().find_map(|name| with_records(&name)).or_else(|| with_records(name));
-        let found = found.or_else(|| Some(self.networks.first()?.find(name))).unwrap_or(Meaning::Foreign);
+        let found =
+            found.or_else(|| Some(self.networks.first()?.find(name))).unwrap_or(LookupResult::Foreign);
 
-        if found != Meaning::Foreign || *self.upstream() != Upstream::Node {
+        if found != LookupResult::Foreign || *self.upstream() != Upstream::Node {
             return found;
         }
 
-        let find_expanded = || self.completions(name).iter().find_map(|name| self.custom.find(name));
-        self.custom.find(name).or_else(find_expanded).map_or(Meaning::Foreign, Meaning::Known)
+        let find_expanded = || self.search_expansions(name).iter().find_map(|name| self.custom.find(name));
+        self.custom.find(name).or_else(find_expanded).map_or(LookupResult::Foreign, LookupResult::Known)
     }
 
     /// The search-domain expansions to query upstream before `name` itself. A name with dots is not expanded,
     /// because it may be absolute.
-    pub(super) fn completions(&self, name: &str) -> Vec<String> {
+    pub(super) fn search_expansions(&self, name: &str) -> Vec<String> {
         let is_short = !name.is_empty() && !name.contains('.');
         let Some(client) = self.client.filter(|client| is_short && client.namespace.is_some()) else {
             return Vec::new();
@@ -84,14 +85,14 @@ impl<'a> Scope<'a> {
     }
 
     pub(super) fn upstream(&self) -> &'a Upstream {
-        static NOWHERE: Upstream = Upstream::Own { servers: Vec::new(), netns: None };
+        static NO_UPSTREAM: Upstream = Upstream::Own { servers: Vec::new(), netns: None };
 
         match self.client.map_or(&Upstream::Node, |client| &client.upstream) {
             // A query would carry data out of an internal network.
             Upstream::Node | Upstream::Own { netns: None, .. }
                 if self.networks.iter().all(|records| records.is_internal) =>
             {
-                &NOWHERE
+                &NO_UPSTREAM
             }
             upstream => upstream,
         }
@@ -106,7 +107,7 @@ mod tests {
     use crate::dns::NamedPod;
 
     #[test]
-    fn a_client_resolves_short_names_and_links_in_all_its_networks_and_in_no_other() {
+    fn client_resolves_names_only_in_its_networks() {
         let network = |name: &str, second: u8| {
             let address = Ipv4Addr::new(10, second, 0, 2);
             let pod = NamedPod { namespace: "n".into(), address, names: vec![format!("in-{name}")] };
@@ -127,7 +128,7 @@ mod tests {
         records.set_client(both, "uid", Some(client));
         records.set_search(&["lan".into()]);
 
-        let is_known = |from, name| matches!(records.seen_by(from).find(name), Meaning::Known(_));
+        let is_known = |from, name| matches!(records.seen_by(from).find(name), LookupResult::Known(_));
         for name in ["in-front", "in-back", "in-back.back", "in-back.n", "in-back.n.svc.cluster.local", "db"]
         {
             assert!(is_known(both, name), "{name}");
@@ -135,11 +136,11 @@ mod tests {
         }
 
         for name in ["in-default", "other", "n", "svc"] {
-            assert_eq!(records.seen_by(both).find(name), Meaning::Foreign, "{name}");
+            assert_eq!(records.seen_by(both).find(name), LookupResult::Foreign, "{name}");
         }
 
-        assert_eq!(records.seen_by(both).completions("nas"), ["nas.lan"]);
-        assert!(records.seen_by(both).completions("example.com").is_empty());
-        assert!(records.seen_by(single).completions("nas").is_empty());
+        assert_eq!(records.seen_by(both).search_expansions("nas"), ["nas.lan"]);
+        assert!(records.seen_by(both).search_expansions("example.com").is_empty());
+        assert!(records.seen_by(single).search_expansions("nas").is_empty());
     }
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use api::dns::Target;
 
-use super::records::{Named, reverse};
+use super::records::{Named, reverse_name};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CustomRecords {
@@ -39,7 +39,7 @@ impl CustomRecords {
             }
 
             for address in &named.addresses {
-                custom.exact.entry(reverse(*address)).or_default().pointers.push(name.clone());
+                custom.exact.entry(reverse_name(*address)).or_default().pointers.push(name.clone());
             }
 
             custom.exact.insert(name, named);

@@ -17,11 +17,11 @@ use tokio::time::{Instant, timeout};
 use super::quota::Quota;
 
 const UPSTREAM_TIMEOUT: Duration = Duration::from_millis(1500);
-const CACHE_ENTRIES: usize = 4096;
+const MAX_CACHE_ENTRIES: usize = 4096;
 /// The maximum time that a response is cached, regardless of its TTL.
-const LONGEST_SECONDS: u32 = 300;
+const MAX_CACHE_SECONDS: u32 = 300;
 /// The maximum time that a negative response is cached.
-const NEGATIVE_SECONDS: u32 = 30;
+const MAX_NEGATIVE_CACHE_SECONDS: u32 = 30;
 /// The limit on upstream queries in flight, each of which holds a socket. Excess queries fail immediately.
 static IN_FLIGHT: Quota = Quota::new(512, 2048);
 
@@ -84,7 +84,7 @@ impl Forwarder {
                     let mut state = self.state();
                     // The servers may have changed meanwhile.
                     if state.servers(name).contains(&upstream) {
-                        state.keep(key, reply.clone(), now());
+                        state.store(key, reply.clone(), now());
                     }
                     return Some(reply);
                 }
@@ -104,7 +104,7 @@ impl Forwarder {
 
 /// Queries a client's own servers in order. Responses are not cached, because the servers are specific to
 /// that client.
-pub async fn ask_own(
+pub async fn resolve_with(
     client: IpAddr,
     servers: &[SocketAddr],
     netns: Option<&Path>,
@@ -158,23 +158,23 @@ impl State {
     }
 
     /// A negative response is cached for as long as the zone specifies (RFC 2308).
-    fn keep(&mut self, key: Key, reply: Forwarded, now: Instant) {
+    fn store(&mut self, key: Key, reply: Forwarded, now: Instant) {
         let negative = reply.authorities.iter().filter_map(|record| match &record.data {
-            RData::SOA(zone) => Some(record.ttl.min(zone.minimum).min(NEGATIVE_SECONDS)),
+            RData::SOA(zone) => Some(record.ttl.min(zone.minimum).min(MAX_NEGATIVE_CACHE_SECONDS)),
             _ => None,
         });
         let Some(seconds) = reply.answers.iter().map(|record| record.ttl).chain(negative).min() else {
             return;
         };
 
-        if self.cache.len() >= CACHE_ENTRIES {
+        if self.cache.len() >= MAX_CACHE_ENTRIES {
             // Evicts the half that expires first.
             let mut expiries: Vec<Instant> = self.cache.values().map(|entry| entry.until).collect();
-            let middle = *expiries.select_nth_unstable(CACHE_ENTRIES / 2).1;
+            let middle = *expiries.select_nth_unstable(MAX_CACHE_ENTRIES / 2).1;
             self.cache.retain(|_, entry| entry.until > middle);
         }
 
-        let until = now + Duration::from_secs(u64::from(seconds.min(LONGEST_SECONDS)));
+        let until = now + Duration::from_secs(u64::from(seconds.min(MAX_CACHE_SECONDS)));
         self.cache.insert(key, CacheEntry { since: now, until, reply });
     }
 }
@@ -195,20 +195,22 @@ async fn exchange(upstream: SocketAddr, netns: Option<&Path>, query: &Query) -> 
 
     let bytes = request.to_vec().map_err(io::Error::other)?;
     let timed_out = |_| io::Error::from(io::ErrorKind::TimedOut);
-    let mut reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, netns, request.metadata.id, query, &bytes))
+    let mut reply = timeout(UPSTREAM_TIMEOUT, query_udp(upstream, netns, request.metadata.id, query, &bytes))
         .await
         .map_err(timed_out)??;
 
     // The server does not support EDNS.
     if reply.metadata.response_code == ResponseCode::FormErr {
-        reply = timeout(UPSTREAM_TIMEOUT, by_udp(upstream, netns, request.metadata.id, query, &without_edns))
-            .await
-            .map_err(timed_out)??;
+        reply =
+            timeout(UPSTREAM_TIMEOUT, query_udp(upstream, netns, request.metadata.id, query, &without_edns))
+                .await
+                .map_err(timed_out)??;
     }
 
     if reply.metadata.truncation {
-        reply =
-            timeout(UPSTREAM_TIMEOUT, by_tcp(upstream, netns, &without_edns)).await.map_err(timed_out)??;
+        reply = timeout(UPSTREAM_TIMEOUT, query_tcp(upstream, netns, &without_edns))
+            .await
+            .map_err(timed_out)??;
     }
 
     Ok(Forwarded {
@@ -218,7 +220,7 @@ async fn exchange(upstream: SocketAddr, netns: Option<&Path>, query: &Query) -> 
     })
 }
 
-async fn by_udp(
+async fn query_udp(
     upstream: SocketAddr,
     netns: Option<&Path>,
     id: u16,
@@ -260,7 +262,7 @@ fn parse_datagram(bytes: &[u8]) -> Option<Message> {
     })
 }
 
-async fn by_tcp(upstream: SocketAddr, netns: Option<&Path>, bytes: &[u8]) -> io::Result<Message> {
+async fn query_tcp(upstream: SocketAddr, netns: Option<&Path>, bytes: &[u8]) -> io::Result<Message> {
     let create = if upstream.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
     let mut stream = open(netns, create).await?.connect(upstream).await?;
     let mut framed = (bytes.len() as u16).to_be_bytes().to_vec();
@@ -280,7 +282,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_response_cut_inside_a_record_is_retried_over_tcp() {
+    async fn truncated_response_is_retried_over_tcp() {
         let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = tcp.local_addr().unwrap();
 

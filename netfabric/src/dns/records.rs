@@ -74,7 +74,7 @@ pub struct Records {
     /// Ranges whose reverse lookups are never forwarded.
     ranges: Vec<Ipv4Net>,
     /// The records for pods of other networks.
-    apart: Vec<(Ipv4Net, Records)>,
+    other_networks: Vec<(Ipv4Net, Records)>,
     /// The node's search domains, which its pods append to names.
     search: Vec<String>,
     /// Keyed by address and pod UID, because a deleted pod may still be listed with an address that has been
@@ -130,7 +130,7 @@ impl Named {
 
 /// The result of looking up a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Meaning<'a> {
+pub enum LookupResult<'a> {
     /// A name of the cluster. It may have no records of the requested type.
     Known(&'a Named),
     /// In the cluster's domain, but nonexistent.
@@ -203,8 +203,8 @@ impl Records {
 
     /// The records of the network that contains this address, or else `self`.
     pub fn of_address(&mut self, address: Ipv4Addr) -> &mut Records {
-        match self.apart.iter().position(|(range, _)| range.contains(address)) {
-            Some(index) => &mut self.apart[index].1,
+        match self.other_networks.iter().position(|(range, _)| range.contains(address)) {
+            Some(index) => &mut self.other_networks[index].1,
             None => self,
         }
     }
@@ -221,12 +221,12 @@ impl Records {
 
     /// Adds the records of other networks. A client in one of these ranges gets that range's records.
     pub fn beside(self, other_networks: Vec<(Ipv4Net, Records)>) -> Self {
-        Self { apart: other_networks, ..self }
+        Self { other_networks, ..self }
     }
 
     /// A cluster name with one of these domains appended is not forwarded, so that it resolves while upstream servers are down.
     pub fn set_search(&mut self, search: &[String]) {
-        for (_, records) in &mut self.apart {
+        for (_, records) in &mut self.other_networks {
             records.set_search(search);
         }
         self.search = search.to_vec();
@@ -259,7 +259,10 @@ impl Records {
     /// The records for a client.
     pub fn seen_by(&self, address: Ipv4Addr) -> Scope<'_> {
         let records_of = |address| {
-            self.apart.iter().find(|(range, _)| range.contains(address)).map_or(self, |(_, records)| records)
+            self.other_networks
+                .iter()
+                .find(|(range, _)| range.contains(address))
+                .map_or(self, |(_, records)| records)
         };
         let next = self.clients.range((address, String::new())..).next();
         let client =
@@ -280,17 +283,19 @@ impl Records {
     }
 
     /// Looks up `name`, which must be in lower case and have no trailing dot.
-    pub fn find(&self, name: &str) -> Meaning<'_> {
+    pub fn find(&self, name: &str) -> LookupResult<'_> {
         match self.names.get(name) {
-            Some(named) => Meaning::Known(named),
-            None if name.strip_suffix(DOMAIN).is_some_and(|start| start.ends_with('.')) => Meaning::Unknown,
-            None if reversed(name)
+            Some(named) => LookupResult::Known(named),
+            None if name.strip_suffix(DOMAIN).is_some_and(|start| start.ends_with('.')) => {
+                LookupResult::Unknown
+            }
+            None if address_of_reverse_name(name)
                 .is_some_and(|address| self.ranges.iter().any(|range| range.contains(address))) =>
             {
-                Meaning::Unknown
+                LookupResult::Unknown
             }
-            None if self.is_expanded_cluster_name(name) => Meaning::Unknown,
-            None => Meaning::Foreign,
+            None if self.is_expanded_cluster_name(name) => LookupResult::Unknown,
+            None => LookupResult::Foreign,
         }
     }
 }
@@ -300,16 +305,16 @@ impl Records {
 struct Claims(BTreeMap<String, Named>);
 
 impl Claims {
-    fn at(&mut self, name: String) -> &mut Named {
+    fn records_mut(&mut self, name: String) -> &mut Named {
         self.0.entry(name).or_default()
     }
 
     fn add_address(&mut self, name: &str, address: Ipv4Addr) {
-        self.at(name.to_owned()).addresses.push(address);
+        self.records_mut(name.to_owned()).addresses.push(address);
     }
 
     fn add_pointer(&mut self, name: &str, address: Ipv4Addr) {
-        self.at(reverse(address)).pointers.push(name.to_owned());
+        self.records_mut(reverse_name(address)).pointers.push(name.to_owned());
     }
 
     fn add_service(&mut self, service: &NamedService) {
@@ -322,10 +327,10 @@ impl Claims {
             }
             // Without a ready endpoint the name does not exist (Kubernetes DNS specification, 2.4.1).
             ServiceAddresses::Endpoints => {
-                self.at(name.clone());
+                self.records_mut(name.clone());
             }
             ServiceAddresses::Alias(other) => {
-                self.at(name).alias = Some(other.trim_end_matches('.').to_lowercase());
+                self.records_mut(name).alias = Some(other.trim_end_matches('.').to_lowercase());
                 return;
             }
         }
@@ -350,20 +355,20 @@ impl Claims {
     /// pods use to discover each other.
     fn add_ports(&mut self, service: &str, target: &str, ports: &[NamedPort]) {
         if ports.is_empty() {
-            self.at(service.to_owned()).services.push((0, target.to_owned()));
+            self.records_mut(service.to_owned()).services.push((0, target.to_owned()));
         }
 
         for port in ports {
             let named = port.name.iter().map(|name| format!("_{name}._{}.{service}", port.protocol.name()));
             for name in named.chain([service.to_owned()]) {
-                self.at(name).services.push((port.port, target.to_owned()));
+                self.records_mut(name).services.push((port.port, target.to_owned()));
             }
         }
     }
 }
 
 /// The address that a name in the reverse zone encodes.
-fn reversed(name: &str) -> Option<Ipv4Addr> {
+fn address_of_reverse_name(name: &str) -> Option<Ipv4Addr> {
     let backwards: Ipv4Addr = name.strip_suffix(".in-addr.arpa")?.parse().ok()?;
     Some(backwards.to_bits().swap_bytes().into())
 }
@@ -372,7 +377,7 @@ fn dashed(address: Ipv4Addr) -> String {
     address.to_string().replace('.', "-")
 }
 
-pub(super) fn reverse(address: Ipv4Addr) -> String {
+pub(super) fn reverse_name(address: Ipv4Addr) -> String {
     let [a, b, c, d] = address.octets();
     format!("{d}.{c}.{b}.{a}.in-addr.arpa")
 }
@@ -415,46 +420,46 @@ mod tests {
         Records::build("shop", &[web, db, empty], &pods).with_ranges(vec!["10.42.0.0/16".parse().unwrap()])
     }
 
-    fn known(name: &str) -> Named {
+    fn lookup(name: &str) -> Named {
         match records().find(name) {
-            Meaning::Known(named) => named.clone(),
+            LookupResult::Known(named) => named.clone(),
             other => panic!("{name}: {other:?}"),
         }
     }
 
     #[test]
     fn services_and_pods_have_forward_and_reverse_records() {
-        assert_eq!(known("web.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 43, 1, 1)]);
-        assert_eq!(known("10-42-1-10.default.pod.cluster.local").addresses, [Ipv4Addr::new(10, 42, 1, 10)]);
-        assert_eq!(known("10.1.42.10.in-addr.arpa").pointers[0], "db-0.db.default.svc.cluster.local");
-        assert_eq!(known("1.1.43.10.in-addr.arpa").pointers, ["web.default.svc.cluster.local"]);
+        assert_eq!(lookup("web.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 43, 1, 1)]);
+        assert_eq!(lookup("10-42-1-10.default.pod.cluster.local").addresses, [Ipv4Addr::new(10, 42, 1, 10)]);
+        assert_eq!(lookup("10.1.42.10.in-addr.arpa").pointers[0], "db-0.db.default.svc.cluster.local");
+        assert_eq!(lookup("1.1.43.10.in-addr.arpa").pointers, ["web.default.svc.cluster.local"]);
     }
 
     #[test]
     fn headless_services_resolve_to_their_endpoints() {
-        assert_eq!(known("db.default.svc.cluster.local").addresses.len(), 2);
-        assert_eq!(known("db-0.db.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 42, 1, 10)]);
-        assert_eq!(known("db.default.svc.cluster.local").services.len(), 2);
-        assert_eq!(records().find("empty.default.svc.cluster.local"), Meaning::Unknown);
+        assert_eq!(lookup("db.default.svc.cluster.local").addresses.len(), 2);
+        assert_eq!(lookup("db-0.db.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 42, 1, 10)]);
+        assert_eq!(lookup("db.default.svc.cluster.local").services.len(), 2);
+        assert_eq!(records().find("empty.default.svc.cluster.local"), LookupResult::Unknown);
 
-        let targets = known("_http._tcp.db.default.svc.cluster.local").services;
+        let targets = lookup("_http._tcp.db.default.svc.cluster.local").services;
         assert_eq!(targets[0], (8080, "10-42-1-11.db.default.svc.cluster.local".to_owned()));
     }
 
     #[test]
-    fn containers_have_names_and_shared_aliases_but_never_shadow_a_service() {
+    fn container_names_never_shadow_a_service() {
         for name in ["both", "both.shop", "both.default.svc.cluster.local"] {
-            assert_eq!(known(name).addresses.len(), 2, "{name}");
+            assert_eq!(lookup(name).addresses.len(), 2, "{name}");
         }
 
-        assert_eq!(known("20.1.42.10.in-addr.arpa").pointers, ["one.shop"]);
-        assert_eq!(known("web.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 43, 1, 1)]);
-        assert_eq!(records().find("22.1.42.10.in-addr.arpa"), Meaning::Unknown);
-        assert_eq!(records().find("22.1.41.10.in-addr.arpa"), Meaning::Foreign);
+        assert_eq!(lookup("20.1.42.10.in-addr.arpa").pointers, ["one.shop"]);
+        assert_eq!(lookup("web.default.svc.cluster.local").addresses, [Ipv4Addr::new(10, 43, 1, 1)]);
+        assert_eq!(records().find("22.1.42.10.in-addr.arpa"), LookupResult::Unknown);
+        assert_eq!(records().find("22.1.41.10.in-addr.arpa"), LookupResult::Foreign);
     }
 
     #[test]
-    fn a_shared_name_goes_to_the_fittest_and_removal_leaves_nothing() {
+    fn shared_name_goes_to_the_highest_rank() {
         let pod = |last| NamedPod {
             namespace: "n".into(),
             address: [10, 42, 1, last].into(),
@@ -462,7 +467,7 @@ mod tests {
         };
 
         let addresses = |records: &Records, name| match records.find(name) {
-            Meaning::Known(named) => named.addresses.iter().map(|address| address.octets()[3]).collect(),
+            LookupResult::Known(named) => named.addresses.iter().map(|address| address.octets()[3]).collect(),
             _ => Vec::new(),
         };
 
@@ -477,7 +482,7 @@ mod tests {
         let mut records = Records::build("shop", [&service], [&pod(1)]);
         records.set_pod(&pod(2), Rank::UnreadyPod, true);
         assert_eq!(addresses(&records, "a"), [1]);
-        assert_eq!(records.find("a.n.svc.cluster.local"), Meaning::Unknown);
+        assert_eq!(records.find("a.n.svc.cluster.local"), LookupResult::Unknown);
 
         records.set_service(&service, false);
         records.set_pod(&pod(1), Rank::ReadyPod, false);
@@ -489,15 +494,15 @@ mod tests {
 
     #[test]
     fn ancestors_of_names_exist_and_other_names_do_not() {
-        assert_eq!(known("default.svc.cluster.local"), Named::default());
-        assert_eq!(known("_tcp.web.default.svc.cluster.local"), Named::default());
-        assert_eq!(records().find("nope.default.svc.cluster.local"), Meaning::Unknown);
-        assert_eq!(records().find("example.com"), Meaning::Foreign);
-        assert_eq!(records().find("notcluster.local"), Meaning::Foreign);
+        assert_eq!(lookup("default.svc.cluster.local"), Named::default());
+        assert_eq!(lookup("_tcp.web.default.svc.cluster.local"), Named::default());
+        assert_eq!(records().find("nope.default.svc.cluster.local"), LookupResult::Unknown);
+        assert_eq!(records().find("example.com"), LookupResult::Foreign);
+        assert_eq!(records().find("notcluster.local"), LookupResult::Foreign);
 
         for name in ["svc.cluster.local", "cluster.local"] {
             assert!(
-                matches!(Records::build("", &[], &[]).find(name), Meaning::Known(named) if named.is_empty())
+                matches!(Records::build("", &[], &[]).find(name), LookupResult::Known(named) if named.is_empty())
             );
         }
     }
@@ -509,11 +514,11 @@ mod tests {
         records.set_search(&["lan".into()]);
 
         for name in ["nas.front.lan", "web.n.svc.cluster.local.lan"] {
-            assert_eq!(records.find(name), Meaning::Unknown, "{name}");
+            assert_eq!(records.find(name), LookupResult::Unknown, "{name}");
         }
 
         for name in ["nas.lan", "nas.front.com", "other.front.lan"] {
-            assert_eq!(records.find(name), Meaning::Foreign, "{name}");
+            assert_eq!(records.find(name), LookupResult::Foreign, "{name}");
         }
     }
 }

@@ -22,13 +22,13 @@ use tokio::task::JoinSet;
 
 use super::client::{Scope, Upstream};
 use super::forward::{self, Forwarded, Forwarder};
-use super::records::{Meaning, Named, Records};
+use super::records::{LookupResult, Named, Records};
 use super::{DOMAIN, SERVER, UDP_PAYLOAD};
 
 /// The TTL of responses. It is short because endpoints change.
 const TTL_SECONDS: u32 = 5;
 /// The maximum length of a CNAME chain.
-const ALIASES_MAX: usize = 8;
+const MAX_ALIASES: usize = 8;
 
 /// Large enough for a burst from one client, so that other clients' queries are not dropped with it.
 const UDP_BUFFER: usize = 4 << 20;
@@ -62,8 +62,8 @@ impl Sockets {
         let mut sockets = Self::default();
         for address in addresses {
             let failed = |error| ServeError::Bind(*address, error);
-            let udp = bound(*address, SockType::Datagram).map_err(failed)?;
-            let tcp = bound(*address, SockType::Stream).map_err(failed)?;
+            let udp = bound_socket(*address, SockType::Datagram).map_err(failed)?;
+            let tcp = bound_socket(*address, SockType::Stream).map_err(failed)?;
             listen(&tcp, Backlog::MAXALLOWABLE).map_err(|error| failed(error.into()))?;
             sockets.0.push((*address, udp.into(), tcp.into()));
         }
@@ -72,7 +72,7 @@ impl Sockets {
     }
 }
 
-fn bound(address: SocketAddr, kind: SockType) -> io::Result<OwnedFd> {
+fn bound_socket(address: SocketAddr, kind: SockType) -> io::Result<OwnedFd> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let socket = socket(family, kind, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
 
@@ -150,7 +150,7 @@ pub(super) struct Handler {
 
 /// The parts of a response.
 #[derive(Default)]
-struct Answer {
+struct Response {
     code: ResponseCode,
     authoritative: bool,
     answers: Vec<Record>,
@@ -158,7 +158,7 @@ struct Answer {
     additionals: Vec<Record>,
 }
 
-impl Answer {
+impl Response {
     fn failure(code: ResponseCode) -> Self {
         Self { code, ..Self::default() }
     }
@@ -171,7 +171,7 @@ pub(super) struct ExternalQuery {
     aliases: Vec<Record>,
     name: String,
     query: Query,
-    completions: Vec<String>,
+    search_expansions: Vec<String>,
     upstream: Upstream,
 }
 
@@ -205,7 +205,7 @@ impl Handler {
     }
 
     fn answer(&self, request: Request) -> Outcome {
-        let fail = |code| Outcome::Done(encode(&request, &Answer::failure(code)));
+        let fail = |code| Outcome::Done(encode(&request, &Response::failure(code)));
         if request.metadata.op_code != OpCode::Query {
             return fail(ResponseCode::NotImp);
         }
@@ -223,34 +223,36 @@ impl Handler {
 
         let all = self.records.borrow();
         let records = &all.seen_by(client);
-        let mut name = text(query.name());
+        let mut name = to_lookup_key(query.name());
         let mut aliases = Vec::new();
         let mut found = loop {
             match records.find(&name) {
-                Meaning::Known(Named { alias: Some(alias), .. }) => {
-                    let Some(target) = absolute(alias).filter(|_| aliases.len() < ALIASES_MAX) else {
+                LookupResult::Known(Named { alias: Some(alias), .. }) => {
+                    let Some(target) = absolute(alias).filter(|_| aliases.len() < MAX_ALIASES) else {
                         return fail(ResponseCode::ServFail);
                     };
 
                     aliases.push(record(query.name(), RData::CNAME(CNAME(target.clone()))));
                     if query.query_type() == RecordType::CNAME {
-                        break Answer { authoritative: true, ..Answer::default() };
+                        break Response { authoritative: true, ..Response::default() };
                     }
 
                     name = alias.clone();
                     query = Query::query(target, query.query_type());
                 }
-                Meaning::Known(named) => break known(records, &name, &query, named, request.metadata.id),
-                Meaning::Unknown => break nothing(ResponseCode::NXDomain, &name),
-                Meaning::Foreign => {
-                    let expansions = records.completions(&name);
+                LookupResult::Known(named) => {
+                    break records_response(records, &name, &query, named, request.metadata.id);
+                }
+                LookupResult::Unknown => break empty_response(ResponseCode::NXDomain, &name),
+                LookupResult::Foreign => {
+                    let expansions = records.search_expansions(&name);
                     let upstream = records.upstream().clone();
                     return Outcome::Forward(Box::new(ExternalQuery {
                         request,
                         aliases,
                         name,
                         query,
-                        completions: expansions,
+                        search_expansions: expansions,
                         upstream,
                     }));
                 }
@@ -263,13 +265,13 @@ impl Handler {
 
     async fn forward(
         &self,
-        ExternalQuery { request, name, query, completions: expansions, upstream, .. }: &ExternalQuery,
-    ) -> Answer {
+        ExternalQuery { request, name, query, search_expansions: expansions, upstream, .. }: &ExternalQuery,
+    ) -> Response {
         let client = request.src().ip();
         let resolve = async |name: &str, query: &Query| match upstream {
             Upstream::Node => self.forwarder.ask(client, name, query).await,
             Upstream::Own { servers, netns } => {
-                forward::ask_own(client, servers, netns.as_deref(), query).await
+                forward::resolve_with(client, servers, netns.as_deref(), query).await
             }
         };
 
@@ -280,7 +282,7 @@ impl Handler {
                     if !answers.is_empty() {
                         answers.insert(0, record(query.name(), RData::CNAME(CNAME(target))));
                     }
-                    return Answer { answers, ..Answer::default() };
+                    return Response { answers, ..Response::default() };
                 }
                 Some(_) => {}
                 None => break,
@@ -289,15 +291,21 @@ impl Handler {
 
         match resolve(name, query).await {
             Some(Forwarded { code, answers, authorities }) => {
-                Answer { code, answers, authorities, ..Answer::default() }
+                Response { code, answers, authorities, ..Response::default() }
             }
-            None => Answer::failure(ResponseCode::ServFail),
+            None => Response::failure(ResponseCode::ServFail),
         }
     }
 }
 
 /// Builds the response for a known name. `rotation` rotates the records, because clients use the first address.
-fn known(records: &Scope<'_>, name: &str, query: &Query, named: &Named, rotation: u16) -> Answer {
+fn records_response(
+    records: &Scope<'_>,
+    name: &str,
+    query: &Query,
+    named: &Named,
+    rotation: u16,
+) -> Response {
     let data: Vec<RData> = match query.query_type() {
         // One record type is a sufficient response to ANY (RFC 8482).
         RecordType::A | RecordType::ANY => addresses(named).collect(),
@@ -320,7 +328,7 @@ fn known(records: &Scope<'_>, name: &str, query: &Query, named: &Named, rotation
     };
 
     if data.is_empty() {
-        return nothing(ResponseCode::NoError, name);
+        return empty_response(ResponseCode::NoError, name);
     }
 
     let first = if named.is_ordered { 0 } else { usize::from(rotation) % data.len() };
@@ -330,13 +338,13 @@ fn known(records: &Scope<'_>, name: &str, query: &Query, named: &Named, rotation
     let mut additionals = Vec::new();
     if query.query_type() == RecordType::SRV {
         for target in named.services.iter().map(|(_, target)| target).collect::<BTreeSet<_>>() {
-            if let (Meaning::Known(named), Some(name)) = (records.find(target), absolute(target)) {
+            if let (LookupResult::Known(named), Some(name)) = (records.find(target), absolute(target)) {
                 additionals.extend(addresses(named).map(|data| record(&name, data)));
             }
         }
     }
 
-    Answer { authoritative: true, answers, additionals, ..Answer::default() }
+    Response { authoritative: true, answers, additionals, ..Response::default() }
 }
 
 fn addresses(named: &Named) -> impl Iterator<Item = RData> {
@@ -344,10 +352,15 @@ fn addresses(named: &Named) -> impl Iterator<Item = RData> {
 }
 
 /// A response without records. Its authority section sets the negative caching time.
-fn nothing(code: ResponseCode, name: &str) -> Answer {
+fn empty_response(code: ResponseCode, name: &str) -> Response {
     let zone = [DOMAIN, "in-addr.arpa"].into_iter().find(|zone| name.ends_with(zone)).unwrap_or(name);
     let authority = absolute(zone).zip(start_of_authority()).map(|(zone, data)| record(&zone, data));
-    Answer { code, authoritative: true, authorities: authority.into_iter().collect(), ..Answer::default() }
+    Response {
+        code,
+        authoritative: true,
+        authorities: authority.into_iter().collect(),
+        ..Response::default()
+    }
 }
 
 fn record(name: &Name, data: RData) -> Record {
@@ -368,7 +381,7 @@ fn start_of_authority() -> Option<RData> {
 }
 
 /// Formats a name in lower case without the trailing dot. Only unusual labels take the slow path with escaping.
-fn text(name: &Name) -> String {
+fn to_lookup_key(name: &Name) -> String {
     let is_plain =
         |label: &[u8]| label.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte));
     let mut text = String::with_capacity(64);
@@ -385,7 +398,7 @@ fn text(name: &Name) -> String {
     text
 }
 
-fn encode(request: &Request, answer: &Answer) -> Option<Vec<u8>> {
+fn encode(request: &Request, answer: &Response) -> Option<Vec<u8>> {
     RESPONSES[COUNTED.iter().position(|code| *code == answer.code).unwrap_or(COUNTED.len())]
         .fetch_add(1, Relaxed);
 

@@ -28,10 +28,10 @@ impl Published {
                     published.node_addresses.insert(address);
                 }
                 // SSH must survive an address pool that overlaps the nodes' addresses.
-                Element::Balanced(address) if nodes.iter().all(|node| *node.ip() != address) => {
+                Element::LoadBalancer(address) if nodes.iter().all(|node| *node.ip() != address) => {
                     published.balancers.insert(address);
                 }
-                Element::Draw(Frontend::NodePort { protocol, port }, _)
+                Element::EndpointCount(Frontend::NodePort { protocol, port }, _)
                 | Element::Empty(Frontend::NodePort { protocol, port }) => {
                     published.ports.insert((protocol, port));
                 }

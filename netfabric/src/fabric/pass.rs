@@ -20,18 +20,18 @@ const MAX_LOGGED: usize = 8;
 impl Worker {
     /// Reconciles the kernel with `desired` and reports the result.
     pub(super) fn reconcile(&mut self, desired: &Desired, full: bool) -> Report {
-        self.listen();
+        self.process_notifications();
         let began = now();
-        self.stale |= full || self.later.due(began).is_some_and(|due| due <= began);
+        self.stale |= full || self.retry_backoff.due(began).is_some_and(|due| due <= began);
 
-        let known = self.known(desired);
+        let known = self.current_state(desired);
         let took = now() - began;
-        self.ours.record_pass(began, took);
+        self.drift_backoff.record_pass(began, took);
 
         let mut observed = match known {
             Ok(observed) => observed,
             Err(error) => {
-                self.later.want();
+                self.retry_backoff.trigger();
                 return failed(Subject::Rules, error.to_string());
             }
         };
@@ -40,14 +40,14 @@ impl Worker {
         let plan = self.planner.plan(desired, &observed);
         let mut report = Report { conditions: self.conditions.clone(), ..Report::default() };
         let refused = plan.refused.len();
-        self.stale = !self.carry_out(plan, desired, &mut observed, &mut report);
+        self.stale = !self.apply_plan(plan, desired, &mut observed, &mut report);
         self.observed = Some(observed);
 
         if report.failures.len() > refused {
-            self.later.want();
+            self.retry_backoff.trigger();
         }
 
-        let drifted = std::mem::take(&mut self.disturbances);
+        let drifted = std::mem::take(&mut self.drifted);
         if report.changes > 0 && !drifted.is_empty() {
             let changed = drifted.join(", ");
             tracing::warn!(
@@ -60,24 +60,24 @@ impl Worker {
     }
 
     /// Processes the notifications of external changes.
-    pub(super) fn listen(&mut self) {
+    pub(super) fn process_notifications(&mut self) {
         let Some(observed) = &mut self.observed else { return };
         let drift = self.monitor.drift(&self.nft.take_ports(), &mut self.indexes, observed);
         self.stale |= drift.unknown;
 
         if drift.unknown || !drift.ours.is_empty() {
-            self.ours.want();
+            self.drift_backoff.trigger();
         }
         if drift.rules {
-            self.later.want();
+            self.retry_backoff.trigger();
         }
 
-        let capacity = MAX_LOGGED.saturating_sub(self.disturbances.len());
-        self.disturbances.extend(drift.ours.into_iter().take(capacity));
+        let capacity = MAX_LOGGED.saturating_sub(self.drifted.len());
+        self.drifted.extend(drift.ours.into_iter().take(capacity));
     }
 
     /// The cached kernel state, or else a freshly read one.
-    fn known(&mut self, desired: &Desired) -> Result<Observed, ObserveError> {
+    fn current_state(&mut self, desired: &Desired) -> Result<Observed, ObserveError> {
         if !self.stale
             && let Some(observed) = self.observed.take()
         {
@@ -87,7 +87,7 @@ impl Worker {
         self.planner = Planner::default();
         let began = now();
         let observation = observe(&self.route, &self.netfilter, desired);
-        self.later.record_pass(began, now() - began);
+        self.retry_backoff.record_pass(began, now() - began);
 
         let observation = observation?;
         keep_half_closed_connections();
@@ -101,7 +101,7 @@ impl Worker {
             }
         }
 
-        Ok(Observed { finds_sockets: self.finds_sockets, ..observation.observed })
+        Ok(Observed { has_socket_match: self.has_socket_match, ..observation.observed })
     }
 
     /// What a pass would change or reject, and what other programs block.
@@ -110,7 +110,8 @@ impl Worker {
             Ok(observation) => observation,
             Err(error) => return vec![error.to_string()],
         };
-        let plan = plan(desired, &Observed { finds_sockets: self.finds_sockets, ..observation.observed });
+        let plan =
+            plan(desired, &Observed { has_socket_match: self.has_socket_match, ..observation.observed });
         let steps = plan.steps.iter().flat_map(|step| {
             step.action.differences().into_iter().map(|difference| (&step.subject, difference))
         });
@@ -125,7 +126,7 @@ impl Worker {
     }
 
     /// Applies the plan. Returns false if the cached state may be wrong afterwards.
-    pub(super) fn carry_out(
+    pub(super) fn apply_plan(
         &mut self,
         plan: Plan,
         desired: &Desired,
@@ -142,7 +143,7 @@ impl Worker {
                 continue;
             }
 
-            match self.carry_out_one(&step.action, desired, &report.node_port_addresses) {
+            match self.apply_action(&step.action, desired, &report.node_port_addresses) {
                 Ok(()) => {
                     tracing::debug!(subject = %step.subject, action = ?step.action, "network changed");
                     observed.absorb(&step.action);
@@ -165,7 +166,7 @@ impl Worker {
         is_cache_valid
     }
 
-    fn carry_out_one(
+    fn apply_action(
         &mut self,
         action: &Action,
         desired: &Desired,

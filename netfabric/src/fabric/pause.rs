@@ -6,46 +6,46 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The initial back-off.
-const FIRST: Duration = Duration::from_millis(100);
+const INITIAL_DELAY: Duration = Duration::from_millis(100);
 /// Repeated passes take at most `1 / SHARE` of the time, however long each one is.
 const SHARE: u32 = 10;
 
 /// The back-off for one trigger of passes.
 #[derive(Debug)]
-pub struct Pause {
-    longest: Duration,
-    pause: Duration,
+pub struct Backoff {
+    max_delay: Duration,
+    delay: Duration,
     /// No pass runs before this time.
     until: Option<Instant>,
-    wanted: bool,
+    is_triggered: bool,
 }
 
-impl Pause {
+impl Backoff {
     pub const fn new(max_delay: Duration) -> Self {
-        Self { longest: max_delay, pause: FIRST, until: None, wanted: false }
+        Self { max_delay, delay: INITIAL_DELAY, until: None, is_triggered: false }
     }
 
     /// Records that the trigger has fired.
-    pub const fn want(&mut self) {
-        self.wanted = true;
+    pub const fn trigger(&mut self) {
+        self.is_triggered = true;
     }
 
     /// When the next pass is due, if the trigger has fired since the last one.
     pub fn due(&self, now: Instant) -> Option<Instant> {
-        self.wanted.then(|| self.until.map_or(now, |until| until.max(now)))
+        self.is_triggered.then(|| self.until.map_or(now, |until| until.max(now)))
     }
 
     /// Records a full pass and its duration.
     pub fn record_pass(&mut self, now: Instant, took: Duration) {
-        if !std::mem::take(&mut self.wanted) {
+        if !std::mem::take(&mut self.is_triggered) {
             return;
         }
 
-        let is_recurring = self.until.is_some_and(|until| now < until + self.pause);
-        self.pause = if is_recurring { (self.pause * 2).min(self.longest) } else { FIRST };
+        let is_recurring = self.until.is_some_and(|until| now < until + self.delay);
+        self.delay = if is_recurring { (self.delay * 2).min(self.max_delay) } else { INITIAL_DELAY };
 
-        let share = if is_recurring { took * SHARE } else { FIRST };
-        self.until = Some(now + self.pause.max(share));
+        let share = if is_recurring { took * SHARE } else { INITIAL_DELAY };
+        self.until = Some(now + self.delay.max(share));
     }
 }
 
@@ -53,15 +53,15 @@ impl Pause {
 mod tests {
     use super::*;
 
-    const LONGEST: Duration = Duration::from_secs(1);
+    const MAX_DELAY: Duration = Duration::from_secs(1);
 
     /// The times of the passes, in seconds, when the trigger fires every `every_ms` for ten seconds.
-    fn passes(backoff: &mut Pause, start: Instant, every_ms: u64, took: Duration) -> Vec<f32> {
+    fn passes(backoff: &mut Backoff, start: Instant, every_ms: u64, took: Duration) -> Vec<f32> {
         let mut passes = Vec::new();
         for passed in (0..10_000).step_by(10).map(Duration::from_millis) {
             let now = start + passed;
             if (passed.as_millis() as u64).is_multiple_of(every_ms) {
-                backoff.want();
+                backoff.trigger();
             }
 
             if backoff.due(now).is_some_and(|due| due <= now) {
@@ -79,24 +79,24 @@ mod tests {
     }
 
     #[test]
-    fn an_occasional_trigger_causes_an_immediate_pass() {
-        let times = passes(&mut Pause::new(LONGEST), start(), 2_500, Duration::from_millis(20));
+    fn occasional_trigger_causes_an_immediate_pass() {
+        let times = passes(&mut Backoff::new(MAX_DELAY), start(), 2_500, Duration::from_millis(20));
         assert_eq!(times, [0.0, 2.5, 5.0, 7.5]);
     }
 
     #[test]
-    fn a_storm_backs_off_up_to_the_longest_pause() {
-        let mut backoff = Pause::new(LONGEST);
+    fn storm_backs_off_up_to_the_maximum() {
+        let mut backoff = Backoff::new(MAX_DELAY);
         let start = start();
         let times = passes(&mut backoff, start, 20, Duration::from_millis(20));
         assert_eq!(times[..5], [0.0, 0.1, 0.3, 0.7, 1.5]);
         assert_eq!(times.len(), 13);
-        assert!(backoff.due(start + 10 * LONGEST).is_some_and(|due| due <= start + 11 * LONGEST));
+        assert!(backoff.due(start + 10 * MAX_DELAY).is_some_and(|due| due <= start + 11 * MAX_DELAY));
     }
 
     #[test]
     fn long_passes_take_a_tenth_of_the_time() {
-        let times = passes(&mut Pause::new(LONGEST), start(), 20, Duration::from_millis(400));
+        let times = passes(&mut Backoff::new(MAX_DELAY), start(), 20, Duration::from_millis(400));
         assert_eq!(times, [0.0, 0.1, 4.1, 8.1]);
     }
 }

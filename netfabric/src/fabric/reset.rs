@@ -19,7 +19,7 @@ impl Worker {
         let _ = crate::arp::yield_when_announced(&BTreeSet::new());
         let drill = crate::drill::remove().err().map(|error| error.to_string());
 
-        let empty = nothing();
+        let empty = empty_desired();
         let observed = observe(&self.route, &self.netfilter, &empty);
         let mut report = Report::default();
         match observed {
@@ -28,8 +28,8 @@ impl Worker {
                 self.indexes = indexes;
                 let mut plan = crate::plan::plan(&empty, &observed);
                 plan.refused.clear();
-                plan.steps.retain(|step| removes(&step.action));
-                self.carry_out(plan, &empty, &mut observed, &mut report);
+                plan.steps.retain(|step| is_removal(&step.action));
+                self.apply_plan(plan, &empty, &mut observed, &mut report);
             }
         }
 
@@ -38,7 +38,7 @@ impl Worker {
     }
 }
 
-fn removes(action: &Action) -> bool {
+fn is_removal(action: &Action) -> bool {
     matches!(
         action,
         Action::DeleteLink { .. }
@@ -52,7 +52,7 @@ fn removes(action: &Action) -> bool {
 }
 
 /// A node without any network.
-fn nothing() -> Desired {
+fn empty_desired() -> Desired {
     Desired {
         node: LocalNode { name: NodeName::from(""), underlay: IpAddr::V4(Ipv4Addr::UNSPECIFIED) },
         networks: Vec::new(),

@@ -25,7 +25,7 @@ use crate::observed::{Flow, Frontend, Route};
 use crate::table::script;
 
 /// Scripts of at least this many bytes run in a separate process.
-const LONG_SCRIPT: usize = 64 * 1024;
+const LONG_SCRIPT_BYTES: usize = 64 * 1024;
 
 /// Why an action failed.
 #[derive(Debug, thiserror::Error)]
@@ -90,24 +90,25 @@ impl Tools<'_> {
             Action::SetSysctl { path, value } => set_sysctl(path, value),
             Action::CreateOverlay { link, vni, local, port, mac, mtu } => {
                 let created = links::create_vxlan(self.route, link, *vni, (*local, *port).into(), *mac, *mtu);
-                self.said(format!("create {link} (VXLAN {vni})"), created)?;
+                self.with_context(format!("create {link} (VXLAN {vni})"), created)?;
                 prepare(link);
                 Ok(())
             }
-            Action::SetChecksumOffload { link, on } => self.said(
+            Action::SetChecksumOffload { link, on } => self.with_context(
                 format!("change TX checksum offload of {link}"),
                 ethtool::set_tx_checksum(link.as_str(), *on),
             ),
-            Action::RepairLink { link, mac, mtu } => self
-                .with(link, "repair", |applier, index| links::repair_link(applier.route, index, *mac, *mtu)),
+            Action::RepairLink { link, mac, mtu } => self.on_link(link, "repair", |applier, index| {
+                links::repair_link(applier.route, index, *mac, *mtu)
+            }),
             Action::DeleteLink { link } => {
                 self.indexes.remove(link);
-                let result = absent_is_fine(links::delete_link(self.route, link));
-                self.said(format!("remove {link}"), result)
+                let result = ignore_missing(links::delete_link(self.route, link));
+                self.with_context(format!("remove {link}"), result)
             }
             Action::AddAddress { link, address } => {
-                self.with(link, &format!("add {address} to"), |applier, index| {
-                    present_is_fine(addresses::add(applier.route, index, *address, label(link).as_deref()))?;
+                self.on_link(link, &format!("add {address} to"), |applier, index| {
+                    ignore_existing(addresses::add(applier.route, index, *address, label(link).as_deref()))?;
                     if !link.is_ours() && !link.is_loopback() {
                         crate::arp::announce(&[*address].into());
                     }
@@ -115,7 +116,7 @@ impl Tools<'_> {
                 })
             }
             Action::DeleteAddress { link, address } => {
-                self.without(link, &format!("remove {address} from"), |applier, index| {
+                self.remove_from_link(link, &format!("remove {address} from"), |applier, index| {
                     addresses::delete(applier.route, index, *address, label(link).as_deref())
                 })
             }
@@ -127,41 +128,42 @@ impl Tools<'_> {
                 prepare(link);
                 Ok(())
             }
-            Action::ResizePod { end, .. } => {
-                self.said(format!("change the MTU of the pod's {}", end.name()), pod::resize(end.clone()))
-            }
+            Action::ResizePod { end, .. } => self.with_context(
+                format!("change the MTU of the pod's {}", end.name()),
+                pod::resize(end.clone()),
+            ),
             Action::CreateTunnel { link, mtu } => {
                 links::create_wireguard(self.route, link, *mtu).map_err(ApplyError::Wireguard)?;
                 prepare(link);
                 Ok(())
             }
-            Action::SetTunnelKey { link, private_key, port, .. } => self.said(
+            Action::SetTunnelKey { link, private_key, port, .. } => self.with_context(
                 format!("set up {link} on port {port}/udp"),
                 wireguard::set_key(link, private_key, *port),
             ),
             Action::PutTunnelPeer { link, key, peer } => {
-                self.said(format!("add key {key:?} to {link}"), wireguard::put_peer(link, *key, peer))
+                self.with_context(format!("add key {key:?} to {link}"), wireguard::put_peer(link, *key, peer))
             }
-            Action::DeleteTunnelPeer { link, key } => self.said(
+            Action::DeleteTunnelPeer { link, key } => self.with_context(
                 format!("remove key {key:?} from {link}"),
-                absent_is_fine(wireguard::delete_peer(link, *key)),
+                ignore_missing(wireguard::delete_peer(link, *key)),
             ),
             Action::Table(transaction) => Ok(self.run(&script::render(transaction))?),
             Action::Forget { flows, dead } => {
-                let result = self.forget(flows, dead);
-                self.said("delete tracked connections".to_owned(), result)
+                let result = self.delete_connections(flows, dead);
+                self.with_context("delete tracked connections".to_owned(), result)
             }
-            Action::ForgetBypassing { frontends } => {
-                let result = self.forget_bypassing(frontends);
-                self.said("delete tracked UDP flows".to_owned(), result)
+            Action::DeleteBypassingFlows { frontends } => {
+                let result = self.delete_bypassing_flows(frontends);
+                self.with_context("delete tracked UDP flows".to_owned(), result)
             }
             Action::AddRoutingRule(rule) => {
-                let result = present_is_fine(rules::add(self.route, *rule));
-                self.said(format!("add the routing rule {rule}"), result)
+                let result = ignore_existing(rules::add(self.route, *rule));
+                self.with_context(format!("add the routing rule {rule}"), result)
             }
             Action::DeleteRoutingRule(rule) => {
-                let result = absent_is_fine(rules::delete(self.route, *rule));
-                self.said(format!("remove the routing rule {rule}"), result)
+                let result = ignore_missing(rules::delete(self.route, *rule));
+                self.with_context(format!("remove the routing rule {rule}"), result)
             }
             Action::UpdateForwardChain { variant, update } => {
                 iptables::update(*variant, update).map_err(ApplyError::Iptables)
@@ -173,7 +175,11 @@ impl Tools<'_> {
 
     /// Interactive nft is slow at reading long lines: it takes three times as long for 40,000 elements.
     fn run(&mut self, script: &str) -> Result<(), NftError> {
-        if script.len() > LONG_SCRIPT { self.nft.run_in_new_process(script) } else { self.nft.run(script) }
+        if script.len() > LONG_SCRIPT_BYTES {
+            self.nft.run_in_new_process(script)
+        } else {
+            self.nft.run(script)
+        }
     }
 
     fn apply_route(&mut self, action: &Action) -> Result<(), ApplyError> {
@@ -185,10 +191,10 @@ impl Tools<'_> {
 
         let result = info.and_then(|info| match action {
             Action::PutRoute { replace, .. } => routes::put_route(self.route, &info, *replace),
-            _ => absent_is_fine(routes::delete_route(self.route, &info)),
+            _ => ignore_missing(routes::delete_route(self.route, &info)),
         });
 
-        self.said(format!("change the route to {to}"), result)
+        self.with_context(format!("change the route to {to}"), result)
     }
 
     /// `None` if the interface, and therefore the route, no longer exists.
@@ -208,7 +214,7 @@ impl Tools<'_> {
     fn apply_entry(&mut self, action: &Action) -> Result<(), ApplyError> {
         match action {
             Action::PutNeighbour { link, address, mac } => {
-                self.with(link, &format!("add neighbour {address} to"), |applier, index| {
+                self.on_link(link, &format!("add neighbour {address} to"), |applier, index| {
                     neighbours::put_neighbour(
                         applier.route,
                         NeighbourInfo { link: index, address: *address, mac: *mac },
@@ -216,11 +222,11 @@ impl Tools<'_> {
                 })
             }
             Action::DeleteNeighbour { link, address } => {
-                self.without(link, &format!("remove neighbour {address} from"), |applier, index| {
+                self.remove_from_link(link, &format!("remove neighbour {address} from"), |applier, index| {
                     neighbours::delete_neighbour(applier.route, index, *address)
                 })
             }
-            Action::PutForwarding { link, mac, to } => self.with(
+            Action::PutForwarding { link, mac, to } => self.on_link(
                 link,
                 &format!("add the forwarding entry for {mac} to {to} on"),
                 |applier, index| {
@@ -230,7 +236,7 @@ impl Tools<'_> {
                     )
                 },
             ),
-            Action::DeleteForwarding { link, mac, to } => self.without(
+            Action::DeleteForwarding { link, mac, to } => self.remove_from_link(
                 link,
                 &format!("remove the forwarding entry for {mac} to {to} on"),
                 |applier, index| {
@@ -242,7 +248,7 @@ impl Tools<'_> {
         }
     }
 
-    fn forget(&self, flows: &[Flow], dead: &[Ipv4Net]) -> io::Result<()> {
+    fn delete_connections(&self, flows: &[Flow], dead: &[Ipv4Net]) -> io::Result<()> {
         let flows: BTreeSet<&Flow> = flows.iter().collect();
         let protocols: Vec<Protocol> = flows.iter().map(|flow| flow.frontend.protocol()).collect();
 
@@ -278,7 +284,7 @@ impl Tools<'_> {
         Ok(())
     }
 
-    fn forget_bypassing(&self, frontends: &BTreeSet<Frontend>) -> io::Result<()> {
+    fn delete_bypassing_flows(&self, frontends: &BTreeSet<Frontend>) -> io::Result<()> {
         for flow in conntrack::untranslated(self.netfilter)? {
             if observe::bypassed_by(&flow, self.desired, self.node_port_addresses)
                 .any(|frontend| frontends.contains(&frontend))
@@ -303,7 +309,7 @@ impl Tools<'_> {
         Ok(found)
     }
 
-    fn with(
+    fn on_link(
         &mut self,
         link: &LinkName,
         what: &str,
@@ -313,11 +319,11 @@ impl Tools<'_> {
             index.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the interface does not exist"))
         });
         let result = index.and_then(|index| work(self, index));
-        self.said(format!("{what} {link}"), result)
+        self.with_context(format!("{what} {link}"), result)
     }
 
     /// Removes something from an interface. Does nothing if the interface does not exist.
-    fn without(
+    fn remove_from_link(
         &mut self,
         link: &LinkName,
         what: &str,
@@ -326,14 +332,14 @@ impl Tools<'_> {
         match self.index(link) {
             Ok(None) => Ok(()),
             Ok(Some(index)) => {
-                let result = absent_is_fine(work(self, index));
-                self.said(format!("{what} {link}"), result)
+                let result = ignore_missing(work(self, index));
+                self.with_context(format!("{what} {link}"), result)
             }
             Err(source) => Err(ApplyError::Netlink { what: format!("find {link}"), source }),
         }
     }
 
-    fn said(&self, what: String, result: io::Result<()>) -> Result<(), ApplyError> {
+    fn with_context(&self, what: String, result: io::Result<()>) -> Result<(), ApplyError> {
         result.map_err(|source| ApplyError::Netlink { what, source })
     }
 }
@@ -382,11 +388,11 @@ pub fn prepare(link: &LinkName) {
     }
 }
 
-fn present_is_fine(result: io::Result<()>) -> io::Result<()> {
+fn ignore_existing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.raw_os_error() == Some(libc::EEXIST) { Ok(()) } else { Err(error) })
 }
 
-fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     const ABSENT: [i32; 5] = [libc::ENODEV, libc::ENOENT, libc::ESRCH, libc::EADDRNOTAVAIL, libc::ENXIO];
     result.or_else(|error| {
         if error.raw_os_error().is_some_and(|code| ABSENT.contains(&code)) { Ok(()) } else { Err(error) }

@@ -58,8 +58,8 @@ pub struct Key(Vec<Tuple>);
 /// A conntrack entry.
 struct Entry {
     key: Key,
-    first: Direction,
-    back: Direction,
+    original: Direction,
+    reply: Direction,
     status: Status,
 }
 
@@ -104,7 +104,7 @@ fn dump<T>(
     convert: fn(Entry) -> Option<T>,
 ) -> io::Result<Vec<T>> {
     let mut attributes = vec![
-        plain(&ConntrackAttribute::CtaStatus(status)),
+        to_raw(&ConntrackAttribute::CtaStatus(status)),
         DefaultNla::new(STATUS_MASK, mask.bits().to_be_bytes().to_vec()),
     ];
     if only_udp {
@@ -112,7 +112,7 @@ fn dump<T>(
         let flags = DefaultNla::new(FILTER_ORIG_FLAGS, FILTER_BY_PROTO.to_ne_bytes().to_vec());
         let mut filter = vec![0; flags.buffer_len()];
         flags.emit(&mut filter);
-        attributes.push(plain(&ConntrackAttribute::CtaTupleOrig(vec![udp])));
+        attributes.push(to_raw(&ConntrackAttribute::CtaTupleOrig(vec![udp])));
         attributes.push(DefaultNla::new(FILTER | NESTED, filter));
     }
 
@@ -126,7 +126,7 @@ fn dump<T>(
 
 /// Converts to a raw attribute. The crate's own types drop the nested flag of an attribute that they do not
 /// know, which the kernel rejects. Raw attributes keep the flag.
-fn plain(attribute: &ConntrackAttribute) -> DefaultNla {
+fn to_raw(attribute: &ConntrackAttribute) -> DefaultNla {
     let mut value = vec![0; attribute.value_len()];
     attribute.emit_value(&mut value);
     let nested = if attribute.is_nested() { NESTED } else { 0 };
@@ -186,12 +186,12 @@ fn read(response: Raw<'_>) -> Option<Entry> {
         }
     }
 
-    Some(Entry { first: direction(&original), back: direction(&reply), key: Key(original), status })
+    Some(Entry { original: direction(&original), reply: direction(&reply), key: Key(original), status })
 }
 
 impl Entry {
     fn translated(self) -> Option<Translated> {
-        let Entry { key, first: original, back: reply, status } = self;
+        let Entry { key, original, reply, status } = self;
         if !status.contains(Status::DstNat) {
             return None;
         }
@@ -213,7 +213,7 @@ impl Entry {
     }
 
     fn untranslated(self) -> Option<Untranslated> {
-        let Entry { key, first: original, back: reply, status } = self;
+        let Entry { key, original, reply, status } = self;
         if status.contains(Status::DstNat) || original.protocol? != Number::Udp {
             return None;
         }
@@ -234,12 +234,12 @@ fn direction(tuples: &[Tuple]) -> Direction {
         match tuple {
             Tuple::Ip(parts) => {
                 for part in parts {
-                    take_address(&mut direction, part);
+                    read_address(&mut direction, part);
                 }
             }
             Tuple::Proto(parts) => {
                 for part in parts {
-                    take_protocol(&mut direction, part);
+                    read_protocol(&mut direction, part);
                 }
             }
             _ => {}
@@ -249,7 +249,7 @@ fn direction(tuples: &[Tuple]) -> Direction {
     direction
 }
 
-fn take_address(direction: &mut Direction, part: &IPTuple) {
+fn read_address(direction: &mut Direction, part: &IPTuple) {
     match part {
         IPTuple::SourceAddress(IpAddr::V4(address)) => direction.source = Some(*address),
         IPTuple::DestinationAddress(IpAddr::V4(address)) => direction.destination = Some(*address),
@@ -257,7 +257,7 @@ fn take_address(direction: &mut Direction, part: &IPTuple) {
     }
 }
 
-fn take_protocol(direction: &mut Direction, part: &ProtoTuple) {
+fn read_protocol(direction: &mut Direction, part: &ProtoTuple) {
     match part {
         ProtoTuple::Protocol(number) => direction.protocol = Some(*number),
         ProtoTuple::SourcePort(port) => direction.source_port = Some(*port),

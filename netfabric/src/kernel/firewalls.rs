@@ -14,7 +14,7 @@ use crate::table::read;
 pub fn legacy_firewall_in_the_way(ports: &[(u16, &str)]) -> Option<String> {
     let mut rules = legacy_rules();
     firewall::ignore_dockers_policy(&mut rules, &filter_tables(&[]));
-    firewall::in_the_way(&rules, 1, ports)
+    firewall::describe_blocking(&rules, 1, ports)
 }
 
 /// For traffic that is known to fail: the chains at this hook that can drop packets, and a command that allows

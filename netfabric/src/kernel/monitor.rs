@@ -74,7 +74,7 @@ impl Monitor {
     }
 
     /// Returns when there may be notifications.
-    pub async fn hears(&self) {
+    pub async fn notified(&self) {
         tokio::select! {
             () = self.route.ready() => {}
             () = self.netfilter.ready() => {}
@@ -85,7 +85,7 @@ impl Monitor {
     /// the ports of our nft processes.
     pub fn drift(&self, own_ports: &BTreeSet<u32>, indexes: &mut Indexes, observed: &mut Observed) -> Drift {
         let mut notifications = Notifications::default();
-        let is_complete = self.route.drain(|message| notifications.take(message)).is_ok();
+        let is_complete = self.route.drain(|message| notifications.record(message)).is_ok();
 
         let foreign = |message: &Raw<'_>| !own_ports.contains(&message.port_number());
         let rules = self.netfilter.drain(|message| {
@@ -98,7 +98,7 @@ impl Monitor {
         });
 
         notifications.lost = !is_complete || rules.is_err();
-        notifications.against(indexes, observed)
+        notifications.compare_with(indexes, observed)
     }
 }
 
@@ -111,26 +111,26 @@ fn is_about_table(payload: &[u8], family: i32, name: &str) -> bool {
 }
 
 impl Notifications {
-    fn take(&mut self, message: Raw<'_>) {
+    fn record(&mut self, message: Raw<'_>) {
         let message = NetlinkMessage::<RouteNetlinkMessage>::deserialize(message.into_inner());
         match message.map(|message| message.payload) {
-            Ok(NetlinkPayload::InnerMessage(message)) => self.take_message(message),
+            Ok(NetlinkPayload::InnerMessage(message)) => self.record_message(message),
             Ok(_) => {}
             // An undecodable message may be about our objects.
             Err(_) => self.lost = true,
         }
     }
 
-    fn take_message(&mut self, message: RouteNetlinkMessage) {
+    fn record_message(&mut self, message: RouteNetlinkMessage) {
         match message {
-            RouteNetlinkMessage::NewLink(link) => self.take_link(&link, true),
-            RouteNetlinkMessage::DelLink(link) => self.take_link(&link, false),
-            RouteNetlinkMessage::NewRoute(route) => self.take_route(&route, true),
-            RouteNetlinkMessage::DelRoute(route) => self.take_route(&route, false),
-            RouteNetlinkMessage::NewNeighbour(entry) => self.take_entry(&entry, true),
-            RouteNetlinkMessage::DelNeighbour(entry) => self.take_entry(&entry, false),
-            RouteNetlinkMessage::NewRule(rule) => self.take_rule(&rule, true),
-            RouteNetlinkMessage::DelRule(rule) => self.take_rule(&rule, false),
+            RouteNetlinkMessage::NewLink(link) => self.record_link(&link, true),
+            RouteNetlinkMessage::DelLink(link) => self.record_link(&link, false),
+            RouteNetlinkMessage::NewRoute(route) => self.record_route(&route, true),
+            RouteNetlinkMessage::DelRoute(route) => self.record_route(&route, false),
+            RouteNetlinkMessage::NewNeighbour(entry) => self.record_entry(&entry, true),
+            RouteNetlinkMessage::DelNeighbour(entry) => self.record_entry(&entry, false),
+            RouteNetlinkMessage::NewRule(rule) => self.record_rule(&rule, true),
+            RouteNetlinkMessage::DelRule(rule) => self.record_rule(&rule, false),
             RouteNetlinkMessage::NewAddress(address) => {
                 self.addresses
                     .extend(read_address(address).map(|found| ((found.index, found.address), true)));
@@ -143,7 +143,7 @@ impl Notifications {
         }
     }
 
-    fn take_link(&mut self, message: &LinkMessage, exists: bool) {
+    fn record_link(&mut self, message: &LinkMessage, exists: bool) {
         let link = read_link(message);
         let name = LinkName::foreign(link.name.clone());
 
@@ -155,7 +155,7 @@ impl Notifications {
     }
 
     /// Another program's route to the same destination may have replaced ours.
-    fn take_route(&mut self, message: &RouteMessage, exists: bool) {
+    fn record_route(&mut self, message: &RouteMessage, exists: bool) {
         let ours = read_route(message).is_some();
         if (ours || exists)
             && let Some(to) = read_target(message)
@@ -164,7 +164,7 @@ impl Notifications {
         }
     }
 
-    fn take_rule(&mut self, message: &RuleMessage, exists: bool) {
+    fn record_rule(&mut self, message: &RuleMessage, exists: bool) {
         match read_rule(message) {
             RuleInfo::Ours(rule) => {
                 self.routing_rules.insert(rule, exists);
@@ -173,7 +173,7 @@ impl Notifications {
         }
     }
 
-    fn take_entry(&mut self, message: &NeighbourMessage, exists: bool) {
+    fn record_entry(&mut self, message: &NeighbourMessage, exists: bool) {
         // Up to Linux 6.12, a new forwarding entry is announced twice: by the VXLAN driver, and then by generic code
         // that omits the destination. The second message must not replace the first.
         let has_destination = message
@@ -200,7 +200,7 @@ impl Notifications {
     }
 
     /// The differences from the cached state.
-    fn against(self, indexes: &mut Indexes, observed: &mut Observed) -> Drift {
+    fn compare_with(self, indexes: &mut Indexes, observed: &mut Observed) -> Drift {
         let mut drift = Drift { rules: self.rules, unknown: self.lost, ..Drift::default() };
         for (name, link) in self.links {
             match (link, observed.links.get(&name)) {
@@ -213,7 +213,7 @@ impl Notifications {
                     if (link.up, link.mtu, link.mac.unwrap_or(Mac::NONE))
                         == (known.up, known.mtu, known.mac) => {}
                 (None, None) => {}
-                (Some(_), _) => drift.see(format!("interface {name}")),
+                (Some(_), _) => drift.add(format!("interface {name}")),
             }
         }
 
@@ -260,7 +260,7 @@ impl Notifications {
         drift.unknown |= self.iptables_filter && !observed.filter_tables.is_empty();
 
         if self.table {
-            drift.see(format!("nft table inet {NAME}"));
+            drift.add(format!("nft table inet {NAME}"));
         }
 
         drift
@@ -268,14 +268,14 @@ impl Notifications {
 }
 
 impl Drift {
-    fn see(&mut self, what: String) {
+    fn add(&mut self, what: String) {
         self.ours.push(what);
         self.unknown = true;
     }
 
     fn compare<T: PartialEq>(&mut self, what: &str, id: impl Display, notified: T, known: T) {
         if notified != known {
-            self.see(format!("{what} {id}"));
+            self.add(format!("{what} {id}"));
         }
     }
 }
@@ -320,13 +320,13 @@ mod tests {
 
         let mut notifications = Notifications::default();
         for message in messages {
-            notifications.take_message(message);
+            notifications.record_message(message);
         }
-        notifications.against(&mut indexes, &mut observed).ours
+        notifications.compare_with(&mut indexes, &mut observed).ours
     }
 
     #[test]
-    fn the_second_notification_of_older_kernels_neither_reports_nor_hides_a_change() {
+    fn duplicate_forwarding_notification_is_ignored() {
         use RouteNetlinkMessage::{DelNeighbour, NewNeighbour};
 
         let own = [NewNeighbour(entry(Some(PEER))), NewNeighbour(entry(None))];

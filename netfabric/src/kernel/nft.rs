@@ -60,7 +60,7 @@ fn nft() -> Command {
 /// The process, started when first needed.
 #[derive(Debug, Default)]
 pub struct Session {
-    running: Option<Running>,
+    running: Option<Process>,
     scripts: u64,
     /// The number of upcoming scripts that are isolated from other programs' tables.
     isolated: u64,
@@ -69,14 +69,14 @@ pub struct Session {
 }
 
 #[derive(Debug)]
-struct Running {
+struct Process {
     child: Child,
     input: ChildStdin,
     errors: ChildStderr,
     sent: usize,
 }
 
-impl Drop for Running {
+impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -121,15 +121,15 @@ impl Session {
 
         let mut running = match self.running.take() {
             Some(running) => running,
-            None => Running::start().map_err(NftError::Start)?,
+            None => Process::start().map_err(NftError::Start)?,
         };
         self.scripts += 1;
         self.ports.insert(running.child.id());
 
-        let output = running.ask(script, &format!("@done{}", self.scripts))?;
+        let output = running.execute(script, &format!("@done{}", self.scripts))?;
         self.running = Some(running);
 
-        match complaint(&output) {
+        match script_error(&output) {
             None => Ok(()),
             Some(error) => Err(NftError::Refused(error)),
         }
@@ -150,7 +150,7 @@ impl Session {
     }
 }
 
-impl Running {
+impl Process {
     fn start() -> io::Result<Self> {
         let mut child = nft()
             .arg("-i")
@@ -170,7 +170,7 @@ impl Running {
     }
 
     /// Sends the script and the invalid marker line, and reads up to nft's error about the marker.
-    fn ask(&mut self, script: &str, marker: &str) -> Result<String, NftError> {
+    fn execute(&mut self, script: &str, marker: &str) -> Result<String, NftError> {
         let line = format!("{script}\n{marker}\n");
         self.sent += line.len();
         self.input.write_all(line.as_bytes()).map_err(|error| NftError::Lost(error.to_string()))?;
@@ -205,7 +205,7 @@ impl Running {
 }
 
 /// The first error in the output, other than the last one, which is about the marker line.
-fn complaint(output: &str) -> Option<String> {
+fn script_error(output: &str) -> Option<String> {
     let mut errors = output.lines().filter(|line| line.contains("Error:"));
     let first = errors.next()?;
     errors.next().map(|_| first.trim().to_owned())
@@ -233,7 +233,7 @@ fn run_file(script: &str, started: impl FnOnce(u32)) -> Result<(), NftError> {
 
     let output = child.wait_with_output().map_err(NftError::Start)?;
     check_for_crash(output.status)?;
-    if output.status.success() { Ok(()) } else { Err(refusal(&output.stderr)) }
+    if output.status.success() { Ok(()) } else { Err(error_from_stderr(&output.stderr)) }
 }
 
 /// Lists an object as JSON; `None` if it does not exist.
@@ -300,13 +300,13 @@ fn list_once(what: &[&str]) -> Result<Option<String>, NftError> {
         return Ok(Some(String::from_utf8_lossy(&output.stdout).into_owned()));
     }
 
-    match refusal(&output.stderr) {
+    match error_from_stderr(&output.stderr) {
         NftError::Refused(text) if text.contains("No such file or directory") => Ok(None),
         error => Err(error),
     }
 }
 
-fn refusal(stderr: &[u8]) -> NftError {
+fn error_from_stderr(stderr: &[u8]) -> NftError {
     let text = String::from_utf8_lossy(stderr);
     let line = text.lines().find(|line| line.contains("Error:")).or_else(|| text.lines().next());
     NftError::Refused(line.unwrap_or("no error message").trim().to_owned())
@@ -317,9 +317,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_about_only_the_marker_line_means_success() {
-        assert_eq!(complaint("Error: syntax error, unexpected @\n"), None);
+    fn error_about_only_the_marker_means_success() {
+        assert_eq!(script_error("Error: syntax error, unexpected @\n"), None);
         let refused = "Error: Could not process rule: File exists\nadd element …\n   ^^^\nError: syntax error, unexpected @\n";
-        assert_eq!(complaint(refused).as_deref(), Some("Error: Could not process rule: File exists"));
+        assert_eq!(script_error(refused).as_deref(), Some("Error: Could not process rule: File exists"));
     }
 }

@@ -66,15 +66,15 @@ pub fn observe(
         links.iter().map(|link| (link.index, LinkName::foreign(link.name.clone()))).collect();
 
     for link in &links {
-        take_link(&mut observed, link);
+        observe_link(&mut observed, link);
     }
 
-    take_addresses(&mut observed, route, &links)?;
-    take_offload(&mut observed, &links, desired);
-    take_routes(&mut observed, route, &names)?;
-    take_routing_rules(&mut observed, route)?;
-    take_entries(&mut observed, route, &names)?;
-    take_pods(&mut observed, &links, desired);
+    observe_addresses(&mut observed, route, &links)?;
+    observe_offload(&mut observed, &links, desired);
+    observe_routes(&mut observed, route, &names)?;
+    observe_routing_rules(&mut observed, route)?;
+    observe_entries(&mut observed, route, &names)?;
+    observe_pods(&mut observed, &links, desired);
 
     for (name, _) in observed.links.iter().filter(|(_, link)| link.kind == LinkKind::Wireguard) {
         let device =
@@ -92,7 +92,7 @@ pub fn observe(
     observed.table = read::parse(&rules);
     observed.filter_tables = iptables::filter_tables(&rules);
     firewall::ignore_dockers_policy(&mut rules, &observed.filter_tables);
-    take_flows(&mut observed, netfilter, desired)?;
+    observe_flows(&mut observed, netfilter, desired)?;
 
     let indexes = names.into_iter().map(|(index, name)| (name, index)).collect();
     Ok(Observation {
@@ -112,7 +112,7 @@ pub fn firewall_in_the_way(ports: &[(u16, &str)]) -> Option<String> {
 
     let tables = iptables::filter_tables(&rules);
     firewall::ignore_dockers_policy(&mut rules, &tables);
-    firewall::in_the_way(&rules, 1, ports)
+    firewall::describe_blocking(&rules, 1, ports)
 }
 
 /// All nftables rules on the host, or only skein's if nft cannot print another program's as JSON.
@@ -125,7 +125,7 @@ fn rules() -> Result<Vec<Value>, ObserveError> {
     Ok(own.and_then(|text| read::items(&text)).unwrap_or_default())
 }
 
-fn take_link(observed: &mut Observed, link: &LinkInfo) {
+fn observe_link(observed: &mut Observed, link: &LinkInfo) {
     let name = LinkName::foreign(link.name.clone());
     if !name.is_ours() {
         return;
@@ -149,7 +149,11 @@ fn take_link(observed: &mut Observed, link: &LinkInfo) {
     observed.links.insert(name, Link { mac, mtu: link.mtu, up: link.up, kind });
 }
 
-fn take_addresses(observed: &mut Observed, route: &Routing, links: &[LinkInfo]) -> Result<(), ObserveError> {
+fn observe_addresses(
+    observed: &mut Observed,
+    route: &Routing,
+    links: &[LinkInfo],
+) -> Result<(), ObserveError> {
     let addresses = addresses::list(route).map_err(|error| ObserveError::Netlink("addresses", error))?;
     for found in addresses {
         let Some(link) = links.iter().find(|link| link.index == found.index) else { continue };
@@ -172,7 +176,7 @@ fn take_addresses(observed: &mut Observed, route: &Routing, links: &[LinkInfo]) 
     Ok(())
 }
 
-fn take_offload(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
+fn observe_offload(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
     let overlays = observed.links.keys().filter(|name| name.is_overlay());
     observed.without_offload =
         overlays.filter(|name| ethtool::tx_checksum(name.as_str()).is_ok_and(|on| !on)).cloned().collect();
@@ -182,7 +186,7 @@ fn take_offload(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) 
     }
 }
 
-fn take_routes(
+fn observe_routes(
     observed: &mut Observed,
     route: &Routing,
     names: &BTreeMap<u32, LinkName>,
@@ -192,7 +196,7 @@ fn take_routes(
     Ok(())
 }
 
-fn take_routing_rules(observed: &mut Observed, route: &Routing) -> Result<(), ObserveError> {
+fn observe_routing_rules(observed: &mut Observed, route: &Routing) -> Result<(), ObserveError> {
     let rules =
         super::rtnl::rules::list(route).map_err(|error| ObserveError::Netlink("routing rules", error))?;
     for rule in rules {
@@ -224,7 +228,7 @@ fn read_route(found: &RouteInfo, names: &BTreeMap<u32, LinkName>) -> Route {
     }
 }
 
-fn take_entries(
+fn observe_entries(
     observed: &mut Observed,
     route: &Routing,
     names: &BTreeMap<u32, LinkName>,
@@ -253,7 +257,7 @@ fn take_entries(
 
 /// Omits pods whose interface is missing, misconfigured or unreachable, so that the planner attaches them
 /// again.
-fn take_pods(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
+fn observe_pods(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
     for wanted in &desired.pods {
         let name = wanted.link();
         let Some(link) = links.iter().find(|link| link.name == name.as_str()) else { continue };
@@ -274,7 +278,11 @@ fn take_pods(observed: &mut Observed, links: &[LinkInfo], desired: &Desired) {
 }
 
 /// Keeps only connections that another endpoint could still take over: unanswered TCP, and UDP.
-fn take_flows(observed: &mut Observed, netfilter: &Requester, desired: &Desired) -> Result<(), ObserveError> {
+fn observe_flows(
+    observed: &mut Observed,
+    netfilter: &Requester,
+    desired: &Desired,
+) -> Result<(), ObserveError> {
     let connections = conntrack::movable(netfilter, &[Protocol::Tcp, Protocol::Udp])
         .map_err(|error| ObserveError::Netlink("tracked connections", error))?;
     let addresses = observed.node_port_addresses(desired);
@@ -287,7 +295,7 @@ fn take_flows(observed: &mut Observed, netfilter: &Requester, desired: &Desired)
 
     let elements = observed.table.iter().flat_map(|table| &table.elements);
     let served = elements.filter_map(|element| match element {
-        Element::Draw(frontend, _) if frontend.protocol() == Protocol::Udp => Some(*frontend),
+        Element::EndpointCount(frontend, _) if frontend.protocol() == Protocol::Udp => Some(*frontend),
         _ => None,
     });
     let served: BTreeSet<Frontend> = served.collect();
@@ -351,5 +359,5 @@ pub fn frontend_of(
         return to_pod.then_some(Frontend::NodePort { protocol, port });
     }
 
-    desired.balanced().any(|(_, balancer)| balancer.address == address).then_some(at_address)
+    desired.load_balancers().any(|(_, balancer)| balancer.address == address).then_some(at_address)
 }

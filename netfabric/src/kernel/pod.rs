@@ -13,7 +13,7 @@ use super::rtnl::{Routing, addresses, links};
 use crate::net::{Ipv4Net, LinkName, Mac, POD_GATEWAY};
 use crate::observed::PodEnd;
 
-const EVERYWHERE: Ipv4Net = Ipv4Net::around(Ipv4Addr::UNSPECIFIED, 0);
+const DEFAULT_ROUTE: Ipv4Net = Ipv4Net::around(Ipv4Addr::UNSPECIFIED, 0);
 
 /// Creates the veth and configures the inner end. After a failure, the veth is deleted.
 pub fn attach(routing: &Routing, link: &LinkName, end: &PodEnd) -> io::Result<()> {
@@ -61,7 +61,7 @@ fn gateway(link: u32) -> NeighbourInfo {
 fn routes(link: u32, end: &PodEnd) -> impl Iterator<Item = RouteInfo> {
     let source = Some(end.address);
     let metric = end.metric;
-    let ranges = end.range.into_iter().chain([EVERYWHERE]);
+    let ranges = end.range.into_iter().chain([DEFAULT_ROUTE]);
     let through = ranges.map(move |to| RouteInfo::through(to, link, POD_GATEWAY, source));
     let all = [RouteInfo::direct(Ipv4Net::host(POD_GATEWAY), link, source)].into_iter().chain(through);
     all.map(move |route| RouteInfo { metric, ..route })

@@ -79,7 +79,7 @@ mod tests {
     /// Needs root, like all tests that use the kernel.
     #[test]
     #[expect(clippy::disallowed_methods, reason = "a namespace belongs to a thread")]
-    fn an_unsupported_interface_kind_is_reported_as_unsupported_needs_root() {
+    fn unsupported_interface_kind_is_reported_needs_root() {
         let thread = std::thread::spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
             links::create(&Routing::open().unwrap(), "skx0", "no-such-kind").unwrap_err()
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_is_blamed_only_for_its_own_errors_under_a_supported_nft() {
+    fn kernel_is_blamed_only_for_its_own_errors() {
         let text = |error: &str, version: &str| {
             blame(NftError::Refused(error.into()), Some(version.into())).to_string()
         };
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_feature_is_reported_with_its_remedy() {
+    fn missing_feature_is_reported_with_its_remedy() {
         let program = ProbeError::Program(NftError::Start(io::ErrorKind::NotFound.into()));
         assert!(program.to_string().contains("apt-get install nftables"), "{program}");
         let rules = ProbeError::Rules(NftError::Refused("Could not process rule: No such file".to_owned()));

@@ -50,7 +50,7 @@ impl Routing {
     /// Sends a request and waits for its acknowledgement.
     fn execute<T>(&self, request: impl Future<Output = Result<T, Error>>) -> io::Result<T> {
         let response = self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, request).await });
-        response.map_err(|_| silent())?.map_err(into_io)
+        response.map_err(|_| timed_out())?.map_err(into_io)
     }
 
     /// Sends a dump request and collects all responses.
@@ -59,7 +59,7 @@ impl Routing {
     }
 }
 
-fn silent() -> io::Error {
+fn timed_out() -> io::Error {
     io::Error::new(
         io::ErrorKind::TimedOut,
         format!("the kernel did not respond within {} s", TIMEOUT.as_secs()),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undecodable_message_is_skipped_and_the_dump_continues() {
+    fn undecodable_message_is_skipped() {
         assert_eq!(decoded(&[link("odd", MTU, 7), link("next", MTU, 4)]), ["next"]);
     }
 }

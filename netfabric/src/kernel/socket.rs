@@ -113,7 +113,7 @@ impl Requester {
 
             for response in messages(&buffer).filter(|response| response.sequence_number() == sequence) {
                 match response.message_type() {
-                    NLMSG_ERROR => return verdict(&response),
+                    NLMSG_ERROR => return ack_result(&response),
                     NLMSG_DONE => return Ok(()),
                     _ => handle(response),
                 }
@@ -122,7 +122,7 @@ impl Requester {
     }
 }
 
-fn verdict(response: &Raw<'_>) -> io::Result<()> {
+fn ack_result(response: &Raw<'_>) -> io::Result<()> {
     match ErrorBuffer::new_checked(response.payload()) {
         Ok(error) => error.code().map_or(Ok(()), |code| Err(io::Error::from_raw_os_error(code.get().abs()))),
         Err(error) => Err(io::Error::new(io::ErrorKind::InvalidData, error.to_string())),
@@ -151,14 +151,14 @@ mod tests {
     }
 
     #[test]
-    fn a_datagram_is_split_at_the_messages_lengths() {
+    fn datagram_is_split_into_messages() {
         let both = [empty(3), empty(16)].concat();
         let kinds: Vec<u16> = messages(&both).map(|message| message.message_type()).collect();
         assert_eq!(kinds, [3, 16]);
     }
 
     #[test]
-    fn a_truncated_message_ends_the_datagram() {
+    fn truncated_message_ends_the_datagram() {
         let both = [empty(16), empty(16)].concat();
         for length in 17..32 {
             assert_eq!(messages(&both[..length]).count(), 1, "{length} bytes");

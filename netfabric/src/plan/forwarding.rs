@@ -20,7 +20,7 @@ pub fn enable(draft: &mut Draft) {
     set(draft, FORWARDING_SYSCTL, "1");
 }
 
-pub fn settle_chains(desired: &Desired, observed: &Observed, draft: &mut Draft) {
+pub fn reconcile_chains(desired: &Desired, observed: &Observed, draft: &mut Draft) {
     let forwarding = if desired.networks.is_empty() {
         Forwarding::Unused
     } else if has_value(draft, TAG_SYSCTL, FORWARDING_TAG) {

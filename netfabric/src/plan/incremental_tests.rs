@@ -7,7 +7,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::samples::{desired, empty_machine, peer, pod, service};
+use super::samples::{desired, empty_host, peer, pod, service};
 use super::{Planner, plan};
 use crate::desired::{
     Allowed, Balancer, Desired, Direction, Endpoint, Filter, HostPort, Network, NetworkId, Protocol, Service,
@@ -125,7 +125,7 @@ proptest! {
     #[test]
     fn every_plan_equals_that_of_a_new_planner(rounds in vec(vec(any_change(), 0..4), 1..24)) {
         let mut state = crowded();
-        let mut observed = empty_machine();
+        let mut observed = empty_host();
         let mut planner = Planner::default();
         let frontend = Frontend::NodePort { protocol: Protocol::Tcp, port: 30_040 };
         observed.flows.extend([10, 11].map(|last| Flow { frontend, endpoint: Endpoint { address: pod(last).address, port: 8080 } }));
@@ -143,9 +143,9 @@ proptest! {
 }
 
 #[test]
-fn a_later_pass_does_not_look_at_unchanged_services() {
+fn later_pass_skips_unchanged_services() {
     let mut state = crowded();
-    let mut observed = empty_machine();
+    let mut observed = empty_host();
     let mut planner = Planner::default();
     for step in &planner.plan(&state, &observed).steps {
         observed.absorb(&step.action);

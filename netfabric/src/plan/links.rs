@@ -16,7 +16,7 @@ use crate::observed::{Link, LinkKind, Observed, PodEnd, Route};
 /// The overlay's MTU while the underlay interface is unknown.
 const FALLBACK_MTU: u32 = 1500 - VXLAN_OVERHEAD;
 /// The driver of VMware's network card, which sends VXLAN packets with wrong checksums on some hosts.
-const BROKEN_OFFLOAD: &str = "vmxnet3";
+const BROKEN_OFFLOAD_DRIVER: &str = "vmxnet3";
 
 /// The desired objects, each with its subject.
 #[derive(Default)]
@@ -55,7 +55,7 @@ fn subnets(observed: &Observed) -> impl Iterator<Item = (Ipv4Net, &LinkName)> {
 }
 
 /// Omits new networks that would make one of the host's own subnets unreachable.
-pub fn without_clashes<'a>(desired: &'a Desired, draft: &mut Draft) -> Cow<'a, Desired> {
+pub fn without_overlapping_networks<'a>(desired: &'a Desired, draft: &mut Draft) -> Cow<'a, Desired> {
     let mut kept = Cow::Borrowed(desired);
     for network in desired.networks.iter().skip(1) {
         let is_new = !draft.after.links.contains_key(&LinkName::of_overlay(network.id.0));
@@ -128,7 +128,9 @@ impl Wanted {
         draft: &mut Draft,
     ) -> Self {
         let offload = match desired.checksum_offload {
-            ChecksumOffload::Auto => observed.underlay_drivers.contains(BROKEN_OFFLOAD).then_some(false),
+            ChecksumOffload::Auto => {
+                observed.underlay_drivers.contains(BROKEN_OFFLOAD_DRIVER).then_some(false)
+            }
             ChecksumOffload::On => Some(true),
             ChecksumOffload::Off => Some(false),
         };
@@ -157,7 +159,7 @@ impl Wanted {
     /// interface.
     fn add_held(&mut self, desired: &Desired, observed: &Observed, draft: &mut Draft) {
         for (service, balancer) in
-            desired.balanced().filter(|(_, balancer)| balancer.held && !balancer.by_agent)
+            desired.load_balancers().filter(|(_, balancer)| balancer.held && !balancer.by_agent)
         {
             let subject = Subject::Service(service.id.clone());
             let address = balancer.address;
@@ -262,7 +264,7 @@ impl Wanted {
         let links: Vec<(LinkName, Link)> =
             draft.after.links.iter().map(|(name, link)| (name.clone(), link.clone())).collect();
         for (name, link) in links {
-            if !self.keeps(&name, &link, draft) {
+            if !self.can_keep(&name, &link, draft) {
                 draft.push(self.owner(&name), Action::DeleteLink { link: name });
             }
         }
@@ -273,7 +275,7 @@ impl Wanted {
         overlay.or(self.pods.get(link).map(|(subject, _)| subject)).unwrap_or(&Subject::Node).clone()
     }
 
-    fn keeps(&self, name: &LinkName, link: &Link, draft: &Draft) -> bool {
+    fn can_keep(&self, name: &LinkName, link: &Link, draft: &Draft) -> bool {
         if let Some((_, overlay)) = self.overlays.get(name) {
             let kind = LinkKind::Vxlan {
                 vni: overlay.vni,
@@ -303,16 +305,16 @@ impl Wanted {
             tunnel.settle(self.mtu + VXLAN_OVERHEAD, draft);
         }
 
-        self.settle_overlays(draft);
-        self.settle_addresses(draft);
+        self.reconcile_overlays(draft);
+        self.reconcile_addresses(draft);
         self.attach_pods(draft);
-        self.settle_neighbours(draft);
-        self.settle_forwarding(draft);
-        self.settle_routes(draft);
-        self.settle_offload(draft);
+        self.reconcile_neighbours(draft);
+        self.reconcile_forwarding(draft);
+        self.reconcile_routes(draft);
+        self.reconcile_offload(draft);
     }
 
-    fn settle_overlays(&self, draft: &mut Draft) {
+    fn reconcile_overlays(&self, draft: &mut Draft) {
         for (link, (subject, Overlay { vni, port, local, mac })) in &self.overlays {
             let mac = *mac;
             let mtu = self.mtu;
@@ -335,7 +337,7 @@ impl Wanted {
         }
     }
 
-    fn settle_offload(&self, draft: &mut Draft) {
+    fn reconcile_offload(&self, draft: &mut Draft) {
         let Some(on) = self.offload else { return };
         for (link, (subject, _)) in &self.overlays {
             if draft.after.without_offload.contains(link) == on {
@@ -344,7 +346,7 @@ impl Wanted {
         }
     }
 
-    fn settle_addresses(&self, draft: &mut Draft) {
+    fn reconcile_addresses(&self, draft: &mut Draft) {
         let surplus: Vec<_> =
             draft.after.addresses.iter().filter(|key| !self.addresses.contains_key(key)).cloned().collect();
         for (link, address) in surplus {
@@ -374,7 +376,7 @@ impl Wanted {
         }
     }
 
-    fn settle_neighbours(&self, draft: &mut Draft) {
+    fn reconcile_neighbours(&self, draft: &mut Draft) {
         let surplus: Vec<_> =
             draft.after.neighbours.keys().filter(|key| !self.neighbours.contains_key(key)).cloned().collect();
         for (link, address) in surplus {
@@ -389,7 +391,7 @@ impl Wanted {
         }
     }
 
-    fn settle_forwarding(&self, draft: &mut Draft) {
+    fn reconcile_forwarding(&self, draft: &mut Draft) {
         let surplus: Vec<_> = draft
             .after
             .forwarding
@@ -410,7 +412,7 @@ impl Wanted {
         }
     }
 
-    fn settle_routes(&self, draft: &mut Draft) {
+    fn reconcile_routes(&self, draft: &mut Draft) {
         let surplus: Vec<_> = draft
             .after
             .routes

@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn our_rules_precede_the_first_policy_rule_between_the_local_and_main_tables() {
+    fn our_rules_precede_the_first_policy_rule() {
         let cases = [
             (vec![(0, LocalTable), (32766, MainTable), (32767, Policy)], None),
             (vec![(0, LocalTable), (5210, Policy), (5270, Policy), (32766, MainTable)], Some(5209)),
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn every_network_the_services_and_the_tunnel_addresses_get_a_rule() {
+    fn every_cluster_range_gets_a_rule() {
         let mut desired = samples::desired();
         let mut second = desired.networks[0].clone();
         second.cidr = "172.20.0.0/16".parse().unwrap();

@@ -24,7 +24,7 @@ pub struct DesiredTable<'a> {
     present: BTreeSet<Element>,
     chains: Vec<Chain>,
     /// The names of other required chains, which are known to be installed already.
-    kept: BTreeSet<String>,
+    installed_chains: BTreeSet<String>,
     elements: BTreeSet<Element>,
 }
 
@@ -44,7 +44,7 @@ impl<'a> DesiredTable<'a> {
             observed,
             present,
             chains: Vec::new(),
-            kept: BTreeSet::new(),
+            installed_chains: BTreeSet::new(),
             elements: BTreeSet::new(),
         }
     }
@@ -64,7 +64,8 @@ impl<'a> DesiredTable<'a> {
             elements.insert(Element::Hairpin(pod.pod.address, pod.network.overlay));
         }
 
-        elements.extend(desired.balanced().map(|(_, balancer)| Element::Balanced(balancer.address)));
+        elements
+            .extend(desired.load_balancers().map(|(_, balancer)| Element::LoadBalancer(balancer.address)));
     }
 
     /// Also updates `counts`, the number of frontends with each number of endpoints.
@@ -81,7 +82,7 @@ impl<'a> DesiredTable<'a> {
                     current.entry(*frontend).or_default().insert(*slot, *endpoint);
                 }
                 // In a full pass `counts` starts empty, so there is nothing to decrement.
-                Element::Draw(_, count) => {
+                Element::EndpointCount(_, count) => {
                     counts.entry(*count).and_modify(|users| *users -= 1);
                 }
                 _ => {}
@@ -91,18 +92,18 @@ impl<'a> DesiredTable<'a> {
         for (frontend, Target { endpoints, service }) in frontends {
             let slots = assign(current.get(frontend), endpoints);
             *counts.entry(slots.len() as u16).or_default() += 1;
-            self.elements.extend(of_frontend(*frontend, &slots));
+            self.elements.extend(frontend_elements(*frontend, &slots));
 
             if let Some((vip, seconds)) =
                 service.and_then(|service| Some((service.vip, service.traffic.affinity_seconds?)))
             {
                 self.elements.insert(Element::Sticky(*frontend));
-                self.chains.push(chosen::sticky(*frontend, vip, endpoints, seconds));
+                self.chains.push(chosen::affinity_chain(*frontend, vip, endpoints, seconds));
             }
         }
 
         counts.retain(|count, users| *count > 0 && *users > 0);
-        self.elements.extend(service_networks(desired, &self.scope.residents));
+        self.elements.extend(service_networks(desired, &self.scope.vip_owners));
     }
 
     /// Adds the chains that belong to no single frontend. Those that an earlier pass has installed are not rendered.
@@ -117,21 +118,21 @@ impl<'a> DesiredTable<'a> {
         }
 
         if self.scope.has_same_policies {
-            self.kept.extend(history.policy_chains.iter().cloned());
+            self.installed_chains.extend(history.policy_chains.iter().cloned());
         } else {
             let chains = layout::policy::chains(desired);
             history.policy_chains = chains.iter().map(|chain| chain.name.clone()).collect();
             self.chains.extend(chains);
         }
 
-        self.chains.extend(common_chains(desired, self.observed.finds_sockets));
+        self.chains.extend(common_chains(desired, self.observed.has_socket_match));
     }
 
     /// Adds a chain whose name determines its rules.
     fn add_once(&mut self, name: String, render: impl FnOnce() -> Chain) {
         let table = self.observed.table.as_ref();
         if !self.scope.is_whole && table.is_some_and(|table| table.chains.contains_key(&name)) {
-            self.kept.insert(name);
+            self.installed_chains.insert(name);
         } else {
             self.chains.push(render());
         }
@@ -156,7 +157,7 @@ impl<'a> DesiredTable<'a> {
         let put_chains: Vec<Chain> =
             self.chains.iter().filter(|chain| !is_installed(chain)).cloned().collect();
         let names: BTreeSet<&String> =
-            self.chains.iter().map(|chain| &chain.name).chain(&self.kept).collect();
+            self.chains.iter().map(|chain| &chain.name).chain(&self.installed_chains).collect();
         let delete_chains =
             self.scope.chains(table).into_iter().filter(|name| !names.contains(name)).collect();
 
@@ -189,24 +190,26 @@ fn service_networks(desired: &Desired, services: &[&Service]) -> Vec<Element> {
     let [first, _, ..] = desired.networks.as_slice() else { return Vec::new() };
     let dns = desired.dns.into_iter().flat_map(|dns| [(dns.local, None), (dns.fallback, None)]);
     let all = services.iter().map(|service| (service.vip, service.traffic.network)).chain(dns);
-    all.filter(|(_, home)| *home != Some(first.id)).map(|(vip, home)| Element::Home(vip, home)).collect()
+    all.filter(|(_, home)| *home != Some(first.id))
+        .map(|(vip, home)| Element::ServiceNetwork(vip, home))
+        .collect()
 }
 
 /// The chains that depend neither on endpoints nor on policies.
 pub fn common_chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
-    [chosen::stand_in(desired), chosen::ranges(desired)]
+    [chosen::dns_fallback_chain(desired), chosen::source_ranges_chain(desired)]
         .into_iter()
         .chain(layout::chains(desired, has_socket_match))
         .collect()
 }
 
-fn of_frontend(frontend: Frontend, slots: &[Endpoint]) -> Vec<Element> {
+fn frontend_elements(frontend: Frontend, slots: &[Endpoint]) -> Vec<Element> {
     if slots.is_empty() {
         return vec![Element::Empty(frontend)];
     }
 
     let slot_elements = (0..).zip(slots).map(|(slot, endpoint)| Element::Slot(frontend, slot, *endpoint));
-    slot_elements.chain([Element::Draw(frontend, slots.len() as u16)]).collect()
+    slot_elements.chain([Element::EndpointCount(frontend, slots.len() as u16)]).collect()
 }
 
 fn slot_key(element: &Element) -> Option<(Frontend, u16)> {

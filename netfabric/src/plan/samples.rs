@@ -84,7 +84,7 @@ pub fn desired() -> Desired {
 }
 
 /// A host without any skein configuration.
-pub fn empty_machine() -> Observed {
+pub fn empty_host() -> Observed {
     let underlay = Underlay { link: crate::net::LinkName::foreign("eth0"), mtu: 1500, length: 24 };
     let mut observed = Observed::default();
     observed.underlays.insert(IpAddr::from([192, 168, 0, 1]), underlay);

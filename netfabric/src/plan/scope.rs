@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use super::pods::Pod;
-use super::services::{of_pod, of_service, other_registry};
+use super::services::{fallback_registry, of_pod, of_service};
 use crate::action::Failure;
 use crate::desired::{Desired, Endpoint, Service, ServiceId, Services};
 use crate::observed::{Flow, Frontend, Observed, Table};
@@ -71,7 +71,7 @@ pub struct Scope<'a> {
     pub claimants: Vec<&'a Service>,
     vips: BTreeSet<Ipv4Addr>,
     /// The Services that have one of these addresses.
-    pub residents: Vec<&'a Service>,
+    pub vip_owners: Vec<&'a Service>,
 }
 
 impl History {
@@ -108,7 +108,7 @@ impl History {
         self.local = pods
             .iter()
             .flat_map(of_pod)
-            .chain(other_registry(desired))
+            .chain(fallback_registry(desired))
             .map(|(frontend, _)| frontend)
             .collect();
         frontends.extend(&self.local);
@@ -119,7 +119,7 @@ impl History {
             has_same_policies: last
                 .is_some_and(|last| last.filters == desired.filters && last.node == desired.node),
             claimants: self.claims.services(&frontends, desired),
-            residents: self.vips.services(&vips, desired),
+            vip_owners: self.vips.services(&vips, desired),
             frontends,
             vips,
         }
@@ -135,10 +135,11 @@ impl Scope<'_> {
         }
 
         // Node-wide elements sort before and after the elements of Services.
-        let is_of_node = |element: &&Element| !element.is_of_one_service();
+        let is_of_node = |element: &&Element| !element.belongs_to_a_service();
         let of_node = all.iter().take_while(is_of_node).chain(all.iter().rev().take_while(is_of_node));
         let of_frontends = self.frontends.iter().flat_map(|&frontend| {
-            let draw = all.range(Element::Draw(frontend, 0)..=Element::Draw(frontend, u16::MAX));
+            let draw =
+                all.range(Element::EndpointCount(frontend, 0)..=Element::EndpointCount(frontend, u16::MAX));
             let slots =
                 all.range(Element::Slot(frontend, 0, LOWEST)..=Element::Slot(frontend, u16::MAX, HIGHEST));
             draw.chain(slots)
@@ -147,8 +148,10 @@ impl Scope<'_> {
         });
 
         let homes = self.vips.iter().flat_map(|&vip| {
-            let from = all.range(Element::Home(vip, None)..);
-            from.take_while(move |found| matches!(found, Element::Home(address, _) if *address == vip))
+            let from = all.range(Element::ServiceNetwork(vip, None)..);
+            from.take_while(
+                move |found| matches!(found, Element::ServiceNetwork(address, _) if *address == vip),
+            )
         });
 
         of_node.chain(of_frontends).chain(homes).cloned().collect()

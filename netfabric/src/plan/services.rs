@@ -40,7 +40,7 @@ pub fn frontends<'a>(
 
     let mut frontends = Frontends::new();
     let mut owners: BTreeMap<Frontend, &str> = BTreeMap::new();
-    if let Some((frontend, endpoints)) = other_registry(desired) {
+    if let Some((frontend, endpoints)) = fallback_registry(desired) {
         owners.insert(frontend, "the cluster itself");
         frontends.insert(frontend, Target { endpoints, service: None });
     }
@@ -59,7 +59,7 @@ pub fn frontends<'a>(
     });
 
     let mut of_pods: Vec<_> = of_pods.collect();
-    of_pods.sort_by_key(|(_, _, frontend, ends, _)| !holds(observed, *frontend, ends));
+    of_pods.sort_by_key(|(_, _, frontend, ends, _)| !is_installed(observed, *frontend, ends));
 
     let addresses = observed.node_port_addresses(desired);
     for (subject, owner, frontend, endpoints, service) in of_services.chain(of_pods) {
@@ -71,7 +71,7 @@ pub fn frontends<'a>(
             && let Some((frontend, other)) = overlapping(frontend, &addresses)
                 .filter_map(|other| Some((other, *owners.get(&other)?)))
                 .find(|(_, other)| *other != owner && pods.iter().any(|pod| pod.pod.uid.0 == *other))
-                .filter(|_| !holds(observed, frontend, &endpoints))
+                .filter(|_| !is_installed(observed, frontend, &endpoints))
         {
             refuse(subject, Reason::PortTaken { frontend, owner: other.into() });
             continue;
@@ -120,7 +120,7 @@ pub fn of_pod(pod: &Pod<'_>) -> impl Iterator<Item = (Frontend, BTreeSet<Endpoin
 }
 
 /// Whether the frontend already routes to these endpoints.
-fn holds(observed: &Observed, frontend: Frontend, endpoints: &BTreeSet<Endpoint>) -> bool {
+fn is_installed(observed: &Observed, frontend: Frontend, endpoints: &BTreeSet<Endpoint>) -> bool {
     let Some(table) = &observed.table else { return false };
     let mut slots = (0..).zip(endpoints).map(|(slot, end)| Element::Slot(frontend, slot, *end));
     slots.all(|element| table.elements.contains(&element))
@@ -149,10 +149,10 @@ pub fn of_service(service: &Service) -> impl Iterator<Item = (Frontend, BTreeSet
 }
 
 /// The registry to use while this node's agent is down. Only one, because a push must continue where it began.
-pub fn other_registry(desired: &Desired) -> Option<(Frontend, BTreeSet<Endpoint>)> {
+pub fn fallback_registry(desired: &Desired) -> Option<(Frontend, BTreeSet<Endpoint>)> {
     let frontend =
         Frontend::Vip { address: desired.dns?.fallback, protocol: Protocol::Tcp, port: REGISTRY_PORT };
-    let address = *chosen::stand_ins(desired, desired.networks.first()?).first()?;
+    let address = *chosen::fallback_servers(desired, desired.networks.first()?).first()?;
     Some((frontend, BTreeSet::from([Endpoint { address, port: REGISTRY_PORT }])))
 }
 
@@ -198,7 +198,7 @@ pub fn bypassed(frontends: &Frontends<'_>, change: &Transaction, observed: &Obse
     let has_new_address = change.add.iter().any(|element| matches!(element, Element::NodeAddress(_)));
     let served_frontends = |elements: &[Element]| -> BTreeSet<Frontend> {
         let frontends = elements.iter().filter_map(|element| match element {
-            Element::Draw(frontend, _) => Some(*frontend),
+            Element::EndpointCount(frontend, _) => Some(*frontend),
             _ => None,
         });
         frontends.collect()
@@ -235,13 +235,13 @@ mod tests {
     }
 
     #[test]
-    fn the_last_endpoint_takes_a_removed_endpoints_slot() {
+    fn last_endpoint_fills_a_freed_slot() {
         let after = assign(Some(&slots(&[1, 2, 3, 4])), &set(&[1, 3, 4]));
         assert_eq!(after, [endpoint(1), endpoint(4), endpoint(3)]);
     }
 
     #[test]
-    fn a_new_endpoint_is_appended() {
+    fn new_endpoint_is_appended() {
         let after = assign(Some(&slots(&[5, 2])), &set(&[1, 2, 5]));
         assert_eq!(after, [endpoint(5), endpoint(2), endpoint(1)]);
     }

@@ -9,7 +9,7 @@ use proptest::option;
 use proptest::prelude::*;
 
 use super::plan;
-use super::samples::{desired, empty_machine, peer, pod, service};
+use super::samples::{desired, empty_host, peer, pod, service};
 use crate::action::{Action, Reason, Subject};
 use crate::desired::{Desired, Endpoint, HostPort, LocalPod, Protocol};
 use crate::net::{LinkName, Mac};
@@ -31,23 +31,23 @@ fn assert_settled(desired: &Desired, observed: &Observed) {
 }
 
 #[test]
-fn a_second_plan_is_empty() {
-    let mut observed = empty_machine();
+fn second_plan_is_empty() {
+    let mut observed = empty_host();
     assert!(!settle(&desired(), &mut observed).is_empty());
     assert_settled(&desired(), &observed);
 }
 
 #[test]
 fn nothing_in_a_valid_state_is_rejected() {
-    assert_eq!(plan(&desired(), &empty_machine()).refused, []);
+    assert_eq!(plan(&desired(), &empty_host()).refused, []);
 }
 
 #[test]
-fn a_node_port_wins_over_a_host_port_and_the_conflict_is_reported() {
+fn node_port_wins_over_a_host_port() {
     let mut state = desired();
     state.pods[1].host_ports = [30001, 8080].map(host_port).to_vec();
 
-    let plan = plan(&state, &empty_machine());
+    let plan = plan(&state, &empty_host());
     assert_eq!(plan.refused.len(), 1, "{:?}", plan.refused);
     assert_eq!(plan.refused[0].subject, Subject::Pod("pod-11".into()));
     assert_eq!(
@@ -55,7 +55,7 @@ fn a_node_port_wins_over_a_host_port_and_the_conflict_is_reported() {
         "node port 30001/tcp already belongs to web: choose another port or address"
     );
 
-    let mut observed = empty_machine();
+    let mut observed = empty_host();
     settle(&state, &mut observed);
     assert_settled(&state, &observed);
 
@@ -74,7 +74,7 @@ fn a_node_port_wins_over_a_host_port_and_the_conflict_is_reported() {
 }
 
 #[test]
-fn a_pod_keeps_its_host_port_against_a_later_pod_regardless_of_uids() {
+fn pod_keeps_its_host_port_against_a_later_pod() {
     let mut state = desired();
     let wanted = Frontend::NodePort { protocol: Protocol::Tcp, port: 8080 };
     for holder in [0, 1] {
@@ -83,7 +83,7 @@ fn a_pod_keeps_its_host_port_against_a_later_pod_regardless_of_uids() {
         }
 
         state.pods[holder].host_ports = vec![host_port(8080)];
-        let mut observed = empty_machine();
+        let mut observed = empty_host();
         settle(&state, &mut observed);
         state.pods[1 - holder].host_ports = vec![host_port(8080)];
 
@@ -103,7 +103,7 @@ fn a_pod_keeps_its_host_port_against_a_later_pod_regardless_of_uids() {
 
 #[test]
 fn rules_are_installed_before_the_first_pod_is_attached() {
-    let steps = plan(&desired(), &empty_machine()).steps;
+    let steps = plan(&desired(), &empty_host()).steps;
     let first = |wanted: fn(&Action) -> bool| steps.iter().position(|step| wanted(&step.action)).unwrap();
     let rules = first(|action| matches!(action, Action::Table(_)));
     assert!(rules < first(|action| matches!(action, Action::AttachPod { .. })));
@@ -115,7 +115,7 @@ fn rules_are_installed_before_the_first_pod_is_attached() {
 
 #[test]
 fn surplus_slots_are_removed_in_a_second_transaction() {
-    let mut observed = empty_machine();
+    let mut observed = empty_host();
     let mut state = desired();
     state.services.insert(service("web", 1, &[10, 11, 12]));
     settle(&state, &mut observed);
@@ -135,7 +135,7 @@ fn surplus_slots_are_removed_in_a_second_transaction() {
 
 #[test]
 fn connections_to_removed_endpoints_are_deleted() {
-    let mut observed = empty_machine();
+    let mut observed = empty_host();
     settle(&desired(), &mut observed);
 
     let mut state = desired();
@@ -152,13 +152,13 @@ fn connections_to_removed_endpoints_are_deleted() {
 }
 
 #[test]
-fn udp_flows_that_bypass_a_frontend_are_deleted_once_it_has_endpoints() {
+fn udp_flows_that_bypass_a_frontend_are_deleted() {
     fn forgotten(state: &Desired, observed: &mut Observed) -> Vec<String> {
         let actions = settle(state, observed);
         assert_settled(state, observed);
 
         let frontends = actions.into_iter().flat_map(|action| match action {
-            Action::ForgetBypassing { frontends } => frontends,
+            Action::DeleteBypassingFlows { frontends } => frontends,
             _ => BTreeSet::new(),
         });
 
@@ -172,7 +172,7 @@ fn udp_flows_that_bypass_a_frontend_are_deleted_once_it_has_endpoints() {
     };
 
     let mut state = desired();
-    let mut observed = empty_machine();
+    let mut observed = empty_host();
     assert_eq!(forgotten(&state, &mut observed), [""; 0], "TCP clients reconnect");
 
     state.services = udp(&[]);
@@ -196,8 +196,8 @@ fn udp_flows_that_bypass_a_frontend_are_deleted_once_it_has_endpoints() {
 }
 
 #[test]
-fn a_dead_nodes_connections_are_dropped_once() {
-    let mut observed = empty_machine();
+fn dead_nodes_connections_are_dropped_once() {
+    let mut observed = empty_host();
     let mut state = desired();
     settle(&state, &mut observed);
     state.dead_blocks = BTreeSet::from(["10.42.3.0/24".parse().unwrap()]);
@@ -211,15 +211,15 @@ fn two_pods_with_one_address_are_not_both_attached() {
     let mut twin = pod(10);
     twin.uid = "zz".into();
     state.pods.push(twin);
-    let plan = plan(&state, &empty_machine());
+    let plan = plan(&state, &empty_host());
     assert_eq!(plan.refused.len(), 1);
     assert_eq!(plan.refused[0].subject, Subject::Pod("zz".into()));
     assert!(plan.refused[0].reason.to_string().contains("already in use by pod pod-10"));
 }
 
 #[test]
-fn a_foreign_interface_with_our_name_is_reported_and_left_alone() {
-    let mut observed = empty_machine();
+fn foreign_interface_with_our_name_is_left_alone() {
+    let mut observed = empty_host();
     observed.taken_names.insert(LinkName::of_overlay(0));
     let plan = plan(&desired(), &observed);
     assert!(plan.refused[0].reason.to_string().contains("skx0"), "{:?}", plan.refused);
@@ -231,14 +231,14 @@ fn fallback_dns_uses_the_next_nodes_that_serve_dns() {
     let mut state = desired();
     state.peers.push(peer("d", 4));
     state.peers[0].serves_dns = false;
-    let behind = crate::table::layout::chosen::stand_ins(&state, &state.networks[0]);
+    let behind = crate::table::layout::chosen::fallback_servers(&state, &state.networks[0]);
     assert_eq!(behind, [Ipv4Addr::new(10, 42, 3, 0), Ipv4Addr::new(10, 42, 4, 0)]);
 }
 
 #[test]
-fn a_new_network_that_overlaps_a_host_subnet_is_skipped() {
+fn network_overlapping_a_host_subnet_is_skipped() {
     let mut state = desired();
-    let mut observed = empty_machine();
+    let mut observed = empty_host();
     settle(&state, &mut observed);
 
     let id = crate::NetworkId(7);
@@ -251,7 +251,7 @@ fn a_new_network_that_overlaps_a_host_subnet_is_skipped() {
 }
 
 #[test]
-fn a_host_port_on_all_addresses_conflicts_with_the_same_port_on_one_of_them() {
+fn wildcard_host_port_conflicts_with_a_bound_one() {
     let on = |address: [u8; 4]| HostPort { address: Some(address.into()), ..host_port(8095) };
     let own = on([192, 168, 0, 1]);
     let other = on([192, 168, 0, 2]);
@@ -259,7 +259,7 @@ fn a_host_port_on_all_addresses_conflicts_with_the_same_port_on_one_of_them() {
         [(host_port(8095), own, 1), (own, host_port(8095), 1), (host_port(8095), other, 0)]
     {
         let mut state = desired();
-        let mut observed = empty_machine();
+        let mut observed = empty_host();
         state.pods[1].host_ports = vec![first];
         settle(&state, &mut observed);
         state.pods[0].host_ports = vec![second];
@@ -274,7 +274,7 @@ fn a_host_port_on_all_addresses_conflicts_with_the_same_port_on_one_of_them() {
 }
 
 #[test]
-fn checksum_offload_is_turned_off_above_vmxnet3_unless_it_is_forced_on() {
+fn checksum_offload_defaults_to_off_on_vmxnet3() {
     use crate::ChecksumOffload::{Auto, Off, On};
 
     for (driver, checksum_offload, is_off) in [
@@ -284,7 +284,7 @@ fn checksum_offload_is_turned_off_above_vmxnet3_unless_it_is_forced_on() {
         ("virtio_net", Off, true),
     ] {
         let state = Desired { checksum_offload, ..desired() };
-        let mut observed = empty_machine();
+        let mut observed = empty_host();
         observed.underlay_drivers.insert(driver.into());
         settle(&state, &mut observed);
         assert_settled(&state, &observed);
@@ -369,7 +369,7 @@ fn damage(observed: &mut Observed, which: usize) {
 proptest! {
     #[test]
     fn any_history_converges_in_one_pass(history in vec((any_desired(), 0usize..12, 0usize..40), 1..6)) {
-        let mut observed = empty_machine();
+        let mut observed = empty_host();
         for (state, damaged, killed_after) in history {
             // The agent is killed partway through, and the state then changes without its knowledge.
             let steps = plan(&state, &observed).steps;
@@ -380,7 +380,7 @@ proptest! {
             settle(&state, &mut observed);
             prop_assert_eq!(&plan(&state, &observed).steps, &[]);
 
-            let mut fresh = empty_machine();
+            let mut fresh = empty_host();
             settle(&state, &mut fresh);
             prop_assert_eq!(&observed.links, &fresh.links);
             prop_assert_eq!(&observed.routes, &fresh.routes);
@@ -394,7 +394,7 @@ proptest! {
 
     #[test]
     fn every_slot_below_the_count_is_filled_at_every_step(before in any_desired(), after in any_desired()) {
-        let mut observed = empty_machine();
+        let mut observed = empty_host();
         settle(&before, &mut observed);
         for step in plan(&after, &observed).steps {
             observed.absorb(&step.action);
@@ -404,7 +404,7 @@ proptest! {
                 _ => None,
             }).collect();
             for element in &elements {
-                if let Element::Draw(frontend, count) = element {
+                if let Element::EndpointCount(frontend, count) = element {
                     prop_assert!((0..*count).all(|slot| slots.contains(&(*frontend, slot))), "{element:?}");
                 }
             }
@@ -413,7 +413,7 @@ proptest! {
 
     #[test]
     fn plans_reference_only_our_interfaces(before in any_desired(), after in any_desired()) {
-        let mut observed = empty_machine();
+        let mut observed = empty_host();
         settle(&before, &mut observed);
         for step in plan(&after, &observed).steps {
             let text = format!("{:?}", step.action);
@@ -424,9 +424,9 @@ proptest! {
 }
 
 #[test]
-fn another_interface_with_a_fixed_address_leaves_the_first_alone() {
+fn second_pod_interface_leaves_the_first_alone() {
     let mut state = desired();
-    let mut observed = empty_machine();
+    let mut observed = empty_host();
     settle(&state, &mut observed);
 
     let address = [10, 50, 9, 9].into();

@@ -62,39 +62,55 @@ pub fn chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
     let has_fallback = desired.peers.iter().any(|peer| peer.serves_dns);
     let alive = if has_fallback { "ip daddr @dns_alive " } else { "" };
     let fixed = [
-        plain("outsider", outsider(&desired.allowed_sources)),
-        plain("refuse", refuse()),
-        plain("unserved", unserved()),
-        plain("unheard", vec![format!("{listening}return"), "drop".into()]),
-        plain("services", services(desired)),
-        base(
+        regular_chain("outsider", outsider(&desired.allowed_sources)),
+        regular_chain("refuse", refuse()),
+        regular_chain("unserved", unserved()),
+        regular_chain("unheard", vec![format!("{listening}return"), "drop".into()]),
+        regular_chain("services", services(desired)),
+        base_chain(
             "guard",
             "type filter hook prerouting priority raw; policy accept;",
             [guard(desired), untracked(local_dns, &format!("{alive}{listening}"))].concat(),
         ),
-        base("enter", "type filter hook prerouting priority dstnat - 1; policy accept;", enter(desired)),
-        base(
+        base_chain(
+            "enter",
+            "type filter hook prerouting priority dstnat - 1; policy accept;",
+            enter(desired),
+        ),
+        base_chain(
             "guard_out",
             "type filter hook output priority raw; policy accept;",
             [heartbeat(local_dns), untracked(local_dns, alive)].concat(),
         ),
-        base("translate", "type nat hook prerouting priority dstnat; policy accept;", translate(desired)),
-        base("translate_out", "type nat hook output priority -100; policy accept;", jump_services()),
-        base("arrive", "type filter hook input priority filter; policy accept;", arrive(desired, local_dns)),
-        base("pass", "type filter hook forward priority filter; policy accept;", pass(desired)),
-        base("leave", "type filter hook output priority filter; policy accept;", leave(desired, local_dns)),
-        base("source", "type nat hook postrouting priority srcnat; policy accept;", source(desired)),
+        base_chain(
+            "translate",
+            "type nat hook prerouting priority dstnat; policy accept;",
+            translate(desired),
+        ),
+        base_chain("translate_out", "type nat hook output priority -100; policy accept;", jump_services()),
+        base_chain(
+            "arrive",
+            "type filter hook input priority filter; policy accept;",
+            arrive(desired, local_dns),
+        ),
+        base_chain("pass", "type filter hook forward priority filter; policy accept;", pass(desired)),
+        base_chain(
+            "leave",
+            "type filter hook output priority filter; policy accept;",
+            leave(desired, local_dns),
+        ),
+        base_chain("source", "type nat hook postrouting priority srcnat; policy accept;", source(desired)),
     ];
 
     let fixed = fixed.into_iter().chain(forgery::chains(desired)).chain(tunnels::chains(desired));
     let overlays = desired.networks.iter().map(|network| from_overlay(desired, network));
-    let confined = internal(desired).next().map(|_| plain("confined", confined()));
+    let confined = internal_ranges(desired).next().map(|_| regular_chain("confined", confined()));
 
-    overlays.chain(apart(&desired.networks)).chain(confined).chain(fixed).collect()
+    overlays.chain(isolation_chains(&desired.networks)).chain(confined).chain(fixed).collect()
 }
 
 /// An anonymous set or map.
-fn listed(items: impl IntoIterator<Item = impl ToString>) -> String {
+fn set_literal(items: impl IntoIterator<Item = impl ToString>) -> String {
     format!("{{ {} }}", items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", "))
 }
 
@@ -107,29 +123,35 @@ fn own_address(desired: &Desired) -> Option<Ipv4Addr> {
 }
 
 fn cidrs(networks: &[Network]) -> String {
-    listed(networks.iter().map(|network| network.cidr))
+    set_literal(networks.iter().map(|network| network.cidr))
 }
 
 /// Isolates the networks from each other. A packet traverses the same few rules regardless of the number of
 /// networks.
-fn apart(networks: &[Network]) -> Vec<Chain> {
+fn isolation_chains(networks: &[Network]) -> Vec<Chain> {
     let [first, _, ..] = networks else { return Vec::new() };
     let all = cidrs(networks);
     let mut chains = vec![
         // Published ports are open to all networks, and a Service's address is translated only for its own.
-        plain(
+        regular_chain(
             "crossing",
             vec!["ct status dnat return".into(), format!("ip daddr {all} counter name crossed drop")],
         ),
         // Accepting the packet skips translation, so it is later rejected like one to an unassigned address.
-        plain("guest", vec![format!("ip saddr {all} counter name crossed accept")]),
-        plain("admit", vec!["ip daddr vmap @homes".into(), format!("goto {}", home_chain(Some(first.id)))]),
-        plain(&home_chain(None), Vec::new()),
+        regular_chain("guest", vec![format!("ip saddr {all} counter name crossed accept")]),
+        regular_chain(
+            "admit",
+            vec!["ip daddr vmap @homes".into(), format!("goto {}", home_chain(Some(first.id)))],
+        ),
+        regular_chain(&home_chain(None), Vec::new()),
     ];
 
     for Network { id, cidr, .. } in networks {
-        chains.push(plain(&format!("apart_{}", id.0), vec![format!("ip daddr != {cidr} goto crossing")]));
-        chains.push(plain(&home_chain(Some(*id)), vec![format!("ip saddr != {cidr} goto guest")]));
+        chains.push(regular_chain(
+            &format!("apart_{}", id.0),
+            vec![format!("ip daddr != {cidr} goto crossing")],
+        ));
+        chains.push(regular_chain(&home_chain(Some(*id)), vec![format!("ip saddr != {cidr} goto guest")]));
     }
 
     chains
@@ -151,7 +173,7 @@ pub fn draw(count: u16) -> Chain {
         format!("numgen random mod {count} vmap {{ {} }}", arms.join(", "))
     };
 
-    plain(&draw_chain(count), vec![rule])
+    regular_chain(&draw_chain(count), vec![rule])
 }
 
 /// The chain that translates a connection to the endpoint in this slot of its frontend, or else in the first
@@ -169,14 +191,14 @@ pub fn slot(slot: u16) -> Chain {
         ]
     });
 
-    plain(&slot_chain(slot), rules.collect())
+    regular_chain(&slot_chain(slot), rules.collect())
 }
 
-fn plain(name: &str, rules: Vec<String>) -> Chain {
+fn regular_chain(name: &str, rules: Vec<String>) -> Chain {
     Chain { name: name.to_owned(), hook: None, rules }
 }
 
-fn base(name: &str, hook: &'static str, rules: Vec<String>) -> Chain {
+fn base_chain(name: &str, hook: &'static str, rules: Vec<String>) -> Chain {
     Chain { name: name.to_owned(), hook: Some(hook), rules }
 }
 
@@ -197,7 +219,7 @@ fn unserved() -> Vec<String> {
 fn services(desired: &Desired) -> Vec<String> {
     let dns = desired
         .dns
-        .map(|dns| format!("ip daddr {} th dport 53 jump stand_in", listed([dns.local, dns.fallback])));
+        .map(|dns| format!("ip daddr {} th dport 53 jump stand_in", set_literal([dns.local, dns.fallback])));
 
     let rules = [
         "ip daddr @balanced jump ranges",
@@ -225,7 +247,7 @@ fn guard(desired: &Desired) -> Vec<String> {
 
     if !desired.networks.is_empty() {
         let arm = |network: &Network| format!(r#""{0}" : jump from_{0}"#, LinkName::of_overlay(network.id.0));
-        rules.push(format!("iifname vmap {}", listed(desired.networks.iter().map(arm))));
+        rules.push(format!("iifname vmap {}", set_literal(desired.networks.iter().map(arm))));
         rules.push(format!(
             r#"iifname != "skx*" iifname != "skp*" iifname != "lo" ip saddr {} counter name spoofed drop"#,
             cidrs(&desired.networks)
@@ -258,7 +280,7 @@ fn heartbeat(local_dns: Option<Ipv4Addr>) -> Vec<String> {
     }))
 }
 
-fn internal(desired: &Desired) -> impl Iterator<Item = Ipv4Net> {
+fn internal_ranges(desired: &Desired) -> impl Iterator<Item = Ipv4Net> {
     desired.networks.iter().filter(|network| network.options.is_internal).map(|network| network.cidr)
 }
 
@@ -272,7 +294,8 @@ fn from_overlay(desired: &Desired, network: &Network) -> Chain {
         network.block.contains(**address) && **node != desired.node.name
     };
     let remote: Vec<_> = network.options.fixed.iter().filter(is_remote).map(|(address, _)| address).collect();
-    let except = if remote.is_empty() { String::new() } else { format!(" ip saddr != {}", listed(remote)) };
+    let except =
+        if remote.is_empty() { String::new() } else { format!(" ip saddr != {}", set_literal(remote)) };
     let spoofed = [
         format!("saddr != {}", network.cidr),
         format!("saddr {}{except}", network.block),
@@ -280,7 +303,7 @@ fn from_overlay(desired: &Desired, network: &Network) -> Chain {
     ];
 
     let rules = spoofed.map(|condition| format!("ip {condition} counter name spoofed drop"));
-    plain(&format!("from_{}", LinkName::of_overlay(network.id.0)), rules.into())
+    regular_chain(&format!("from_{}", LinkName::of_overlay(network.id.0)), rules.into())
 }
 
 /// Queries to the local DNS address are not tracked. While the server is down they are, and so go to a fallback server.
@@ -333,7 +356,9 @@ fn pass(desired: &Desired) -> Vec<String> {
     rules.extend(between_networks(&desired.networks));
 
     rules.push(to_services(desired.service_cidr, None));
-    rules.extend(internal(desired).map(|cidr| format!("ip saddr {cidr} ip daddr != {cidr} jump confined")));
+    rules.extend(
+        internal_ranges(desired).map(|cidr| format!("ip saddr {cidr} ip daddr != {cidr} jump confined")),
+    );
     rules.extend(policy::jump(desired, ""));
 
     rules
@@ -354,7 +379,7 @@ fn to_services(cidr: Ipv4Net, local_dns: Option<Ipv4Addr>) -> String {
 
 fn between_networks(networks: &[Network]) -> Option<String> {
     let arms = networks.iter().map(|network| format!("{} : jump apart_{}", network.cidr, network.id.0));
-    (networks.len() > 1).then(|| format!("ip saddr vmap {}", listed(arms)))
+    (networks.len() > 1).then(|| format!("ip saddr vmap {}", set_literal(arms)))
 }
 
 /// Source NAT for the first packet of a connection: a pod to itself, the node into the overlay, and pods to
@@ -366,7 +391,8 @@ fn source(desired: &Desired) -> Vec<String> {
     }
 
     let cidrs = cidrs(&desired.networks);
-    let own = listed(own_address(desired).into_iter().chain([Ipv4Addr::LOCALHOST]).collect::<BTreeSet<_>>());
+    let own =
+        set_literal(own_address(desired).into_iter().chain([Ipv4Addr::LOCALHOST]).collect::<BTreeSet<_>>());
 
     // Replies return through the node that was addressed, even if another node serves. (A match on the ports
     // of all protocols cannot be read back.)

@@ -97,13 +97,13 @@ fn read_element(set: &str, element: &Value) -> Option<Element> {
             Element::PodSource(LinkName::foreign(parts.first()?.as_str()?), address(parts.get(1)?)?)
         }
         "hairpin" => Element::Hairpin(address(parts.first()?)?, address(value?)?),
-        "vip_draw" | "port_draw" => Element::Draw(frontend(&parts)?, drawn(value?)?),
+        "vip_draw" | "port_draw" => Element::EndpointCount(frontend(&parts)?, endpoint_count(value?)?),
         "vip_empty" | "port_empty" => Element::Empty(frontend(&parts)?),
         "vip_sticky" | "port_sticky" => Element::Sticky(frontend(&parts)?),
-        "balanced" => Element::Balanced(address(parts.first()?)?),
+        "balanced" => Element::LoadBalancer(address(parts.first()?)?),
         "homes" => {
             let home = value?["goto"]["target"].as_str()?.strip_prefix("home_")?;
-            Element::Home(address(parts.first()?)?, home.parse().ok().map(NetworkId))
+            Element::ServiceNetwork(address(parts.first()?)?, home.parse().ok().map(NetworkId))
         }
         "vip_slots" | "port_slots" => {
             let (mark, front) = parts.split_last()?;
@@ -146,7 +146,7 @@ fn frontend(parts: &[Value]) -> Option<Frontend> {
     }
 }
 
-fn drawn(value: &Value) -> Option<u16> {
+fn endpoint_count(value: &Value) -> Option<u16> {
     value.get("jump")?.get("target")?.as_str()?.strip_prefix("draw_")?.parse().ok()
 }
 

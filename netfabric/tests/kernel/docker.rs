@@ -3,7 +3,7 @@
 use netfabric::{Condition, Fabric, FabricConfig};
 
 use crate::harness::{Netns, OUTSIDE, VIP, World};
-use crate::robust::told;
+use crate::robust::pass_after_drift;
 
 const UNPUBLISHED: &str = "172.17.0.2:81";
 const PUBLISHED: &str = "192.168.77.1:8000";
@@ -54,7 +54,7 @@ fn add_network(node: &Netns, iptables: &str, bridge: &str, subnet: &str) -> Netn
 }
 
 /// Two nodes with a pod each, on which skein has not started. The outside host has a route to Docker's network.
-fn machines() -> World {
+fn bare_nodes() -> World {
     let mut world = World::bare(2);
     world.outside.serve("outside", 80);
     world.outside.sh("ip route add 172.17.0.0/16 via 192.168.77.1");
@@ -99,7 +99,7 @@ fn assert_both_work(world: &World, container: &Netns) {
 }
 
 async fn docker_starts_first(iptables: &str) {
-    let mut world = machines();
+    let mut world = bare_nodes();
     let netns = world.nodes[0].netns.clone();
     let container = start_docker(&netns, iptables);
     let before = netns.sh(&format!("{iptables} -S"));
@@ -135,34 +135,34 @@ async fn pods_pass_dockers_policy_in_iptables_legacy() {
 
 #[tokio::test]
 async fn dockers_networks_stay_closed_if_skein_starts_first() {
-    let mut world = machines();
+    let mut world = bare_nodes();
     let netns = world.nodes[0].netns.clone();
     start_skein(&mut world).await;
 
     let container = start_docker(&netns, "iptables-nft");
-    told(&mut world, "Docker's start").await;
+    pass_after_drift(&mut world, "Docker's start").await;
     assert_both_work(&world, &container);
 
     let _second = add_network(&netns, "iptables-nft", "shop", "172.18.0");
-    told(&mut world, "a new network").await;
+    pass_after_drift(&mut world, "a new network").await;
     netns.udp("172.18.0.2:81").expect("node to the new network");
     world.nodes[0].pods[0].netns.udp("172.18.0.2:81").expect_err("pod to the new network");
 
     netns.sh("iptables-nft -A FORWARD -i u0 -o docker0 -j ACCEPT");
-    told(&mut world, "an appended rule").await;
+    pass_after_drift(&mut world, "an appended rule").await;
     world.outside.udp(UNPUBLISHED).expect("the administrator's rule applies");
 }
 
 #[tokio::test]
-async fn the_chain_is_repaired_and_yields_to_the_administrators_firewall() {
-    let mut world = machines();
+async fn chain_is_repaired_and_yields_to_a_firewall() {
+    let mut world = bare_nodes();
     let netns = world.nodes[0].netns.clone();
     let _container = start_docker(&netns, "iptables-nft");
     start_skein(&mut world).await;
 
     for damage in ["-F SKEIN-FORWARD", "-D FORWARD -j SKEIN-FORWARD", "-I FORWARD -j SKEIN-FORWARD"] {
         netns.sh(&format!("iptables-nft {damage}"));
-        assert_eq!(told(&mut world, damage).await.changes, 1, "{damage}");
+        assert_eq!(pass_after_drift(&mut world, damage).await.changes, 1, "{damage}");
         assert!(pods_connect(&world), "{damage}");
     }
 

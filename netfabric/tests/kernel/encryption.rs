@@ -83,13 +83,13 @@ fn probe(world: &World, through: Option<Slot>) {
 }
 
 #[tokio::test]
-async fn a_probe_in_clear_text_arrives() {
+async fn clear_text_probe_arrives() {
     probe(&World::running(2, 0).await, None);
 }
 
 #[tokio::test]
 #[ignore = "needs a kernel with WireGuard"]
-async fn a_connection_survives_every_phase_and_pods_cannot_enter_the_tunnel() {
+async fn connection_survives_every_encryption_phase() {
     let mut world = World::running(2, 1).await;
     let client = world.nodes[0].pods[0].clone();
     let server = world.nodes[1].pods[0].address;

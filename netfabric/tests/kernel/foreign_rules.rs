@@ -29,7 +29,7 @@ fn pods_connect(world: &World) -> bool {
 }
 
 #[tokio::test]
-async fn rejects_of_iptables_nft_are_reported_with_a_command_that_fixes_them() {
+async fn iptables_nft_rejects_are_reported_with_a_fix() {
     let mut world = World::running(2, 1).await;
     let netns = world.nodes[0].netns.clone();
     reject_all_but_ssh(&netns, "iptables-nft");
@@ -45,7 +45,7 @@ async fn rejects_of_iptables_nft_are_reported_with_a_command_that_fixes_them() {
 }
 
 #[tokio::test]
-async fn rejects_of_iptables_legacy_are_found_with_a_command_that_fixes_them() {
+async fn iptables_legacy_rejects_are_reported_with_a_fix() {
     let world = World::running(2, 1).await;
     let netns = &world.nodes[0].netns;
     let find = || netns.run(|| netfabric::legacy_firewall_in_the_way(&[(4789, "udp")]));
@@ -58,7 +58,7 @@ async fn rejects_of_iptables_legacy_are_found_with_a_command_that_fixes_them() {
 }
 
 #[tokio::test]
-async fn a_conditional_reject_is_only_suspected() {
+async fn conditional_reject_is_only_suspected() {
     let mut world = World::running(2, 1).await;
     let netns = world.nodes[0].netns.clone();
     netns.sh("iptables-nft -N OWN; iptables-nft -A OWN -p tcp -j REJECT; iptables-nft -A FORWARD -j OWN");
@@ -112,7 +112,7 @@ fn add_set_of_newer_nft(netns: &Netns) {
 }
 
 #[tokio::test]
-async fn a_set_of_a_newer_nft_in_another_table_does_not_stop_rule_changes() {
+async fn set_of_a_newer_nft_does_not_stop_rule_changes() {
     let mut world = World::running(1, 1).await;
     let netns = world.nodes[0].netns.clone();
     add_set_of_newer_nft(&netns);

@@ -96,7 +96,7 @@ impl Netns {
         std::thread::spawn(move || {
             for mut stream in tcp.incoming().flatten() {
                 let server_name = server_name.clone();
-                std::thread::spawn(move || converse(&mut stream, &server_name));
+                std::thread::spawn(move || greet_and_echo(&mut stream, &server_name));
             }
         });
 
@@ -111,7 +111,7 @@ impl Netns {
 }
 
 /// Sends the greeting, then echoes until the client disconnects.
-fn converse(stream: &mut TcpStream, name: &str) {
+fn greet_and_echo(stream: &mut TcpStream, name: &str) {
     let from = stream.peer_addr().map(|from| from.ip().to_string()).unwrap_or_default();
     let _ = stream.write_all(format!("{name} {from}\n").as_bytes());
 

@@ -20,7 +20,7 @@ async fn pass(world: &mut World, index: usize, change: impl FnOnce(&mut Desired)
 }
 
 #[tokio::test]
-async fn another_programs_packet_mark_survives_on_host_and_service_traffic() {
+async fn foreign_packet_marks_survive() {
     let mut world = World::running(1, 3).await;
     let endpoints: Vec<Ipv4Addr> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
     world.web(&endpoints);
@@ -80,7 +80,7 @@ async fn published_ports_follow_the_hosts_addresses_in_the_ranges() {
 }
 
 #[tokio::test]
-async fn pods_reach_each_other_with_checksum_offload_off_and_on_another_port() {
+async fn overlay_works_without_offload_on_another_port() {
     let mut world = World::running(2, 1).await;
     let set = |offload| {
         move |desired: &mut Desired| {
@@ -106,7 +106,7 @@ async fn pods_reach_each_other_with_checksum_offload_off_and_on_another_port() {
 }
 
 #[tokio::test]
-async fn only_other_programs_addresses_routes_and_ports_count_as_overlaps() {
+async fn only_foreign_configuration_counts_as_an_overlap() {
     let world = World::running(2, 1).await;
     let netns = &world.nodes[0].netns;
     let found = || {
@@ -124,7 +124,7 @@ async fn only_other_programs_addresses_routes_and_ports_count_as_overlaps() {
 }
 
 #[test]
-fn a_restricted_listener_answers_only_on_addresses_in_its_ranges() {
+fn restricted_listener_accepts_only_its_ranges() {
     Netns::new().run(|| {
         let listener = TcpListener::bind("0.0.0.0:80").unwrap();
         let ranges = ["127.0.0.1/32", "127.2.0.0/16"].map(|range| range.parse().unwrap());

@@ -5,7 +5,7 @@ use netfabric::{Ipv4Net, LocalPod, Network, NetworkId};
 use crate::harness::{Netns, World, plug};
 
 #[tokio::test]
-async fn vxlan_from_a_stranger_is_dropped() {
+async fn vxlan_from_an_unknown_host_is_dropped() {
     let world = World::running(2, 1).await;
     let outsider = Netns::new();
     plug(&world.bridge, &outsider, 66);
@@ -33,7 +33,7 @@ async fn vxlan_from_a_stranger_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_pod_cannot_pretend() {
+async fn pod_cannot_spoof_its_source() {
     let mut world = World::running(2, 2).await;
     world.outside.serve("outside", 9000);
 
@@ -111,7 +111,7 @@ async fn networks_do_not_reach_each_other() {
 }
 
 #[tokio::test]
-async fn a_neighbour_reaches_only_published_ports_unless_it_is_allowed() {
+async fn lan_host_reaches_only_published_ports() {
     let mut world = World::running(2, 1).await;
     let pod = world.nodes[1].pods[0].address;
     world.web(&[pod]);

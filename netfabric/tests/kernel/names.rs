@@ -61,14 +61,14 @@ async fn dig(netns: &Netns, arguments: &str) -> String {
     task.await.unwrap()
 }
 
-fn at(world: &World, index: usize) -> Vec<SocketAddr> {
+fn listen_addresses(world: &World, index: usize) -> Vec<SocketAddr> {
     vec![format!("{LOCAL}:53").parse().unwrap(), (world.nodes[index].overlay(), 53).into()]
 }
 
 #[tokio::test]
 async fn pods_find_services_and_pods_by_name() {
     let world = World::running(1, 1).await;
-    let (_server, _sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
+    let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
 
     let pod = &world.nodes[0].pods[0].netns;
     let short =
@@ -93,7 +93,7 @@ async fn pods_find_services_and_pods_by_name() {
 #[tokio::test]
 async fn missing_names_and_missing_types_are_distinguished() {
     let world = World::running(1, 1).await;
-    let (_server, _sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
+    let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
     let pod = &world.nodes[0].pods[0].netns;
     let nothing = dig(pod, &format!("@{LOCAL} nope.default.svc.cluster.local")).await;
     assert!(nothing.contains("status: NXDOMAIN") && nothing.contains("SOA"), "{nothing}");
@@ -114,7 +114,7 @@ async fn missing_names_and_missing_types_are_distinguished() {
 #[tokio::test]
 async fn record_changes_take_effect_immediately() {
     let world = World::running(1, 1).await;
-    let (_server, sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
+    let (_server, sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
     let pod = &world.nodes[0].pods[0].netns;
     let query = format!("@{LOCAL} +short s7.default.svc.cluster.local");
     assert_eq!(dig(pod, &query).await, "");
@@ -165,8 +165,9 @@ async fn other_names_are_forwarded_and_cached() {
 #[tokio::test]
 async fn other_nodes_answer_while_the_local_server_is_down() {
     let world = World::running(3, 1).await;
-    let mut servers: Vec<_> =
-        (0..3).map(|index| serve(&world.nodes[index].netns, at(&world, index), Vec::new())).collect();
+    let mut servers: Vec<_> = (0..3)
+        .map(|index| serve(&world.nodes[index].netns, listen_addresses(&world, index), Vec::new()))
+        .collect();
     let pod = &world.nodes[0].pods[0].netns;
     let query_to = |server: &str| format!("@{server} +short web.default.svc.cluster.local");
 
@@ -188,16 +189,16 @@ async fn other_nodes_answer_while_the_local_server_is_down() {
 }
 
 #[tokio::test]
-async fn without_a_server_a_query_is_dropped_so_that_the_client_retries() {
+async fn query_is_dropped_without_a_server() {
     let world = World::running(1, 1).await;
     let error = world.nodes[0].pods[0].netns.udp(&format!("{LOCAL}:53")).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
 }
 
 #[tokio::test]
-async fn responses_fit_the_clients_size_limit_and_are_complete_over_tcp() {
+async fn responses_respect_the_clients_size_limit() {
     let world = World::running(1, 1).await;
-    let (_server, _sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
+    let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
 
     for (options, expected) in [
         ("+ignore +noedns many.default.svc", " tc "),
@@ -215,13 +216,13 @@ async fn responses_fit_the_clients_size_limit_and_are_complete_over_tcp() {
 async fn another_node_answers_for_a_frozen_server() {
     let world = World::running(2, 1).await;
     let node = &world.nodes[0];
-    let (_other, _records) = serve(&world.nodes[1].netns, at(&world, 1), Vec::new());
+    let (_other, _records) = serve(&world.nodes[1].netns, listen_addresses(&world, 1), Vec::new());
 
     // The server runs only while this runtime is driven.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
 
     let netns = node.netns.clone();
-    let addresses = at(&world, 0);
+    let addresses = listen_addresses(&world, 0);
     let (runtime, _frozen) = node.netns.run(move || {
         let server = runtime.block_on(async {
             let server = serve(&netns, addresses, Vec::new());
@@ -254,7 +255,7 @@ async fn one_pod_cannot_take_all_tcp_connections() {
     use tokio::io::AsyncReadExt;
 
     let world = World::running(1, 2).await;
-    let (_server, _sender) = serve(&world.nodes[0].netns, at(&world, 0), Vec::new());
+    let (_server, _sender) = serve(&world.nodes[0].netns, listen_addresses(&world, 0), Vec::new());
     let [greedy, other] = [0, 1].map(|index| &world.nodes[0].pods[index].netns);
     let mut streams: Vec<_> =
         greedy.run(|| (0..257).map(|_| std::net::TcpStream::connect((LOCAL, 53)).unwrap()).collect());

@@ -16,7 +16,7 @@ async fn pods_reach_each_other_on_one_node_and_across() {
 }
 
 #[tokio::test]
-async fn attaching_a_pod_changes_no_more_among_thirty_than_beside_one() {
+async fn attach_cost_is_independent_of_the_pod_count() {
     let mut changes = Vec::new();
     for present in [1, 30] {
         let mut world = World::running(1, present).await;
@@ -30,7 +30,7 @@ async fn attaching_a_pod_changes_no_more_among_thirty_than_beside_one() {
 }
 
 #[tokio::test]
-async fn what_pods_send_outside_carries_the_nodes_address() {
+async fn outbound_traffic_is_masqueraded() {
     let world = World::running(1, 1).await;
     world.outside.serve("outside", 9000);
     let node = &world.nodes[0];

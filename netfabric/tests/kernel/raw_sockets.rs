@@ -55,7 +55,7 @@ fn send(pod: &Pod, packet: &[u8]) {
 }
 
 /// Sends one datagram by each method, with the method's name as its payload.
-fn send_in_all_ways(pod: &Pod, from: Ipv4Addr, to: Ipv4Addr) {
+fn send_by_all_methods(pod: &Pod, from: Ipv4Addr, to: Ipv4Addr) {
     let packet = datagram(from, to, "raw IP");
     pod.netns.run(move || {
         let socket = Socket::new(Domain::IPV4, Type::RAW, Some(libc::IPPROTO_RAW.into())).unwrap();
@@ -97,7 +97,7 @@ fn received(socket: &UdpSocket, witness: &Netns, address: Ipv4Addr) -> Vec<Strin
 const NOTHING: [&str; 0] = [];
 
 #[tokio::test]
-async fn a_forged_source_is_dropped_however_it_is_sent() {
+async fn forged_source_is_dropped_however_it_is_sent() {
     let world = World::running(2, 3).await;
     let node = &world.nodes[0];
     let far = &world.nodes[1].pods[0];
@@ -106,7 +106,7 @@ async fn a_forged_source_is_dropped_however_it_is_sent() {
         [(&near.netns, near.address), (&far.netns, far.address), (&node.netns, node.underlay())]
     {
         let socket = bind(netns, PORT);
-        send_in_all_ways(sender, sender.address, to);
+        send_by_all_methods(sender, sender.address, to);
         let honest = received(&socket, &sender.netns, to);
         assert!(
             ["raw IP", "frame", "VLAN 0"].iter().all(|method| honest.contains(&method.to_string())),
@@ -114,14 +114,14 @@ async fn a_forged_source_is_dropped_however_it_is_sent() {
         );
 
         for from in [neighbour.address, node.overlay(), world.nodes[1].underlay(), [10, 43, 0, 10].into()] {
-            send_in_all_ways(sender, from, to);
+            send_by_all_methods(sender, from, to);
             assert_eq!(received(&socket, &sender.netns, to), NOTHING, "from {from} to {to}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_forged_fragment_does_not_become_part_of_another_pods_datagram() {
+async fn forged_fragment_is_not_reassembled() {
     let world = World::running(1, 3).await;
     let [sender, neighbour, target] = [0, 1, 2].map(|index| &world.nodes[0].pods[index]);
     let socket = bind(&target.netns, PORT);
@@ -180,8 +180,8 @@ async fn networks_and_policies_hold_for_crafted_packets() {
 
         let socket = bind(netns, PORT);
         for pod in [&sender, &far] {
-            send_in_all_ways(pod, pod.address, to);
-            send_in_all_ways(pod, friend.address, to);
+            send_by_all_methods(pod, pod.address, to);
+            send_by_all_methods(pod, friend.address, to);
             let route = [&[131, 7, 4][..], &to.octets(), &[0]].concat();
             send(pod, &ip(pod.address, overlay, 0, &route, &udp(PORT, PORT, b"source route")));
         }
@@ -283,7 +283,7 @@ async fn vxlan_from_a_pod_reaches_no_overlay() {
 }
 
 #[tokio::test]
-async fn a_pod_cannot_divert_a_peers_vxlan_to_itself() {
+async fn pod_cannot_divert_a_peers_vxlan() {
     let world = World::running(2, 1).await;
     let own = &world.nodes[0];
     let peer = &world.nodes[1];

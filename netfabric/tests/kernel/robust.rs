@@ -10,7 +10,7 @@ use crate::harness::{Netns, VIP, World};
 use crate::slowdown::stretch;
 
 #[tokio::test]
-async fn a_second_pass_changes_nothing() {
+async fn second_pass_changes_nothing() {
     let mut world = World::running(2, 2).await;
     let addresses: Vec<_> = world.nodes[1].pods.iter().map(|pod| pod.address).collect();
     world.web(&addresses);
@@ -24,7 +24,7 @@ async fn a_second_pass_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_restart_adopts_existing_state_and_keeps_connections() {
+async fn restart_adopts_state_and_keeps_connections() {
     let mut world = World::running(2, 1).await;
     let far = world.nodes[1].pods[0].address;
     world.web(&[far]);
@@ -93,7 +93,7 @@ async fn external_damage_is_repaired() {
                 let report = world.pass(0).await;
                 assert!(report.changes > 0 && report.failures.is_empty(), "{breakage}: {report:?}");
             } else {
-                mended(&mut world, breakage).await;
+                assert_repaired(&mut world, breakage).await;
             }
 
             let pod = &world.nodes[0].pods[0];
@@ -109,47 +109,47 @@ async fn external_damage_is_repaired() {
 }
 
 /// Waits for the fabric to report an external change, then runs a pass.
-pub async fn told(world: &mut World, what: &str) -> Report {
+pub async fn pass_after_drift(world: &mut World, what: &str) -> Report {
     let fabric = world.nodes[0].fabric.as_ref().unwrap();
     let drift = tokio::time::timeout(stretch(Duration::from_secs(10)), fabric.disturbed()).await;
     assert!(drift.is_ok(), "{what}: no drift was reported");
     world.pass(0).await
 }
 
-async fn mended(world: &mut World, what: &str) {
-    let report = told(world, what).await;
+async fn assert_repaired(world: &mut World, what: &str) {
+    let report = pass_after_drift(world, what).await;
     assert_eq!(report.failures, [], "{what}");
     assert!(report.changes > 0, "{what} was not repaired");
 }
 
 /// Asserts that the fabric reports no further changes.
-pub async fn quiet(world: &World, what: &str) {
+pub async fn assert_no_drift(world: &World, what: &str) {
     let fabric = world.nodes[0].fabric.as_ref().unwrap();
     let drift = tokio::time::timeout(Duration::from_millis(300), fabric.disturbed()).await;
     assert!(drift.is_err(), "{what} was reported as drift");
 }
 
 #[tokio::test]
-async fn own_changes_and_changes_to_foreign_objects_do_not_trigger_a_pass() {
+async fn own_and_unrelated_changes_trigger_no_pass() {
     let mut world = World::running(2, 2).await;
     let all: Vec<_> = world.nodes.iter().flat_map(|node| node.pods.iter().map(|pod| pod.address)).collect();
     world.web(&all);
     world.settle().await;
-    quiet(&world, "its start").await;
+    assert_no_drift(&world, "its start").await;
     world.nodes[0].netns.sh("ip link del skx0");
-    mended(&mut world, "the overlay's device").await;
+    assert_repaired(&mut world, "the overlay's device").await;
 
-    quiet(&world, "its own repair").await;
+    assert_no_drift(&world, "its own repair").await;
     world.web(&all[1..]);
     world.nodes[0].serving_pod();
     world.settle().await;
-    quiet(&world, "a requested change").await;
+    assert_no_drift(&world, "a requested change").await;
     world.nodes[0].netns.sh("ip link add theirs type bridge; ip link set theirs up; ip route add 10.98.0.0/16 dev theirs; ip link del theirs");
-    quiet(&world, "a foreign object").await;
+    assert_no_drift(&world, "a foreign object").await;
 }
 
 #[tokio::test]
-async fn a_burst_of_changes_causes_few_passes_and_is_fully_repaired() {
+async fn burst_of_changes_is_repaired_in_few_passes() {
     let mut world = World::running(2, 1).await;
     let netns = world.nodes[0].netns.clone();
     let storm = netns.spawn(|| {
@@ -170,7 +170,7 @@ async fn a_burst_of_changes_causes_few_passes_and_is_fully_repaired() {
     assert!((1..40).contains(&passes), "{passes} passes for 40 changes");
 
     netns.sh("nft flush table inet skein");
-    mended(&mut world, "the storm's end").await;
+    assert_repaired(&mut world, "the storm's end").await;
 }
 
 #[tokio::test]
@@ -227,7 +227,7 @@ async fn reset_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_missing_namespace_fails_only_its_pod() {
+async fn missing_namespace_fails_only_its_pod() {
     let mut world = World::running(1, 1).await;
     world.nodes[0].pod();
 
@@ -244,7 +244,7 @@ async fn a_missing_namespace_fails_only_its_pod() {
 }
 
 #[tokio::test]
-async fn a_pod_restart_under_the_same_name_is_detected() {
+async fn pod_restart_under_the_same_name_is_detected() {
     let mut world = World::running(1, 1).await;
     let fresh = Netns::new();
     fresh.serve("again", 8080);
@@ -256,12 +256,12 @@ async fn a_pod_restart_under_the_same_name_is_detected() {
 }
 
 #[tokio::test]
-async fn a_foreign_firewall_is_reported_with_a_command_that_fixes_it() {
+async fn foreign_firewall_is_reported_with_a_fix() {
     let mut world = World::running(2, 1).await;
     let netns = world.nodes[0].netns.clone();
     let far = world.nodes[1].pods[0].address;
     netns.sh("nft add table ip filter; nft add chain ip filter FORWARD '{ type filter hook forward priority 0; policy drop; }'");
-    let report = told(&mut world, "a chain that drops").await;
+    let report = pass_after_drift(&mut world, "a chain that drops").await;
     assert!(!world.nodes[0].pods[0].netns.pings(far, 56), "the drop beats our accept");
 
     let [Condition::NetworkBlocked(text)] = report.conditions.as_slice() else { panic!("{report:?}") };
@@ -270,10 +270,10 @@ async fn a_foreign_firewall_is_reported_with_a_command_that_fixes_it() {
     let line = text.split_once("with: ").unwrap().1;
     netns.sh(line);
     assert!(world.nodes[0].pods[0].netns.pings(far, 56), "{line}");
-    assert_eq!(told(&mut world, "the suggested command").await.conditions, []);
+    assert_eq!(pass_after_drift(&mut world, "the suggested command").await.conditions, []);
 
     netns.sh("nft add chain ip filter INPUT '{ type filter hook input priority 0; policy drop; }'");
-    let report = told(&mut world, "another chain").await;
+    let report = pass_after_drift(&mut world, "another chain").await;
     let [Condition::NetworkBlocked(text)] = report.conditions.as_slice() else { panic!("{report:?}") };
 
     netns.sh(text.split_once("with: ").unwrap().1);
@@ -281,7 +281,7 @@ async fn a_foreign_firewall_is_reported_with_a_command_that_fixes_it() {
 }
 
 #[tokio::test]
-async fn the_timeout_of_half_closed_connections_is_raised_and_never_lowered() {
+async fn close_wait_timeout_is_only_raised() {
     let path = "/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_close_wait";
     let mut world = World::running(1, 0).await;
     let netns = world.nodes[0].netns.clone();
@@ -292,7 +292,7 @@ async fn the_timeout_of_half_closed_connections_is_raised_and_never_lowered() {
 }
 
 #[tokio::test]
-async fn a_firewall_reload_that_replaces_only_its_own_table_keeps_connections() {
+async fn firewall_reload_keeps_connections() {
     let mut world = World::running(2, 1).await;
     world.web(&[world.nodes[1].pods[0].address]);
     world.settle().await;
@@ -311,7 +311,7 @@ async fn a_firewall_reload_that_replaces_only_its_own_table_keeps_connections() 
 }
 
 #[tokio::test]
-async fn sets_that_an_earlier_release_lacks_are_added_without_recreating_the_table() {
+async fn new_sets_are_added_without_recreating_the_table() {
     let mut world = World::running(2, 1).await;
     let netns = world.nodes[0].netns.clone();
     netns.sh("for chain in guard guard_out enter outsider; do nft flush chain inet skein $chain; done; \

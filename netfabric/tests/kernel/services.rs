@@ -18,7 +18,7 @@ fn vip() -> String {
 }
 
 #[tokio::test]
-async fn a_service_is_reachable_from_pods_and_hosts() {
+async fn service_is_reachable_from_pods_and_hosts() {
     let mut world = World::running(2, 1).await;
     let far = world.nodes[1].pods[0].address;
     world.web(&[far]);
@@ -32,7 +32,7 @@ async fn a_service_is_reachable_from_pods_and_hosts() {
 }
 
 #[tokio::test]
-async fn a_service_is_reachable_from_the_endpoints_node_and_the_endpoint_itself() {
+async fn service_is_reachable_from_its_own_endpoint() {
     let mut world = World::running(1, 2).await;
     let own = world.nodes[0].pods[0].clone();
     world.web(&[own.address]);
@@ -68,7 +68,7 @@ async fn node_ports_are_reachable_on_every_node() {
 }
 
 #[tokio::test]
-async fn a_host_port_forwards_to_its_pod_on_its_node_until_the_pod_is_removed() {
+async fn host_port_forwards_until_its_pod_is_removed() {
     let mut world = World::running(2, 2).await;
     let ports = [Protocol::Tcp, Protocol::Udp].map(|protocol| HostPort {
         protocol,
@@ -128,7 +128,7 @@ async fn without_endpoints_connections_are_refused_at_once() {
 /// Opens new connections continuously until it is stopped.
 struct Load {
     stop: Arc<AtomicBool>,
-    made: Arc<AtomicUsize>,
+    connections: Arc<AtomicUsize>,
     threads: Vec<JoinHandle<Vec<String>>>,
 }
 
@@ -155,14 +155,14 @@ impl Load {
             })
         });
 
-        Self { threads: threads.collect(), stop, made: connections }
+        Self { threads: threads.collect(), stop, connections }
     }
 
     /// Waits until every client has reconnected.
-    async fn goes_on(&self) {
-        let enough = self.made.load(Ordering::Relaxed) + 2 * self.threads.len();
+    async fn wait_for_progress(&self) {
+        let enough = self.connections.load(Ordering::Relaxed) + 2 * self.threads.len();
         let progress = async {
-            while self.made.load(Ordering::Relaxed) < enough {
+            while self.connections.load(Ordering::Relaxed) < enough {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
@@ -173,7 +173,7 @@ impl Load {
         self.stop.store(true, Ordering::Relaxed);
         let failures: Vec<String> =
             self.threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
-        let connections = self.made.load(Ordering::Relaxed);
+        let connections = self.connections.load(Ordering::Relaxed);
         assert_eq!(failures, Vec::<String>::new(), "of {connections}");
 
         connections
@@ -199,7 +199,7 @@ async fn scaling_up_and_down_loses_no_connection() {
                 if count % 2 == 0 { all[5 - count..].to_vec() } else { all[..count].to_vec() };
             world.web(&chosen);
             world.settle().await;
-            load.goes_on().await;
+            load.wait_for_progress().await;
         }
     }
 
@@ -209,7 +209,7 @@ async fn scaling_up_and_down_loses_no_connection() {
 }
 
 #[tokio::test]
-async fn a_connection_whose_slot_was_deleted_after_its_draw_reaches_the_first_endpoint() {
+async fn deleted_slot_falls_back_to_the_first_endpoint() {
     let mut world = World::running(1, 2).await;
     let all: Vec<_> = world.nodes[0].pods.iter().map(|pod| pod.address).collect();
     world.web(&all);
@@ -263,7 +263,7 @@ async fn udp_clients_of_a_removed_endpoint_move_to_another() {
 }
 
 #[tokio::test]
-async fn a_syn_to_an_unresponsive_endpoint_is_retried_elsewhere() {
+async fn unanswered_syn_is_retried_at_another_endpoint() {
     let mut world = World::running(2, 1).await;
     let [near, far] = [world.nodes[0].pods[0].address, world.nodes[1].pods[0].address];
     world.web(&[far]);

@@ -3,7 +3,7 @@
 use netfabric::{Fabric, FabricConfig};
 
 use crate::harness::{Netns, OUTSIDE, VIP, World};
-use crate::robust::{quiet, told};
+use crate::robust::{assert_no_drift, pass_after_drift};
 
 /// What Tailscale sets up for an exit node with access to the LAN. Nothing reads from the tunnel.
 pub const EXIT_NODE: &str = "
@@ -46,35 +46,35 @@ fn foreign_rules(netns: &Netns) -> String {
 }
 
 #[tokio::test]
-async fn cluster_traffic_bypasses_an_exit_node_and_all_other_traffic_uses_it() {
+async fn only_cluster_traffic_bypasses_an_exit_node() {
     let mut world = cluster().await;
     let netns = world.nodes[0].netns.clone();
     let without_vpn = netns.sh("ip rule");
     assert_eq!(without_vpn, foreign_rules(&netns), "no rules are needed without policy routing");
 
     netns.sh(EXIT_NODE);
-    told(&mut world, "the VPN's rule").await;
+    pass_after_drift(&mut world, "the VPN's rule").await;
     assert_traffic_flows(&world);
     assert!(netns.sh(&format!("ip route get {OUTSIDE}")).contains("tailscale0"));
-    quiet(&world, "its own rules").await;
+    assert_no_drift(&world, "its own rules").await;
     assert!(world.full_pass(0).await.is_quiet());
 
     netns.sh("ip rule del to 10.42.0.0/16");
-    assert_eq!(told(&mut world, "a deleted rule").await.changes, 1);
+    assert_eq!(pass_after_drift(&mut world, "a deleted rule").await.changes, 1);
     assert_traffic_flows(&world);
 
     netns.sh("ip rule del pref 5270");
-    told(&mut world, "the end of the VPN").await;
+    pass_after_drift(&mut world, "the end of the VPN").await;
     assert_eq!(netns.sh("ip rule"), without_vpn);
 }
 
 #[tokio::test]
-async fn our_rules_move_ahead_of_later_rules_and_a_reset_removes_only_ours() {
+async fn our_routing_rules_stay_ahead_of_later_ones() {
     let mut world = cluster().await;
     let netns = world.nodes[0].netns.clone();
 
     netns.sh(WG_QUICK);
-    told(&mut world, "wg-quick's rules").await;
+    pass_after_drift(&mut world, "wg-quick's rules").await;
     assert_traffic_flows(&world);
 
     // The administrator's rule differs from ours only in its priority and protocol number.

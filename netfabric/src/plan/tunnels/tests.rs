@@ -9,7 +9,7 @@ use crate::encryption::{Encryption, PrivateKey, PublicKey, RANGE, Slot, Tunnel};
 use crate::net::LinkName;
 use crate::observed::{Observed, Route};
 use crate::plan::plan;
-use crate::plan::samples::{desired, empty_machine};
+use crate::plan::samples::{desired, empty_host};
 
 /// The devices and the sender in each phase of turning on, rotating and turning off.
 const PHASES: [(&[Slot], Option<Slot>, bool); 10] = [
@@ -53,7 +53,7 @@ fn settle(desired: &Desired, observed: &mut Observed) -> Vec<Action> {
 }
 
 fn settled(phase: usize) -> Observed {
-    let mut observed = empty_machine();
+    let mut observed = empty_host();
     settle(&in_phase(phase), &mut observed);
     observed
 }
@@ -65,7 +65,7 @@ fn is_sealed(observed: &Observed) -> bool {
 }
 
 #[test]
-fn no_phase_recreates_an_interface_or_leaves_a_peer_without_an_entry() {
+fn phase_changes_do_not_disrupt_the_overlay() {
     let mut observed = settled(0);
     for (phase, (slots, ..)) in PHASES.iter().enumerate() {
         for action in settle(&in_phase(phase), &mut observed) {
@@ -92,9 +92,9 @@ fn no_phase_recreates_an_interface_or_leaves_a_peer_without_an_entry() {
 }
 
 #[test]
-fn a_peer_without_a_key_gets_no_clear_text() {
+fn peer_without_a_key_gets_no_clear_text() {
     let mut state = in_phase(ON);
-    let mut observed = empty_machine();
+    let mut observed = empty_host();
     state.encryption.tunnels[0].peers.remove(&"b".into());
     settle(&state, &mut observed);
     assert_eq!((observed.forwarding.len(), observed.tunnels[&First.link()].peers.len()), (2, 1));
@@ -102,7 +102,7 @@ fn a_peer_without_a_key_gets_no_clear_text() {
 }
 
 #[test]
-fn the_key_of_a_removed_node_is_deleted() {
+fn removed_nodes_key_is_deleted() {
     let mut state = in_phase(ON);
     let mut observed = settled(ON);
     state.peers.remove(0);
@@ -112,7 +112,7 @@ fn the_key_of_a_removed_node_is_deleted() {
 
 #[test]
 fn plans_do_not_print_the_private_key() {
-    let text = format!("{:?}", plan(&in_phase(ON), &empty_machine()));
+    let text = format!("{:?}", plan(&in_phase(ON), &empty_host()));
     assert!(text.contains("SetTunnelKey") && !text.contains("171, 171") && !text.contains("abab"), "{text}");
 }
 
@@ -131,7 +131,7 @@ proptest! {
         deleted in proptest::option::of(prop_oneof![Just(First.link()), Just(Second.link()), Just(LinkName::of_overlay(0))]),
         failing in proptest::sample::subsequence(vec![Subject::Rules, Subject::Tunnel], 0..=2),
     ) {
-        let mut observed = if deleted.is_some() { settled(phase) } else { empty_machine() };
+        let mut observed = if deleted.is_some() { settled(phase) } else { empty_host() };
         if let Some(link) = deleted {
             observed.absorb(&Action::DeleteLink { link });
         }

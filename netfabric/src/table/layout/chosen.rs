@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::{listed, plain};
+use super::{regular_chain, set_literal};
 use crate::desired::{Balancer, Desired, Endpoint, Network};
 use crate::net::fnv64;
 use crate::observed::Frontend;
 use crate::table::{Chain, sticky_chain};
 
 /// The number of other nodes' DNS servers that act as fallbacks for this node's.
-const STAND_INS: usize = 2;
+const FALLBACK_SERVERS: usize = 2;
 
 /// A network's DNS servers while this node's agent is down: the next nodes in a ring ordered by name, which
 /// spreads the load of a restart. Without any, the node itself.
-pub fn stand_ins(desired: &Desired, network: &Network) -> Vec<Ipv4Addr> {
+pub fn fallback_servers(desired: &Desired, network: &Network) -> Vec<Ipv4Addr> {
     let serving = desired.peers.iter().filter(|peer| peer.serves_dns);
     let mut ring: Vec<_> = serving
         .filter_map(|peer| {
@@ -24,47 +24,52 @@ pub fn stand_ins(desired: &Desired, network: &Network) -> Vec<Ipv4Addr> {
         .collect();
 
     ring.sort_by_key(|(name, _)| (**name < desired.node.name, *name));
-    let servers: Vec<_> = ring.into_iter().map(|(_, overlay)| overlay).take(STAND_INS).collect();
+    let servers: Vec<_> = ring.into_iter().map(|(_, overlay)| overlay).take(FALLBACK_SERVERS).collect();
     if servers.is_empty() { vec![network.overlay] } else { servers }
 }
 
 /// A query stays in its pod's network, because the server selects the records by its source.
-pub fn stand_in(desired: &Desired) -> Chain {
+pub fn dns_fallback_chain(desired: &Desired) -> Chain {
     let rules = desired.networks.iter().enumerate().rev().map(|(index, network)| {
-        let servers = stand_ins(desired, network);
-        let arms = listed(servers.iter().enumerate().map(|(at, server)| format!("{at} : {server}")));
+        let servers = fallback_servers(desired, network);
+        let arms = set_literal(servers.iter().enumerate().map(|(at, server)| format!("{at} : {server}")));
         let from = if index == 0 { String::new() } else { format!("ip saddr {} ", network.cidr) };
         format!("{from}dnat ip to numgen random mod {} map {arms}", servers.len())
     });
 
-    plain("stand_in", rules.collect())
+    regular_chain("stand_in", rules.collect())
 }
 
 /// Drops the clients that a load balancer's source ranges exclude. At a shared address, they apply only to the
 /// Service's own ports.
-pub fn ranges(desired: &Desired) -> Chain {
+pub fn source_ranges_chain(desired: &Desired) -> Chain {
     let mut sharers: BTreeMap<Ipv4Addr, usize> = BTreeMap::new();
-    for (_, balancer) in desired.balanced() {
+    for (_, balancer) in desired.load_balancers() {
         *sharers.entry(balancer.address).or_default() += 1;
     }
 
     let mut rules = Vec::new();
-    for (service, Balancer { address, sources, .. }) in desired.balanced() {
+    for (service, Balancer { address, sources, .. }) in desired.load_balancers() {
         let Some(sources) = sources else { continue };
         let others =
-            if sources.is_empty() { String::new() } else { format!(" ip saddr != {}", listed(sources)) };
+            if sources.is_empty() { String::new() } else { format!(" ip saddr != {}", set_literal(sources)) };
         let ports = service.ports.iter().map(|port| format!(" {} dport {}", port.protocol.name(), port.port));
         let ports = if sharers[address] > 1 { ports.collect() } else { vec![String::new()] };
         rules.extend(ports.iter().map(|port| format!("ip daddr {address}{port}{others} drop")));
     }
 
-    plain("ranges", rules)
+    regular_chain("ranges", rules)
 }
 
 /// Routes a client to its recorded endpoint, or else selects one and records it. Removing an endpoint removes
 /// its rules, so no entries need to be deleted. If `clients` is full, no rule matches and normal load
 /// balancing applies.
-pub fn sticky(frontend: Frontend, vip: Ipv4Addr, endpoints: &BTreeSet<Endpoint>, seconds: u32) -> Chain {
+pub fn affinity_chain(
+    frontend: Frontend,
+    vip: Ipv4Addr,
+    endpoints: &BTreeSet<Endpoint>,
+    seconds: u32,
+) -> Chain {
     let mut known = Vec::new();
     let mut new = Vec::new();
     for (index, endpoint) in endpoints.iter().enumerate() {
@@ -80,5 +85,5 @@ pub fn sticky(frontend: Frontend, vip: Ipv4Addr, endpoints: &BTreeSet<Endpoint>,
         new.push(format!("numgen random mod {} 0 {translate}", endpoints.len() - index));
     }
 
-    plain(&sticky_chain(frontend), [known, new].concat())
+    regular_chain(&sticky_chain(frontend), [known, new].concat())
 }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::base;
+use super::base_chain;
 use crate::desired::Desired;
 use crate::table::Chain;
 
@@ -24,17 +24,17 @@ pub fn chains(desired: &Desired) -> [Chain; 3] {
     // The peer's VXLAN packets would count as replies to such a flow, and be translated to the pod's address.
     let diverting = format!(r#"iifname "skp*" udp sport {port} ip daddr @peers counter name spoofed drop"#);
     [
-        base(
+        base_chain(
             "guard_early",
             "type filter hook prerouting priority -450; policy accept;",
             vec![fragments.to_owned()],
         ),
-        base(
+        base_chain(
             "guard_in",
             "type filter hook input priority filter + 1; policy accept;",
             Vec::from_iter(misdirected),
         ),
-        base(
+        base_chain(
             "guard_late",
             "type filter hook postrouting priority srcnat + 1; policy accept;",
             vec![diverting],

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use api::ingress::PROXY_TTL;
 
-use super::{listed, own_address, plain};
+use super::{own_address, regular_chain, set_literal};
 use crate::desired::{Allowed, Desired, Direction, Filter};
 use crate::net::fnv64;
 use crate::table::Chain;
@@ -26,7 +26,7 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
                 None => {
                     let rules = rules(desired, filter);
                     let name = format!("allow_{:016x}", fnv64(&[rules.concat().as_bytes()]));
-                    chains.insert(name.clone(), plain(&name, rules));
+                    chains.insert(name.clone(), regular_chain(&name, rules));
                     rendered.push((&filter.allowed, name.clone()));
                     name
                 }
@@ -36,11 +36,11 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
         }
 
         if !arms.is_empty() {
-            entry.push(format!("ip {side} vmap {}", listed(arms.values())));
+            entry.push(format!("ip {side} vmap {}", set_literal(arms.values())));
         }
     }
 
-    let entry = (!chains.is_empty()).then(|| plain("policies", entry));
+    let entry = (!chains.is_empty()).then(|| regular_chain("policies", entry));
     chains.into_values().chain(entry).collect()
 }
 
@@ -64,7 +64,7 @@ fn rules(desired: &Desired, filter: &Filter) -> Vec<String> {
             desired.dns.filter(|dns| is_egress && peers.iter().any(|range| range.contains(&dns.local)))
         {
             peer_matches
-                .push(format!("ct original ip daddr {} th dport 53", listed([dns.local, dns.fallback])));
+                .push(format!("ct original ip daddr {} th dport 53", set_literal([dns.local, dns.fallback])));
         }
 
         match (proxies, is_egress) {
@@ -119,5 +119,5 @@ fn merged<T: Copy + Ord + std::fmt::Display>(ranges: &[RangeInclusive<T>], numbe
         touches
     });
 
-    listed(ranges.iter().map(span))
+    set_literal(ranges.iter().map(span))
 }

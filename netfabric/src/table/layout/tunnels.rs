@@ -1,6 +1,6 @@
 //! Chains that confine the WireGuard devices to the overlay, and keep the overlay inside them.
 
-use super::{base, listed};
+use super::{base_chain, set_literal};
 use crate::desired::Desired;
 use crate::encryption::RANGE;
 use crate::table::Chain;
@@ -19,7 +19,7 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
     }
 
     // Untracked packets cannot be diverted by a published port, or by a pod's flow from the same port.
-    let ports = listed(encryption.tunnels.iter().map(|tunnel| tunnel.port));
+    let ports = set_literal(encryption.tunnels.iter().map(|tunnel| tunnel.port));
     let untracked = |side| format!("ip {side} @peers udp sport {ports} udp dport {ports} notrack");
     let entering = vec![
         format!(r#"iifname "skxwg*" ip daddr {RANGE} udp dport {vxlan} accept"#),
@@ -45,14 +45,18 @@ pub fn chains(desired: &Desired) -> Vec<Chain> {
 
     let forwarded = vec![r#"oifname "skxwg*" counter name spoofed drop"#.into()];
     vec![
-        base("tunnel_enter", "type filter hook prerouting priority raw - 1; policy accept;", entering),
-        base("tunnel_in", "type filter hook input priority filter - 1; policy accept;", arriving),
-        base("tunnel_pass", "type filter hook forward priority filter - 1; policy accept;", forwarded),
-        base(
+        base_chain("tunnel_enter", "type filter hook prerouting priority raw - 1; policy accept;", entering),
+        base_chain("tunnel_in", "type filter hook input priority filter - 1; policy accept;", arriving),
+        base_chain("tunnel_pass", "type filter hook forward priority filter - 1; policy accept;", forwarded),
+        base_chain(
             "tunnel_out",
             "type filter hook output priority raw - 1; policy accept;",
             vec![untracked("daddr")],
         ),
-        base("tunnel_leave", "type filter hook postrouting priority srcnat + 2; policy accept;", leaving),
+        base_chain(
+            "tunnel_leave",
+            "type filter hook postrouting priority srcnat + 2; policy accept;",
+            leaving,
+        ),
     ]
 }

@@ -13,8 +13,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+mod backoff;
 mod pass;
-mod pause;
 mod reset;
 
 use crate::action::Report;
@@ -27,7 +27,7 @@ use crate::kernel::rtnl::Routing;
 use crate::kernel::socket::Requester;
 use crate::observed::Observed;
 use crate::plan::Planner;
-use pause::Backoff;
+use backoff::Backoff;
 
 /// The maximum backoff between passes when another program keeps changing skein's configuration.
 const MAX_DRIFT_BACKOFF: Duration = Duration::from_secs(1);

@@ -7,12 +7,12 @@
 //! position. The wire format is in docs/formats/raft-store.md and the rationale in docs/decisions/0109.
 
 pub(crate) mod follow;
-pub(crate) mod growing;
-pub(crate) mod recent;
-mod sending;
+pub(crate) mod partial_snapshot;
+pub(crate) mod recent_hashes;
 pub(crate) mod serve;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 use bincode::{Decode, Encode};
 use raft::eraftpb::{Entry, EntryType};

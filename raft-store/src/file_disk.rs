@@ -1,7 +1,7 @@
 //! Implements `Disk` on the files of one directory, with modes 0600 and 0700, `fdatasync`, and a lock that
 //! keeps out a second agent. Failed operations, especially syncs, are never retried.
 
-mod through;
+mod durable_writer;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rustix::fs::Advice;
 
 use crate::disk::{Disk, DiskError};
-use through::DurableWriter;
+use durable_writer::DurableWriter;
 
 const LOCK: &str = "lock";
 static ZEROS: [u8; 1 << 16] = [0; 1 << 16];

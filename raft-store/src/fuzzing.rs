@@ -11,7 +11,7 @@ use crate::codec;
 use crate::command::{Command, Compare, Expect, Op, Transaction};
 use crate::disk::Disk;
 use crate::feed::follow::{self, BatchCheck};
-use crate::feed::growing::PartialSnapshot;
+use crate::feed::partial_snapshot::PartialSnapshot;
 use crate::feed::{
     self, Batch as FedBatch, ChunkResponse, FeedEntry, FeedMessage, FeederStatus, LogPosition, RejectReason,
     Scope, SnapshotChunk, WholeSnapshot,

@@ -32,6 +32,7 @@ macro_rules! planted {
 pub mod autopilot;
 #[doc(hidden)]
 pub mod check;
+mod checksum;
 mod codec;
 mod command;
 mod config;
@@ -56,7 +57,6 @@ pub mod sim_disk;
 mod snapshot;
 mod state;
 mod storage;
-mod sum;
 pub mod timing;
 pub mod version;
 mod view;

@@ -4,7 +4,7 @@
 //! synced. The file format is in docs/formats/raft-store.md.
 
 pub(crate) mod batch;
-mod fedfile;
+mod feed_snapshot;
 pub(crate) mod identity;
 pub(crate) mod job;
 pub(crate) mod outbound;
@@ -61,7 +61,7 @@ pub(crate) struct Log<D> {
     snapshot_writer: Option<snapfile::SnapshotWriter>,
     /// Obsolete snapshots, which are deleted incrementally.
     obsolete_files: Vec<String>,
-    feed_snapshot: Option<fedfile::FeedSnapshotFile>,
+    feed_snapshot: Option<feed_snapshot::FeedSnapshotFile>,
     /// The size that the last snapshot from a feed had reached when the disk filled up.
     failed_transfer_bytes: u64,
     /// After a snapshot failed for lack of space, the next attempt waits for this many bytes of log.

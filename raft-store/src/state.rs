@@ -16,10 +16,10 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use crate::checksum;
 use crate::command::Key;
 use crate::ids::{Epoch, NodeId, Revision, SessionId};
 use crate::members::Members;
-use crate::sum;
 use crate::version::{Supported, Version};
 use content::ContentChecksum;
 pub use entry::{Change, Entry};
@@ -44,7 +44,7 @@ pub(crate) struct State {
     pub(crate) epoch: Epoch,
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
-    pub(crate) hash: sum::Checksum,
+    pub(crate) hash: checksum::Checksum,
 }
 
 impl State {
@@ -99,7 +99,7 @@ impl State {
 
         fields.extend_from_slice(&self.version.0.to_le_bytes());
         fields.extend_from_slice(&self.content.to_bytes());
-        self.hash = sum::compute(fields, data);
+        self.hash = checksum::compute(fields, data);
     }
 }
 

@@ -52,7 +52,7 @@ pub const COMMIT_DELAY_MS: u64 = 10_000;
 /// After transferring leadership because of its disk, a re-elected leader waits this long before it does so again.
 pub const LEADER_TRANSFER_BACKOFF_MS: u64 = 30_000;
 /// Entries are kept for a voter or learner that responded within this time, because it may be lagging or restarting.
-pub const LAGGARD_MS: u64 = 10_000;
+pub const PEER_RETENTION_MS: u64 = 10_000;
 
 /// How often an idle feeder sends a heartbeat.
 pub const FEED_HEARTBEAT_MS: u64 = 150;

@@ -13,7 +13,7 @@ use super::services::{Frontends, Target, assign};
 use crate::action::Transaction;
 use crate::desired::{Desired, Endpoint, Service};
 use crate::observed::{Flow, Frontend, Observed};
-use crate::table::layout::chosen;
+use crate::table::layout::services;
 use crate::table::{Chain, Element, VERSION, draw_chain, layout, slot_chain};
 
 /// The desired contents of the table within a scope.
@@ -98,7 +98,7 @@ impl<'a> DesiredTable<'a> {
                 service.and_then(|service| Some((service.vip, service.traffic.affinity_seconds?)))
             {
                 self.elements.insert(Element::Sticky(*frontend));
-                self.chains.push(chosen::affinity_chain(*frontend, vip, endpoints, seconds));
+                self.chains.push(services::affinity_chain(*frontend, vip, endpoints, seconds));
             }
         }
 
@@ -197,7 +197,7 @@ fn service_networks(desired: &Desired, services: &[&Service]) -> Vec<Element> {
 
 /// The chains that depend neither on endpoints nor on policies.
 pub fn common_chains(desired: &Desired, has_socket_match: bool) -> Vec<Chain> {
-    [chosen::dns_fallback_chain(desired), chosen::source_ranges_chain(desired)]
+    [services::dns_fallback_chain(desired), services::source_ranges_chain(desired)]
         .into_iter()
         .chain(layout::chains(desired, has_socket_match))
         .collect()

@@ -10,7 +10,7 @@ use super::scope::Scope;
 use crate::action::{Action, Failure, Reason, Subject, Transaction};
 use crate::desired::{Desired, Endpoint, Protocol, Service};
 use crate::observed::{Flow, Frontend, Observed};
-use crate::table::layout::chosen;
+use crate::table::layout::services;
 use crate::table::{Element, MAX_SLOTS};
 
 /// The port of the cluster's registry on every node.
@@ -152,7 +152,7 @@ pub fn of_service(service: &Service) -> impl Iterator<Item = (Frontend, BTreeSet
 pub fn fallback_registry(desired: &Desired) -> Option<(Frontend, BTreeSet<Endpoint>)> {
     let frontend =
         Frontend::Vip { address: desired.dns?.fallback, protocol: Protocol::Tcp, port: REGISTRY_PORT };
-    let address = *chosen::fallback_servers(desired, desired.networks.first()?).first()?;
+    let address = *services::fallback_servers(desired, desired.networks.first()?).first()?;
     Some((frontend, BTreeSet::from([Endpoint { address, port: REGISTRY_PORT }])))
 }
 

@@ -231,7 +231,7 @@ fn fallback_dns_uses_the_next_nodes_that_serve_dns() {
     let mut state = desired();
     state.peers.push(peer("d", 4));
     state.peers[0].serves_dns = false;
-    let behind = crate::table::layout::chosen::fallback_servers(&state, &state.networks[0]);
+    let behind = crate::table::layout::services::fallback_servers(&state, &state.networks[0]);
     assert_eq!(behind, [Ipv4Addr::new(10, 42, 3, 0), Ipv4Addr::new(10, 42, 4, 0)]);
 }
 

@@ -2,9 +2,9 @@
 //! Service range and the DNS address. Pods, peers and Services are in sets and maps, or in the chains of
 //! `services`. A function that returns rules is named after the chain that holds them.
 
-pub mod chosen;
 mod forgery;
 pub mod policy;
+pub mod services;
 mod tunnels;
 
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 use netfabric::{Condition, Fabric, FabricConfig};
 
 use crate::harness::{Netns, OUTSIDE, VIP, World};
-use crate::robust::pass_after_drift;
+use crate::recovery::pass_after_drift;
 
 const UNPUBLISHED: &str = "172.17.0.2:81";
 const PUBLISHED: &str = "192.168.77.1:8000";

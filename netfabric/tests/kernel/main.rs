@@ -7,16 +7,16 @@
     reason = "a test may panic, starts clients and servers as threads, and measures time"
 )]
 
+mod dns;
 mod docker;
 mod encryption;
 mod foreign_rules;
 mod harness;
 mod host;
 mod isolation;
-mod names;
 mod pods;
 mod raw_sockets;
-mod robust;
+mod recovery;
 mod services;
 #[path = "../../../testbed/src/slowdown.rs"]
 mod slowdown;

@@ -3,7 +3,7 @@
 use netfabric::{Fabric, FabricConfig};
 
 use crate::harness::{Netns, OUTSIDE, VIP, World};
-use crate::robust::{assert_no_drift, pass_after_drift};
+use crate::recovery::{assert_no_drift, pass_after_drift};
 
 /// What Tailscale sets up for an exit node with access to the LAN. Nothing reads from the tunnel.
 pub const EXIT_NODE: &str = "

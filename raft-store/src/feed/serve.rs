@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::recent::RecentHashes;
-use super::sending::SnapshotTransfer;
+use super::recent_hashes::RecentHashes;
+use super::transfer::SnapshotTransfer;
 use super::{
     Batch, ChunkResponse, FeedEntry, FeedMessage, FeederStatus, LogPosition, RejectReason, Scope,
     TERM_INDEX_LIMIT, encode,

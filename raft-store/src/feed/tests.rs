@@ -1,6 +1,6 @@
 //! Tests of feeds: batches, choice of feeder and failure cases.
 
-mod places;
+mod slots;
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use raft::RaftLog;
 use raft::eraftpb::HardState;
 
 use super::follow::{BatchCheck, Follower, ReplicaStatus, check_batch};
-use super::recent::RecentHashes;
+use super::recent_hashes::RecentHashes;
 use super::serve::{Feeder, FeederContext};
 use super::*;
 use crate::ids::{Millis, NodeId};
@@ -520,7 +520,7 @@ fn snapshot_chunks_in_flight_are_limited() {
     let mut feeder = Feeder::default();
     feeder.subscribe(Millis(1), (NodeId(9), 1), (FULL, LogPosition::default()), &context).unwrap();
 
-    let mut partial = super::growing::PartialSnapshot::new(NodeId(1), 1, (1, 1), Default::default());
+    let mut partial = super::partial_snapshot::PartialSnapshot::new(NodeId(1), 1, (1, 1), Default::default());
     let mut now = 1;
     let mut chunks = 0;
     while !partial.is_complete() {

@@ -5,8 +5,8 @@ use prost::Message as _;
 use raft::eraftpb::{Entry, HardState};
 
 use super::identity::array;
+use crate::checksum;
 use crate::disk::SECTOR;
-use crate::sum;
 
 pub(crate) const HEADER_BYTES: usize = 64;
 const MAGIC: u32 = u32::from_le_bytes(*b"BAT1");
@@ -14,7 +14,7 @@ const HARD_STATE_BYTES: usize = 24;
 
 /// The hash over all batches so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Chain(pub(crate) sum::Checksum);
+pub(crate) struct Chain(pub(crate) checksum::Checksum);
 
 /// The data that one Raft round must persist. It always includes the whole hard state.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -113,7 +113,7 @@ impl Chain {
         let mut fields = Vec::with_capacity(64);
         fields.extend_from_slice(&self.0);
         fields.extend_from_slice(&sequence.to_le_bytes());
-        Chain(sum::compute(fields, body))
+        Chain(checksum::compute(fields, body))
     }
 }
 

@@ -11,7 +11,7 @@ use std::thread;
 use raft::eraftpb::HardState;
 
 use super::batch::{self, Batch, Chain};
-use super::fedfile;
+use super::feed_snapshot;
 use super::identity::{FileKind, HeaderCheck, Identity};
 use super::segment::{self, Segment};
 use super::snapfile;
@@ -329,7 +329,7 @@ fn remove_leftovers<D: Disk>(disk: &mut D, stale: Vec<String>) -> Result<(), Ope
 }
 
 fn is_leftover(name: &str, snapshot: u64) -> bool {
-    [snapfile::TEMPORARY, snapfile::OLD, fedfile::TEMPORARY, segment::TEMPORARY].contains(&name)
+    [snapfile::TEMPORARY, snapfile::OLD, feed_snapshot::TEMPORARY, segment::TEMPORARY].contains(&name)
         || snapfile::index(name).is_some_and(|index| index != snapshot)
 }
 

@@ -179,7 +179,7 @@ impl<D: Disk> Replica<D> {
         let active = others.filter(|(_, peer)| peer.recent_active || !was_leader);
         let last_response = &mut self.housekeeping.last_response;
         last_response.extend(active.map(|(id, _)| (*id, now)));
-        last_response.retain(|_, at| now.since(*at) < timing::LAGGARD_MS);
+        last_response.retain(|_, at| now.since(*at) < timing::PEER_RETENTION_MS);
     }
 
     /// The first entry that a peer or subscriber still needs, either now or after its snapshot.

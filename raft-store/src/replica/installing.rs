@@ -11,7 +11,7 @@ use raft::eraftpb::HardState;
 use super::{Replica, open};
 use crate::disk::Disk;
 use crate::effect::Fatal;
-use crate::feed::growing::PartialSnapshot;
+use crate::feed::partial_snapshot::PartialSnapshot;
 use crate::feed::{ChunkResponse, FeedMessage, SnapshotChunk, follow};
 use crate::ids::NodeId;
 use crate::state::State;

@@ -15,7 +15,7 @@ use crate::consistency::Marks;
 use crate::disk::Disk;
 use crate::effect::Role;
 use crate::feed::follow::Follower;
-use crate::feed::recent::RecentHashes;
+use crate::feed::recent_hashes::RecentHashes;
 use crate::feed::serve::Feeder;
 use crate::ids::Millis;
 use crate::limits;

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use raft_store::*;
 use rand::Rng;
 
-use crate::harm::{FaultMix, NODES, change_members};
+use crate::faults::{FaultMix, NODES, change_members};
 use crate::world::{Event, World};
 
 /// The default virtual duration of the first phase. The environment can override it.
@@ -132,7 +132,7 @@ fn try_a_quorum(world: &mut World) -> (Vec<u64>, bool) {
         core = smaller;
     }
 
-    let has_progressed = crate::outsiders::core_makes_progress(world, &core);
+    let has_progressed = crate::partial_healing::core_makes_progress(world, &core);
     (core, has_progressed)
 }
 
@@ -170,7 +170,7 @@ fn heal_all(world: &mut World) {
 }
 
 fn have_all_keys_expired(world: &World) -> bool {
-    world.leader().is_some_and(|leader| crate::times::unexpired(&world.view(leader)).is_empty())
+    world.leader().is_some_and(|leader| crate::ttl::unexpired(&world.view(leader)).is_empty())
 }
 
 /// Whether there is a leader, and none of its voters or learners is broken.

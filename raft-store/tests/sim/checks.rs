@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::changes::MembershipChecker;
+use crate::membership::MembershipChecker;
 use raft_store::{Change, Effect, Entry, Key, Members, NodeId, Revision, Role, Status, View};
 
 /// How long a node may report itself as the leader while it is not a voter in its own membership.

@@ -371,7 +371,7 @@ impl Request {
                 compares.push(Compare { key: hot_key(hot), expect });
                 vec![self.hot_op(hot)]
             }
-            Intent::Expiring { number: brief, seconds } => vec![crate::times::write(brief, seconds)],
+            Intent::Expiring { number: brief, seconds } => vec![crate::ttl::write(brief, seconds)],
             Intent::Decide(decided) => {
                 epoch = Some(decided);
                 vec![put(Key::from("decision"), decided.0.to_string())]

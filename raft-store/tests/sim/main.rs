@@ -7,17 +7,17 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a whole test crate")]
 
-mod changes;
 mod chaos;
 mod checks;
 mod clients;
 mod clocks;
 mod diverged;
+mod faults;
 mod feeds;
 mod full_disks;
-mod harm;
-mod laggards;
-mod outsiders;
+mod lagging;
+mod membership;
+mod partial_healing;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod power;
@@ -28,7 +28,7 @@ mod slow_disks;
 mod snapshots;
 mod speed;
 mod streams;
-mod times;
+mod ttl;
 mod upgrades;
 mod voters;
 mod watchers;

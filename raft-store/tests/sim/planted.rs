@@ -11,7 +11,7 @@ use raft_store::planted::{Bug, plant};
 
 use crate::chaos::run;
 use crate::world::World;
-use crate::{diverged, power, quorum, scenarios, times, voters};
+use crate::{diverged, power, quorum, scenarios, ttl, voters};
 
 /// Seeds tried before a bug counts as not found, and the length of each run.
 const SEEDS: u64 = 100;
@@ -30,7 +30,7 @@ const SCENARIOS: [(&str, fn()); 11] = [
     ("a leader alone", quorum::isolated_leader_steps_down_and_serves_nothing),
     ("a snapshot lost", power::snapshot_is_resent_after_its_receiver_crashes),
     ("a death among three", voters::three_voters_do_not_shrink_when_one_dies),
-    ("written again", times::rewrite_wins_over_a_concurrent_expiry),
+    ("written again", ttl::rewrite_wins_over_a_concurrent_expiry),
     ("two changes at once", voters::concurrent_membership_change_is_rejected),
     ("a return", scenarios::returning_node_does_not_depose_the_leader),
     ("a diverged observer", || drop(diverged::with_detected_divergence())),

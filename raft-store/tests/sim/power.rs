@@ -106,7 +106,7 @@ pub fn snapshot_is_resent_after_its_receiver_crashes() {
         propose(&mut world, put(n, "k", &format!("{n} {}", "x".repeat(200)), None));
     }
 
-    world.run_for(timing::LAGGARD_MS);
+    world.run_for(timing::PEER_RETENTION_MS);
     propose(&mut world, put(401, "k", "401", None));
 
     // Keep the snapshot in flight long enough to be lost.

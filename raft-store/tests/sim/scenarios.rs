@@ -144,7 +144,7 @@ fn follower_snapshot_leaves_no_gap_in_its_watch() {
     }
 
     // Entries are kept for the follower for this long.
-    world.run_for(timing::LAGGARD_MS);
+    world.run_for(timing::PEER_RETENTION_MS);
     propose(&mut world, put(401, "k", "401", None));
 
     let sent = world.bulk_sent;

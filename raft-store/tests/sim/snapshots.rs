@@ -15,7 +15,7 @@ fn fall_behind(world: &mut World, behind: u64, sequence: &mut u64) {
     }
 
     // Entries are kept for the follower for this long.
-    world.run_for(timing::LAGGARD_MS);
+    world.run_for(timing::PEER_RETENTION_MS);
     *sequence += 1;
     propose(world, put(*sequence, "k", "v", None));
 }

@@ -1,14 +1,14 @@
 //! The simulated nodes, disks, network and time, driven by the seed and the test.
 
-mod agenda;
-mod asleep;
 mod clock;
 mod disk_jobs;
 mod durable;
+mod event_queue;
 mod gossip;
 mod growth;
 mod net;
 mod nodes;
+mod paused;
 mod process;
 mod round;
 
@@ -22,13 +22,13 @@ use rand::{Rng, SeedableRng};
 
 use crate::checks::Checks;
 use crate::clients::Clients;
-use crate::times::TtlChecker;
+use crate::ttl::TtlChecker;
 use crate::watchers::Watchers;
-use agenda::EventQueue;
-use asleep::{QueuedInput, Stall};
 use clock::Clock;
 use disk_jobs::Job;
+use event_queue::EventQueue;
 use nodes::Nodes;
+use paused::{QueuedInput, Stall};
 
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 /// The size of the version and cluster ID that precede a message (docs/formats/raft-store.md).
@@ -340,7 +340,7 @@ impl World {
             Event::Client => crate::clients::step(self),
             Event::Autopilot => {
                 if self.uses_autopilot {
-                    crate::harm::step_autopilots(self);
+                    crate::faults::step_autopilots(self);
                     self.schedule(self.now + 250, Event::Autopilot);
                 }
             }

@@ -52,11 +52,11 @@ impl Clients {
 
     /// C3: a TTL key whose last write had no TTL still exists. L1: all others have expired.
     fn check_expiry(&self, view: &View) {
-        let unexpired = crate::times::unexpired(view);
+        let unexpired = crate::ttl::unexpired(view);
         assert!(unexpired.is_empty(), "L1: {unexpired:?} have not expired");
 
         for (brief, (revision, min_mod_revision, seconds)) in &self.expiring {
-            let key = crate::times::key(*brief);
+            let key = crate::ttl::key(*brief);
             let entry = view.get(&key.0);
 
             // Any later writes come from closed sessions, and never got a result.

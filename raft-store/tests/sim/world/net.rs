@@ -169,7 +169,7 @@ impl World {
 
         if faults.forge > 0.0 && self.rng.random_bool(faults.forge) {
             let term = self.status(to).map_or(1, |status| status.term);
-            let forged = crate::harm::forged_proposal(&bytes[..ENVELOPE_BYTES], from, to, term);
+            let forged = crate::faults::forged_proposal(&bytes[..ENVELOPE_BYTES], from, to, term);
             self.count("proposal forged");
             self.schedule(self.now + 1, Event::Deliver { from, to, bytes: forged, bulk: false });
         }

@@ -110,7 +110,7 @@ impl World {
     /// Performs a round's effects once its sync has completed.
     pub(super) fn finish_round(&mut self, id: u64, effects: Vec<Effect>) {
         if !self.skips_checks && self.checks.is_due(NodeId(id), &effects, self.now) {
-            crate::changes::check_joint_duration(self);
+            crate::membership::check_joint_duration(self);
             let replica = self.nodes[&id].replica.as_ref().unwrap();
             let status = replica.status();
             let view = replica.view();
@@ -175,7 +175,7 @@ impl World {
             }
             Effect::RoleChanged { term, role: Role::Leader, .. } => {
                 self.checks.check_leader(NodeId(id), term);
-                crate::times::record_leader(self, id, term);
+                crate::ttl::record_leader(self, id, term);
             }
             Effect::RoleChanged { .. } => {}
             Effect::EpochBegan { epoch } => {
@@ -184,9 +184,9 @@ impl World {
             }
             Effect::Applied { .. } if self.expects_divergence || self.skips_checks => {}
             Effect::Applied { view } => {
-                crate::changes::check_view(self, &view);
+                crate::membership::check_view(self, &view);
                 self.checks.check_view(NodeId(id), &view);
-                crate::times::check_view(self, &view);
+                crate::ttl::check_view(self, &view);
             }
         }
     }

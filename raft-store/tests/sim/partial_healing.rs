@@ -3,7 +3,7 @@
 
 use rand::Rng;
 
-use crate::harm::crash_and_restart;
+use crate::faults::crash_and_restart;
 use crate::world::World;
 
 /// The healed quorum must make progress within this time.

@@ -11,6 +11,7 @@
 
 pub(crate) mod action;
 pub mod arp;
+mod deprecated;
 pub(crate) mod desired;
 pub mod dns;
 pub(crate) mod docker;

@@ -37,6 +37,7 @@ mod codec;
 mod command;
 mod config;
 pub mod consistency;
+mod deprecated;
 mod disk;
 mod effect;
 mod feed;

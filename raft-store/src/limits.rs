@@ -2,6 +2,9 @@
 //! message can consume. Applying commands depends on the first group, so changing one requires a new cluster
 //! version.
 
+#[doc(hidden)]
+pub use crate::deprecated::limits::*;
+
 /// The number of results kept for each session.
 pub const SESSION_WINDOW: usize = 256;
 /// The maximum number of changes in the history window.

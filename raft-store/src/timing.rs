@@ -3,6 +3,9 @@
 //!
 //! `Replica::set_timeout_factor` multiplies the timeouts of elections, reads and silent feeders.
 
+#[doc(hidden)]
+pub use crate::deprecated::timing::*;
+
 /// The length of one tick. The driver sends an `Input::Tick` at this interval.
 pub const TICK_MS: u64 = 25;
 /// A leader sends heartbeats this often.

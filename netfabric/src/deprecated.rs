@@ -1,0 +1,1 @@
+//! Names that earlier releases exported, and their replacements.

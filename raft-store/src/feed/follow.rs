@@ -54,7 +54,7 @@ pub(crate) struct Follower {
     seed: u64,
     last_stream: u64,
     /// The possible feeders, and whether each is suspected to be unresponsive.
-    set_peers: BTreeMap<NodeId, bool>,
+    peers: BTreeMap<NodeId, bool>,
     /// The last known leader. It is remembered during an election, so that observers keep avoiding it as a feeder.
     last_leader: Option<NodeId>,
     /// The last node that rejected this replica. `suggested` holds the feeders it suggested, either voters or
@@ -99,7 +99,7 @@ impl Follower {
             timeout_factor: 1,
             seed,
             last_stream: first_stream,
-            set_peers: BTreeMap::new(),
+            peers: BTreeMap::new(),
             last_leader: None,
             rejected_by: None,
             suggested: BTreeSet::new(),
@@ -120,7 +120,7 @@ impl Follower {
     pub(crate) fn set_peers(&mut self, answering: &[NodeId], suspected: &[NodeId]) {
         let all =
             suspected.iter().map(|peer| (*peer, true)).chain(answering.iter().map(|peer| (*peer, false)));
-        self.set_peers = all.filter(|(peer, _)| *peer != self.me).collect();
+        self.peers = all.filter(|(peer, _)| *peer != self.me).collect();
     }
 
     /// The feeder, its latest status and when that arrived. `None` before its first message.
@@ -151,7 +151,7 @@ impl Follower {
     pub(crate) fn is_silent(&self, now: Millis) -> bool {
         self.subscription.is_some_and(|subscription| {
             let may_be_busy =
-                subscription.status.is_some() && self.set_peers.get(&subscription.feeder) == Some(&false);
+                subscription.status.is_some() && self.peers.get(&subscription.feeder) == Some(&false);
             let timeout_ms =
                 if may_be_busy { timing::BUSY_FEEDER_TIMEOUT_MS } else { timing::FEEDER_TIMEOUT_MS };
             now.since(subscription.last_received) >= timeout_ms * self.timeout_factor
@@ -197,8 +197,8 @@ impl Follower {
         }
 
         let needs_feeder = self.subscription.is_none() && needs_feed(status, left.is_some());
-        let asked = if needs_feeder { self.subscribe_to_best(now, voters, leader) } else { None };
-        FeederChange { left, subscribed: asked }
+        let subscribed = if needs_feeder { self.subscribe_to_best(now, voters, leader) } else { None };
+        FeederChange { left, subscribed }
     }
 
     /// Records that the leader's log no longer has the next entry that this replica needs. The leader repeats
@@ -263,8 +263,7 @@ impl Follower {
         let jitter_ms = crate::replica::mix(self.seed ^ self.last_stream) % timing::FEEDER_SWITCH_DELAY_MS;
         let settled = now.since(subscription.started) >= timing::FEEDER_SWITCH_DELAY_MS + jitter_ms
             && now >= self.next_switch;
-        let is_responsive =
-            |peer| self.set_peers.get(&peer) == Some(&false) && !self.silent.contains_key(&peer);
+        let is_responsive = |peer| self.peers.get(&peer) == Some(&false) && !self.silent.contains_key(&peer);
         let is_backing_off = |peer| self.not_before.get(&peer).is_some_and(|until| *until > now);
 
         settled
@@ -283,12 +282,12 @@ impl Follower {
             .subscription
             .is_some_and(|subscription| Some(subscription.feeder) == leader || is_far(&subscription));
 
-        let is_small_cluster = self.set_peers.len() <= limits::FEEDS;
+        let is_small_cluster = self.peers.len() <= limits::FEEDS;
         let feeder = self.subscription.map(|subscription| subscription.feeder);
         let feeding_voter = feeder.filter(|feeder| voters.contains(feeder) && is_small_cluster);
 
         let candidates =
-            self.set_peers.keys().copied().filter(move |peer| voters.contains(peer) && Some(*peer) != leader);
+            self.peers.keys().copied().filter(move |peer| voters.contains(peer) && Some(*peer) != leader);
         candidates.filter(move |peer| is_any_better || feeding_voter.is_some_and(|voter| *peer < voter))
     }
 
@@ -316,7 +315,7 @@ impl Follower {
         let is_voter = |peer: &NodeId| voters.contains(peer);
         let suggested_by_voter = self.rejected_by.as_ref().is_some_and(is_voter);
         let rank = |peer: &NodeId| {
-            if self.set_peers.get(peer) == Some(&true) || self.silent.contains_key(peer) {
+            if self.peers.get(peer) == Some(&true) || self.silent.contains_key(peer) {
                 5
             } else if leader == Some(*peer) {
                 4
@@ -339,7 +338,7 @@ impl Follower {
             }
         };
 
-        let available = self.set_peers.keys().filter(|peer| !self.not_before.contains_key(peer));
+        let available = self.peers.keys().filter(|peer| !self.not_before.contains_key(peer));
         let feeder = *available.min_by_key(|peer| (rank(peer), tie_breaker(peer), **peer))?;
         self.last_stream += 1;
         self.subscription = Some(Subscription {

@@ -191,14 +191,14 @@ fn feed_snapshot_is_verified() {
         let step = if verifies_chunks { 100 } else { u64::MAX };
         assert!(log.begin_feed_snapshot(9).unwrap());
         assert!(log.write_feed_snapshot(&[7; 90], u64::MAX).unwrap());
-        assert!(disk.flip(fedfile::TEMPORARY, snapfile::HEADER_BYTES + 3, 4));
+        assert!(disk.flip(feed_snapshot::TEMPORARY, snapfile::HEADER_BYTES + 3, 4));
 
         let result = log.write_feed_snapshot(&[7; 90], step).map(drop);
-        assert_eq!(is_read_back_error(&result, fedfile::TEMPORARY), verifies_chunks);
+        assert_eq!(is_read_back_error(&result, feed_snapshot::TEMPORARY), verifies_chunks);
 
         if !verifies_chunks {
             let result = log.finish_feed_snapshot();
-            assert!(is_read_back_error(&result, fedfile::TEMPORARY), "{result:?}");
+            assert!(is_read_back_error(&result, feed_snapshot::TEMPORARY), "{result:?}");
         }
     }
 }

@@ -180,9 +180,9 @@ impl Clients {
                 self.acked.push(Acked { key: request.key(), revision: *revision, changes });
                 return self.check_revision(request, *revision, true);
             }
-            (Intent::Expiring { number: brief, seconds }, Outcome::Applied { revision, changed }) => {
+            (Intent::Expiring { number, seconds }, Outcome::Applied { revision, changed }) => {
                 assert!(*changed || seconds == 0, "setting a TTL is a change");
-                let newest = self.expiring.entry(brief).or_default();
+                let newest = self.expiring.entry(number).or_default();
 
                 // Writing the same value again without a TTL is not a change.
                 let min_mod_revision = if *changed { *revision } else { Revision(0) };
@@ -371,7 +371,7 @@ impl Request {
                 compares.push(Compare { key: hot_key(hot), expect });
                 vec![self.hot_op(hot)]
             }
-            Intent::Expiring { number: brief, seconds } => vec![crate::ttl::write(brief, seconds)],
+            Intent::Expiring { number, seconds } => vec![crate::ttl::write(number, seconds)],
             Intent::Decide(decided) => {
                 epoch = Some(decided);
                 vec![put(Key::from("decision"), decided.0.to_string())]
@@ -466,10 +466,10 @@ fn intent(world: &mut World) -> Intent {
             }
         }
         13..=15 => {
-            let brief = world.rng.random_range(0..EXPIRING_KEYS);
+            let number = world.rng.random_range(0..EXPIRING_KEYS);
             let is_permanent = world.rng.random_bool(0.2);
             let seconds = if is_permanent { 0 } else { world.rng.random_range(1..=MAX_TTL_SECONDS) };
-            Intent::Expiring { number: brief, seconds }
+            Intent::Expiring { number, seconds }
         }
         _ => swap(world, hot, deletes),
     }

@@ -62,7 +62,7 @@ fn voter_gets_a_large_snapshot_over_a_feed() {
     }
 
     // Entries are kept for the follower for this long.
-    world.run_for(timing::LAGGARD_MS);
+    world.run_for(timing::PEER_RETENTION_MS);
     write(&mut world);
     world.cut_links.clear();
 

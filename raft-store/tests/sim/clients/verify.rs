@@ -55,13 +55,13 @@ impl Clients {
         let unexpired = crate::ttl::unexpired(view);
         assert!(unexpired.is_empty(), "L1: {unexpired:?} have not expired");
 
-        for (brief, (revision, min_mod_revision, seconds)) in &self.expiring {
-            let key = crate::ttl::key(*brief);
+        for (number, (revision, min_mod_revision, seconds)) in &self.expiring {
+            let key = crate::ttl::key(*number);
             let entry = view.get(&key.0);
 
             // Any later writes come from closed sessions, and never got a result.
             let exists = entry.is_some_and(|entry| entry.mod_revision() >= *min_mod_revision);
-            let may_be_overwritten = self.undecided.iter().any(|request| request.writes_with_ttl(*brief));
+            let may_be_overwritten = self.undecided.iter().any(|request| request.writes_with_ttl(*number));
             assert!(
                 *seconds > 0 || exists || may_be_overwritten,
                 "C3: {key:?} was written without a TTL at {revision} and is {entry:?}"
@@ -83,7 +83,7 @@ impl Clients {
 
 impl Request {
     fn writes_with_ttl(&self, wanted: u64) -> bool {
-        matches!(self.intent, Intent::Expiring { number: brief, seconds: 1.. } if brief == wanted)
+        matches!(self.intent, Intent::Expiring { number, seconds: 1.. } if number == wanted)
     }
 }
 

@@ -51,7 +51,7 @@ pub trait Machine {
     fn image(&self, name: &str) -> io::Result<Digest>;
     /// The cached result for this key, if its blob is available.
     fn recall(&self, key: &Digest) -> Option<Made>;
-    fn remember(&self, key: &Digest, made: &Made);
+    fn remember(&self, key: &Digest, result: &Made);
     /// Runs a command and returns its file changes. It is an error if the command fails.
     fn run(&self, run: Run) -> io::Result<Option<Layer>>;
     fn download(&self, url: &str, to: &mut File) -> io::Result<()>;
@@ -74,43 +74,53 @@ pub enum StepError {
 }
 
 impl From<String> for StepError {
-    fn from(why: String) -> StepError {
-        StepError::Wrong(why)
+    fn from(message: String) -> StepError {
+        StepError::Wrong(message)
     }
 }
 
 /// Builds the image and adds its blobs to the store.
 pub fn build(
-    wish: &BuildOptions,
+    options: &BuildOptions,
     store: &ImageStore,
-    sums: &Sums,
-    machine: &dyn Machine,
+    digests: &Sums,
+    host: &dyn Machine,
 ) -> Result<Loaded, LineError> {
-    let whole = |error: io::Error| LineError { line: 0, why: error.to_string() };
-    let recipe = &Recipe::of(wish)?;
-    let ignore = Ignore::parse(&wish.ignore)
-        .map_err(|why| LineError { line: 0, why: format!(".dockerignore: {why}") })?;
+    let without_line = |error: io::Error| LineError { line: 0, why: error.to_string() };
+    let recipe = &Recipe::of(options)?;
+    let ignore = Ignore::parse(&options.ignore)
+        .map_err(|message| LineError { line: 0, why: format!(".dockerignore: {message}") })?;
 
-    let context = Node::root(&[wish.context.as_str().into()], ignore).map_err(whole)?;
-    let empty = store.scratch().map_err(whole)?;
-    let mut build = Build { wish, recipe, store, sums, machine, context, empty, built: BTreeMap::new() };
+    let context = Node::root(&[options.context.as_str().into()], ignore).map_err(without_line)?;
+    let empty = store.scratch().map_err(without_line)?;
+    let mut build = Build {
+        wish: options,
+        recipe,
+        store,
+        sums: digests,
+        machine: host,
+        context,
+        empty,
+        built: BTreeMap::new(),
+    };
+
     let mut draft = Draft::default();
     for index in &recipe.order {
         draft = build.stage(*index)?;
         build.built.insert(*index, draft.clone());
     }
 
-    for (name, value) in wish.labels.iter() {
+    for (name, value) in &options.labels {
         draft.insert("Labels", name, json!(value));
     }
 
-    if let Some(path) = &wish.export {
+    if let Some(path) = &options.export {
         build
             .export(&draft, Path::new(path))
             .map_err(|error| LineError { line: 0, why: format!("--output: {error}") })?;
     }
 
-    draft.seal(store).map_err(whole)
+    draft.seal(store).map_err(without_line)
 }
 
 struct Build<'a> {
@@ -128,30 +138,28 @@ struct Build<'a> {
 impl Build<'_> {
     fn stage(&self, index: usize) -> Result<Draft, LineError> {
         let stage = &self.recipe.stages[index];
-        let tell = |number: usize, step: &Instruction| {
+        let report_step = |number: usize, step: &Instruction| {
             let words: Vec<&str> = step.text.split_whitespace().collect();
-            let title = format!(
-                "[{}{number}/{}] {}",
-                self.recipe.title(index),
-                stage.steps.len() + 1,
-                words.join(" ")
-            );
+            let prefix = self.recipe.title(index);
+            let total = stage.steps.len() + 1;
+            let title = format!("[{prefix}{number}/{total}] {}", words.join(" "));
 
             self.machine.tell(BuildEvent::Step(title)).map_err(|error| step.wrong(error))
         };
 
-        tell(1, &stage.from)?;
+        report_step(1, &stage.from)?;
         let mut draft = self.draft(&stage.base).map_err(|error| stage.from.wrong(error))?;
+
         for trigger in draft.begin() {
-            let failed = |why: String| stage.from.wrong(format!("ONBUILD {trigger}: {why}"));
+            let failed = |message: String| stage.from.wrong(format!("ONBUILD {trigger}: {message}"));
             for step in dockerfile::parse(&trigger).map_err(|error| failed(error.why))? {
-                tell(1, &Instruction { text: format!("ONBUILD {}", step.text), ..step.clone() })?;
+                report_step(1, &Instruction { text: format!("ONBUILD {}", step.text), ..step.clone() })?;
                 self.step(&mut draft, &step).map_err(|error| failed(error.to_string()))?;
             }
         }
 
         for (number, step) in (2..).zip(&stage.steps) {
-            tell(number, step)?;
+            report_step(number, step)?;
             self.step(&mut draft, step).map_err(|error| step.wrong(error))?;
         }
 
@@ -161,7 +169,8 @@ impl Build<'_> {
     fn step(&self, draft: &mut Draft, step: &Instruction) -> Result<(), StepError> {
         step.check_supported()?;
         let scope = draft.scope(step.escape);
-        let made = match step.keyword {
+
+        let result = match step.keyword {
             "RUN" => Some(self.run(draft, step, &scope)?),
             "COPY" | "ADD" => Some(self.copy(draft, step, &scope)?),
             "ARG" => {
@@ -171,11 +180,11 @@ impl Build<'_> {
             }
             keyword => {
                 draft.set(step)?;
-                (keyword == "WORKDIR").then(|| self.make_workdir(draft)).transpose()?
+                if keyword == "WORKDIR" { Some(self.make_workdir(draft)?) } else { None }
             }
         };
 
-        Ok(draft.push(json!({"created_by": step.text}), made)?)
+        Ok(draft.push(json!({"created_by": step.text}), result)?)
     }
 
     fn draft(&self, base: &Base) -> Result<Draft, StepError> {
@@ -191,8 +200,12 @@ impl Build<'_> {
 
     /// The root of an image's filesystem.
     fn files(&self, draft: &Draft) -> Result<Node, StepError> {
-        let (mut layers, _) = self.store.unpacked(&draft.seal(self.store)?.manifest)?;
-        layers.extend(layers.is_empty().then(|| self.empty.0.clone()));
+        let image = draft.seal(self.store)?;
+        let (mut layers, _) = self.store.unpacked(&image.manifest)?;
+        if layers.is_empty() {
+            layers.push(self.empty.0.clone());
+        }
+
         Ok(Node::root(&layers, Ignore::default())?)
     }
 
@@ -220,15 +233,15 @@ impl Build<'_> {
     ) -> Result<Made, StepError> {
         let key = Digest::of(json!([draft.diff_ids(), inputs]).to_string().as_bytes());
         if !self.wish.no_cache
-            && let Some(made) = self.machine.recall(&key)
+            && let Some(result) = self.machine.recall(&key)
         {
             self.machine.tell(BuildEvent::Cached(true))?;
-            return Ok(made);
+            return Ok(result);
         }
 
-        let made = Made { layer: make()?, created: self.machine.now() };
-        self.machine.remember(&key, &made);
-        Ok(made)
+        let result = Made { layer: make()?, created: self.machine.now() };
+        self.machine.remember(&key, &result);
+        Ok(result)
     }
 }
 
@@ -240,5 +253,6 @@ fn flag(step: &Instruction, scope: &Scope, name: &str) -> Result<Option<String>,
 /// An entry in one of the build's staging directories.
 fn node_in(directory: &StagedTree, name: &str) -> io::Result<Node> {
     let root = Node::root(std::slice::from_ref(&directory.0), Ignore::default())?;
-    Ok(root.resolve(Path::new(name))?.1.ok_or(io::ErrorKind::NotFound)?)
+    let (_, node) = root.resolve(Path::new(name))?;
+    Ok(node.ok_or(io::ErrorKind::NotFound)?)
 }

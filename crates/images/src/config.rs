@@ -70,8 +70,9 @@ impl ImageConfig {
     }
 }
 
-/// `SIGRTMIN` and `SIGRTMAX` as programs in containers see them (glibc's values).
-const REAL_TIME: (i32, i32) = (34, 64);
+/// The first real-time signal, as programs in containers see it (glibc's value).
+const SIGRTMIN: i32 = 34;
+const SIGRTMAX: i32 = 64;
 
 /// `SIGQUIT`, `QUIT`, `3` or `SIGRTMIN+3`.
 pub(crate) fn parse_signal(text: &str) -> Option<i32> {
@@ -81,9 +82,9 @@ pub(crate) fn parse_signal(text: &str) -> Option<i32> {
 
     let name = text.to_ascii_uppercase();
     let name = if name.starts_with("SIG") { name } else { format!("SIG{name}") };
-    if let Some(above) = name.strip_prefix("SIGRTMIN") {
-        let above = if above.is_empty() { 0 } else { above.strip_prefix('+')?.parse().ok()? };
-        return (0..=REAL_TIME.1 - REAL_TIME.0).contains(&above).then_some(REAL_TIME.0 + above);
+    if let Some(offset) = name.strip_prefix("SIGRTMIN") {
+        let offset = if offset.is_empty() { 0 } else { offset.strip_prefix('+')?.parse().ok()? };
+        return (0..=SIGRTMAX - SIGRTMIN).contains(&offset).then_some(SIGRTMIN + offset);
     }
 
     name.parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32)

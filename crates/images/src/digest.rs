@@ -34,7 +34,7 @@ impl Digest {
 
     /// The 64 hexadecimal digits: the blob's file name.
     pub fn hex(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(self.0)
     }
 
     pub fn from_hex(hex: &str) -> Result<Self, InvalidDigest> {
@@ -44,11 +44,7 @@ impl Digest {
         }
 
         let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(hex.as_bytes().chunks(2)) {
-            let pair = std::str::from_utf8(pair).map_err(|_| invalid())?;
-            *byte = u8::from_str_radix(pair, 16).map_err(|_| invalid())?;
-        }
-
+        hex::decode_to_slice(hex, &mut bytes).map_err(|_| invalid())?;
         Ok(Self(bytes))
     }
 }

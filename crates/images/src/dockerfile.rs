@@ -66,29 +66,26 @@ pub fn parse(text: &str) -> Result<Vec<Instruction>, LineError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let escape = escape(text)?;
 
-    let says = |(_, line): &(usize, &str)| !line.trim().is_empty() && !line.trim_start().starts_with('#');
+    let has_content =
+        |(_, line): &(usize, &str)| !line.trim().is_empty() && !line.trim_start().starts_with('#');
     let mut lines = (1..).zip(text.lines());
-    let mut all = Vec::new();
-    while let Some((line, mut piece)) = lines.find(says) {
-        let mut whole = String::new();
+    let mut instructions = Vec::new();
+    while let Some((line, mut part)) = lines.find(has_content) {
+        let mut joined = String::new();
         while let Some(continued) =
-            piece.trim_end().strip_suffix(escape).filter(|before| !before.ends_with(escape))
+            part.trim_end().strip_suffix(escape).filter(|before| !before.ends_with(escape))
         {
-            whole += continued;
-            piece = lines.find(says).map_or("", |(_, next)| next);
+            joined += continued;
+            part = lines.find(has_content).map_or("", |(_, next)| next);
         }
 
-        let read = Instruction::read(
-            (whole + piece).trim(),
-            line,
-            escape,
-            &mut lines.by_ref().map(|(_, text)| text),
-        );
-
-        all.push(read.map_err(|why| LineError { line, why })?);
+        let text = joined + part;
+        let mut following_lines = lines.by_ref().map(|(_, text)| text);
+        let instruction = Instruction::read(text.trim(), line, escape, &mut following_lines);
+        instructions.push(instruction.map_err(|message| LineError { line, why: message })?);
     }
 
-    Ok(all)
+    Ok(instructions)
 }
 
 /// Reads the escape character from the parser directives at the top of the file. `syntax` and `check` are ignored.
@@ -113,22 +110,22 @@ impl Instruction {
         text: &str,
         line: usize,
         escape: char,
-        below: &mut impl Iterator<Item = &'a str>,
+        following_lines: &mut impl Iterator<Item = &'a str>,
     ) -> Result<Instruction, String> {
         let (word, mut rest) = words::first(text, escape);
         let found = KEYWORDS.into_iter().find(|(keyword, _)| keyword.eq_ignore_ascii_case(word));
-        let (keyword, known) = found.ok_or_else(|| {
+        let (keyword, supported_flags) = found.ok_or_else(|| {
             format!("unknown instruction {word:.40}: if it continues the previous line, end that line with {escape}")
         })?;
 
         let mut flags = Vec::new();
-        while !known.is_empty() && rest.starts_with("--") {
+        while !supported_flags.is_empty() && rest.starts_with("--") {
             let (flag, after) = words::first(&rest[2..], escape);
             let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
-            if !known.contains(&name) && !UNSUPPORTED.contains(&(keyword, name)) {
+            if !supported_flags.contains(&name) && !UNSUPPORTED.contains(&(keyword, name)) {
                 return Err(format!(
                     "{keyword} does not support --{name}; supported flags: --{}",
-                    known.join(", --")
+                    supported_flags.join(", --")
                 ));
             }
 
@@ -140,18 +137,21 @@ impl Instruction {
             return Err(format!("{keyword} requires at least one argument"));
         }
 
-        let has_heredocs = matches!(keyword, "RUN" | "COPY" | "ADD" | "ONBUILD");
-        let openers = words::split(rest, escape).into_iter().filter(|_| has_heredocs).filter_map(opener);
-        let heredocs = openers.map(|opener| Heredoc::read(opener, below)).collect::<Result<_, _>>()?;
+        let mut heredocs = Vec::new();
+        if matches!(keyword, "RUN" | "COPY" | "ADD" | "ONBUILD") {
+            for delimiter in words::split(rest, escape).into_iter().filter_map(opener) {
+                heredocs.push(Heredoc::read(delimiter, following_lines)?);
+            }
+        }
 
         Ok(Instruction { line, keyword, flags, rest: rest.into(), heredocs, text: text.into(), escape })
     }
 
     pub fn check_supported(&self) -> Result<(), String> {
-        let found = self.flags.iter().find(|(name, _)| UNSUPPORTED.contains(&(self.keyword, name)));
-        found.map_or(Ok(()), |(name, _)| {
-            Err(format!("{} does not support --{name}: remove the flag", self.keyword))
-        })
+        match self.flags.iter().find(|(name, _)| UNSUPPORTED.contains(&(self.keyword, name))) {
+            Some((name, _)) => Err(format!("{} does not support --{name}: remove the flag", self.keyword)),
+            None => Ok(()),
+        }
     }
 
     /// The values of a flag.
@@ -166,8 +166,8 @@ impl Instruction {
             .fold(self.rest.clone(), |text, Heredoc { name, body, .. }| format!("{text}\n{body}{name}"))
     }
 
-    pub fn wrong(&self, why: impl ToString) -> LineError {
-        LineError { line: self.line, why: why.to_string() }
+    pub fn wrong(&self, message: impl ToString) -> LineError {
+        LineError { line: self.line, why: message.to_string() }
     }
 }
 
@@ -178,12 +178,15 @@ pub(crate) fn opener(word: &str) -> Option<&str> {
 }
 
 impl Heredoc {
-    fn read<'a>(opener: &str, below: &mut impl Iterator<Item = &'a str>) -> Result<Heredoc, String> {
+    fn read<'a>(
+        opener: &str,
+        following_lines: &mut impl Iterator<Item = &'a str>,
+    ) -> Result<Heredoc, String> {
         let written = opener.strip_prefix('-').unwrap_or(opener);
         let name = written.replace(['"', '\''], "");
 
         let mut body = String::new();
-        for line in below {
+        for line in following_lines {
             let line = if opener.starts_with('-') { line.trim_start_matches('\t') } else { line };
             if line == name {
                 return Ok(Heredoc { expands: name == written, name, body });

@@ -22,15 +22,15 @@ pub(crate) fn write_beside(path: &Path, bytes: &[u8], mode: u32) -> io::Result<(
     let mut name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_owned();
     name.push(format!(".{}.new", std::process::id()));
 
-    let new = path.with_file_name(name);
+    let temporary = path.with_file_name(name);
     let mut options = OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(mode).open(&new)?;
+    let mut file = options.write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
 
     // The umask must not decide what a container may read.
     file.set_permissions(fs::Permissions::from_mode(mode))?;
     file.write_all(bytes)?;
 
-    Ok((file, new))
+    Ok((file, temporary))
 }
 
 pub fn write_json<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
@@ -77,14 +77,14 @@ pub fn open_dir(path: &Path) -> io::Result<()> {
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
+        result => result,
     }
 }
 
 pub fn remove_file(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
+        result => result,
     }
 }
 

@@ -31,13 +31,15 @@ fn dockerfiles() -> Vec<Vec<u8>> {
 }
 
 fn check_dockerfile(bytes: &[u8]) -> Result<bool, String> {
-    let wish = api::skein_v1::BuildOptions {
+    let options = api::skein_v1::BuildOptions {
         dockerfile: String::from_utf8_lossy(bytes).into(),
         ..api::skein_v1::BuildOptions::default()
     };
-    match Recipe::of(&wish) {
-        Err(error) if error.line > wish.dockerfile.lines().count() => Err(format!("no such line: {error:?}")),
-        recipe => Ok(Draft::default().change(&wish.dockerfile).is_ok() || recipe.is_ok()),
+    match Recipe::of(&options) {
+        Err(error) if error.line > options.dockerfile.lines().count() => {
+            Err(format!("no such line: {error:?}"))
+        }
+        recipe => Ok(Draft::default().change(&options.dockerfile).is_ok() || recipe.is_ok()),
     }
 }
 
@@ -89,7 +91,7 @@ pub(crate) fn check_manifest(bytes: &[u8]) -> Result<bool, String> {
         Ok(_) if pushed.is_ok_and(|blobs| blobs > manifest.layers.len() + 1) => {
             Err("more blobs than the manifest references".into())
         }
-        Ok(again) if again == manifest => Ok(true),
+        Ok(reparsed) if reparsed == manifest => Ok(true),
         other => Err(format!("a manifest changed in a write/read round trip: {other:?}")),
     }
 }
@@ -131,13 +133,13 @@ fn packed(files: &[(&str, String)]) -> Option<Vec<u8>> {
 
 pub(crate) fn check_archive(bytes: &[u8]) -> Result<bool, String> {
     let thread = format!("{:?}", std::thread::current().id()).replace(['(', ')'], "-");
-    let place = std::env::temp_dir().join(format!("skein-fuzz-{}-{thread}", std::process::id()));
-    let store = ImageStore::open(&place).map_err(|error| error.to_string())?;
+    let directory = std::env::temp_dir().join(format!("skein-fuzz-{}-{thread}", std::process::id()));
+    let store = ImageStore::open(&directory).map_err(|error| error.to_string())?;
 
     // An archive without its blobs is read to the end and then rejected. A corrupt one is rejected earlier.
     let loaded = store.load_archive(bytes, None);
-    let staged = std::fs::read_dir(place.join("staging")).map_err(|error| error.to_string())?.count();
-    std::fs::remove_dir_all(&place).map_err(|error| error.to_string())?;
+    let staged = std::fs::read_dir(directory.join("staging")).map_err(|error| error.to_string())?.count();
+    std::fs::remove_dir_all(&directory).map_err(|error| error.to_string())?;
 
     match loaded {
         _ if staged > 0 => Err(format!("{staged} staging files are left")),
@@ -195,13 +197,17 @@ const LAYER_BYTES: u64 = 1 << 20;
 
 pub(crate) fn check_layer(bytes: &[u8]) -> Result<bool, String> {
     let thread = format!("{:?}", std::thread::current().id()).replace(['(', ')'], "-");
-    let place = std::env::temp_dir().join(format!("skein-fuzz-layer-{}-{thread}", std::process::id()));
-    let root = place.join("root");
+    let directory = std::env::temp_dir().join(format!("skein-fuzz-layer-{}-{thread}", std::process::id()));
+    let root = directory.join("root");
     let failed = |error: std::io::Error| error.to_string();
     std::fs::create_dir_all(&root).map_err(failed)?;
 
-    let taken = decompress(bytes).is_ok_and(|tar| unpack_at_most(tar, &root, &[], LAYER_BYTES).is_ok());
-    let beside = std::fs::read_dir(&place).map_err(failed)?.count();
-    std::fs::remove_dir_all(&place).map_err(failed)?;
-    if beside == 1 { Ok(taken) } else { Err(format!("{} entries outside of the layer", beside - 1)) }
+    let is_accepted = decompress(bytes).is_ok_and(|tar| unpack_at_most(tar, &root, &[], LAYER_BYTES).is_ok());
+    let top_level_entries = std::fs::read_dir(&directory).map_err(failed)?.count();
+    std::fs::remove_dir_all(&directory).map_err(failed)?;
+    if top_level_entries == 1 {
+        Ok(is_accepted)
+    } else {
+        Err(format!("{} entries outside of the layer", top_level_entries - 1))
+    }
 }

@@ -19,7 +19,7 @@ pub fn open_in_root(root: impl AsFd, path: &Path, flags: OFlag) -> io::Result<Ow
         match openat2(root.as_fd(), relative(path), how) {
             // A concurrent rename affected the path, and the kernel asks for a retry.
             Err(Errno::EAGAIN) => {}
-            done => return Ok(done?),
+            result => return Ok(result?),
         }
     }
 }
@@ -51,7 +51,7 @@ pub fn make_dirs_in_root(root: impl AsFd, path: &Path) -> io::Result<OwnedFd> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
     match open_in_root(root.as_fd(), path, flags) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        done => return done,
+        result => return result,
     }
 
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {

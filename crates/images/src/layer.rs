@@ -77,43 +77,45 @@ pub(crate) struct Bounded<'a, R> {
 
 impl<R: Read> Read for Bounded<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let most = self.left.get().map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX));
-        if most == 0 && !buffer.is_empty() {
+        let limit =
+            self.left.get().map_or(usize::MAX, |remaining| usize::try_from(remaining).unwrap_or(usize::MAX));
+        if limit == 0 && !buffer.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "read limit exceeded"));
         }
 
-        let most = most.min(buffer.len());
-        let read = self.inner.read(&mut buffer[..most])?;
-        self.left.set(self.left.get().map(|left| left - read as u64));
+        let limit = limit.min(buffer.len());
+        let read = self.inner.read(&mut buffer[..limit])?;
+        self.left.set(self.left.get().map(|remaining| remaining - read as u64));
 
         Ok(read)
     }
 }
 
-/// `below` lists the lower layers' directories, lowest first. Returns whether the result depends on them.
-pub(crate) fn unpack(tar: impl Read, root: &Path, below: &[PathBuf]) -> Result<bool, LayerError> {
-    unpack_at_most(tar, root, below, BYTES_MAX)
+/// `lower_layers` lists the lower layers' directories, lowest first. Returns whether the result depends on them.
+pub(crate) fn unpack(tar: impl Read, root: &Path, lower_layers: &[PathBuf]) -> Result<bool, LayerError> {
+    unpack_at_most(tar, root, lower_layers, BYTES_MAX)
 }
 
 pub(crate) fn unpack_at_most(
     tar: impl Read,
     root: &Path,
-    below: &[PathBuf],
-    bytes_max: u64,
+    lower_layers: &[PathBuf],
+    max_bytes: u64,
 ) -> Result<bool, LayerError> {
-    let tree = Tree::new(root, below);
+    let tree = Tree::new(root, lower_layers);
     let tree = tree.map_err(|source| LayerError::Write { path: PathBuf::from("/"), source })?;
-    let mut unpack = Unpack { tree, left: bytes_max, devices: Default::default() };
+    let mut unpacker = Unpack { tree, left: max_bytes, devices: Default::default() };
+
     let mut count = 0;
     each_entry(tar, &mut |path, records, header, target, mut data| {
         count += 1;
         if count > ENTRIES_MAX {
             return Err(LayerError::TooLarge);
         }
-        unpack.entry(path, records, header, target, &mut data)
+        unpacker.entry(path, records, header, target, &mut data)
     })?;
 
-    unpack.tree.finish().map_err(|(path, source)| LayerError::Write { path, source })
+    unpacker.tree.finish().map_err(|(path, source)| LayerError::Write { path, source })
 }
 
 /// Receives an entry's path, extended header, plain header, link target and data.
@@ -122,38 +124,38 @@ type Visit<'a> =
 
 /// Reads an archive, with a limit on the size of each entry's names and attributes.
 fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
-    let left = Cell::new(None);
-    let heads = RefCell::new(Vec::new());
+    let header_budget = Cell::new(None);
+    let headers = RefCell::new(Vec::new());
 
-    let tar = Bounded { inner: padding::Padded::new(tar, &left), left: &left };
-    let mut archive = tar::Archive::new(Heads { inner: tar, wanted: &left, heads: &heads });
+    let tar = Bounded { inner: padding::Padded::new(tar, &header_budget), left: &header_budget };
+    let mut archive = tar::Archive::new(Heads { inner: tar, wanted: &header_budget, heads: &headers });
     let mut entries = archive.entries().map_err(LayerError::Damaged)?;
-    let mut after = PathBuf::new();
+    let mut entry_path = PathBuf::new();
     for count in 1.. {
         // The previous entry's data is consumed, so this limit covers the next header, names and attributes.
-        left.set(Some(BEFORE_DATA_MAX));
-        heads.borrow_mut().clear();
+        header_budget.set(Some(BEFORE_DATA_MAX));
+        headers.borrow_mut().clear();
 
         let Some(entry) = entries.next() else { break };
-        let too_long = left.get() == Some(0);
+        let too_long = header_budget.get() == Some(0);
         let mut entry = entry.map_err(|error| {
             if too_long {
-                LayerError::LongName { entry: count, after: after.clone() }
+                LayerError::LongName { entry: count, after: entry_path.clone() }
             } else {
                 LayerError::Damaged(error)
             }
         })?;
 
-        left.set(None);
-        let heads = heads.borrow();
-        let records = Records::of_heads(&heads).map_err(LayerError::Damaged)?;
+        header_budget.set(None);
+        let headers = headers.borrow();
+        let records = Records::of_heads(&headers).map_err(LayerError::Damaged)?;
         let path = records.get("GNU.sparse.name").or(records.get("path"));
         let path = path.map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec);
-        after = PathBuf::from(OsString::from_vec(path));
+        entry_path = PathBuf::from(OsString::from_vec(path));
 
         let header = entry.header().clone();
         let target = entry.link_name_bytes().map(|name| name.into_owned());
-        visit(&after, &records, &header, target.as_deref(), &mut entry)?;
+        visit(&entry_path, &records, &header, target.as_deref(), &mut entry)?;
         io::copy(&mut entry.take(BYTES_MAX), &mut io::sink()).map_err(LayerError::Damaged)?;
     }
 
@@ -188,40 +190,40 @@ impl Unpack<'_> {
             return Ok(());
         }
 
-        let inside = normalise(path)?;
-        if inside.iter().next().is_some_and(is_of_aufs) {
+        let relative = normalise(path)?;
+        if relative.iter().next().is_some_and(is_of_aufs) {
             return Ok(());
         }
 
         let meta = Meta::of_entry(header, records).map_err(LayerError::Damaged)?;
-        let Some(name) = inside.file_name() else { return self.root_entry(kind, meta) };
+        let Some(name) = relative.file_name() else { return self.root_entry(kind, meta) };
 
-        let at = |source: io::Error| LayerError::Write { path: path.to_owned(), source };
+        let write_error = |source: io::Error| LayerError::Write { path: path.to_owned(), source };
         let refused = |what| LayerError::Refused { path: path.to_owned(), what };
-        let parent = inside.parent().unwrap_or(Path::new(""));
+        let parent = relative.parent().unwrap_or(Path::new(""));
 
         if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
-            return self.whiteout(parent, hidden).map_err(at);
+            return self.whiteout(parent, hidden).map_err(write_error);
         }
 
-        let place = self.tree.place(parent).map_err(at)?;
-        let parent = &place.directory;
+        let location = self.tree.place(parent).map_err(write_error)?;
+        let parent = &location.directory;
         let mut directory = None;
-        self.devices.remove(&inside);
+        self.devices.remove(&relative);
 
         match kind {
             EntryType::Directory => {
-                make::directory(parent, name).map_err(at)?;
+                make::directory(parent, name).map_err(write_error)?;
                 directory = Some(meta);
             }
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                self.left -= match sparse::size(records) {
+                let written = match sparse::size(records) {
                     None => make::file(parent, name, &meta, entry, self.left),
                     Some(None) => return Err(refused("is a sparse file in an unsupported format")),
                     Some(Some(size)) => sparse::Expanded::new(entry, size)
-                        .and_then(|mut whole| make::file(parent, name, &meta, &mut whole, self.left)),
-                }
-                .map_err(at)?;
+                        .and_then(|mut expanded| make::file(parent, name, &meta, &mut expanded, self.left)),
+                };
+                self.left -= written.map_err(write_error)?;
 
                 if self.left == 0 {
                     return Err(LayerError::TooLarge);
@@ -230,7 +232,7 @@ impl Unpack<'_> {
             EntryType::Symlink => {
                 let target =
                     link_target(target, records).ok_or_else(|| refused("is a link without a target"))?;
-                make::symlink(parent, name, &target, &meta).map_err(at)?;
+                make::symlink(parent, name, &target, &meta).map_err(write_error)?;
             }
             EntryType::Link => {
                 let target =
@@ -238,7 +240,7 @@ impl Unpack<'_> {
 
                 let target = normalise(Path::new(&target))?;
                 if self.devices.contains(&target) {
-                    self.devices.insert(inside);
+                    self.devices.insert(relative);
                     return Ok(());
                 }
 
@@ -246,18 +248,18 @@ impl Unpack<'_> {
                     io::ErrorKind::NotFound => {
                         refused("is a link to a file that is not in this layer or a lower one")
                     }
-                    _ => at(error),
+                    _ => write_error(error),
                 })?;
             }
-            EntryType::Fifo => make::fifo(parent, name, &meta).map_err(at)?,
+            EntryType::Fifo => make::fifo(parent, name, &meta).map_err(write_error)?,
             EntryType::Char | EntryType::Block => {
-                self.devices.insert(inside);
+                self.devices.insert(relative);
                 return Ok(());
             }
             _ => return Err(refused("has an unknown type")),
         }
 
-        self.tree.made(place.path.join(name), directory);
+        self.tree.made(location.path.join(name), directory);
         Ok(())
     }
 
@@ -303,17 +305,17 @@ fn normalise(path: &Path) -> Result<PathBuf, LayerError> {
         return Err(refused("has an invalid file name"));
     }
 
-    let mut inside = PathBuf::new();
+    let mut relative = PathBuf::new();
     for (depth, component) in path.components().enumerate() {
         match component {
             _ if depth > DEPTH_MAX => return Err(refused("is nested too deeply")),
-            Component::Normal(name) => inside.push(name),
+            Component::Normal(name) => relative.push(name),
             Component::CurDir | Component::RootDir => {}
             Component::ParentDir | Component::Prefix(_) => return Err(refused("points outside the layer")),
         }
     }
 
-    Ok(inside)
+    Ok(relative)
 }
 
 fn link_target(in_header: Option<&[u8]>, records: &Records<'_>) -> Option<OsString> {

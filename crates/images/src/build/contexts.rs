@@ -22,10 +22,14 @@ pub fn unpack_context(file: File, directory: &Path) -> io::Result<bool> {
 
 /// A named context, without what its own `.dockerignore` excludes.
 pub(super) fn root(path: &str) -> Result<Node, StepError> {
-    let whole = Node::root(&[path.into()], Ignore::default())?;
-    let file = whole.resolve(Path::new(".dockerignore"))?.1.filter(|node| node.stat.is_file());
-    let rules = file.map(|node| io::read_to_string(node.open()?)).transpose()?;
-    Ok(Node::root(&[path.into()], Ignore::parse(&rules.unwrap_or_default())?)?)
+    let unfiltered = Node::root(&[path.into()], Ignore::default())?;
+    let (_, file) = unfiltered.resolve(Path::new(".dockerignore"))?;
+    let rules = match file {
+        Some(file) if file.stat.is_file() => io::read_to_string(file.open()?)?,
+        _ => String::new(),
+    };
+
+    Ok(Node::root(&[path.into()], Ignore::parse(&rules)?)?)
 }
 
 impl Build<'_> {
@@ -33,14 +37,13 @@ impl Build<'_> {
     pub(super) fn draft_of_directory(&self, path: &str) -> Result<Draft, StepError> {
         let mut draft = Draft::default();
         let tree = sources::tree(root(path)?, &Ignore::default())?;
-        let made = self.cached(&draft, json!(["CONTEXT", self.sum(&tree, false)?]), || {
+        let result = self.cached(&draft, json!(["CONTEXT", self.sum(&tree, false)?]), || {
             let entry = |node: Node| Entry::Copy { mode: node.stat.mode() & 0o7777, owner: (0, 0), node };
-            Ok(self
-                .store
-                .put_layer(&tree.into_iter().skip(1).map(|(path, node)| (path, entry(node))).collect())?)
+            let entries = tree.into_iter().skip(1).map(|(path, node)| (path, entry(node))).collect();
+            Ok(self.store.put_layer(&entries)?)
         })?;
 
-        draft.push(json!({"created_by": "a build context"}), Some(made))?;
+        draft.push(json!({"created_by": "a build context"}), Some(result))?;
         Ok(draft)
     }
 
@@ -48,6 +51,9 @@ impl Build<'_> {
     pub(super) fn export(&self, draft: &Draft, to: &Path) -> Result<(), StepError> {
         let tree = sources::tree(self.files(draft)?, &Ignore::default())?;
         let entries = tree.into_iter().skip(1).map(|(path, node)| (path, Entry::of(node))).collect();
-        Ok(pack::write(&entries, BufWriter::new(File::options().write(true).open(to)?))?.flush()?)
+
+        let file = File::options().write(true).open(to)?;
+        pack::write(&entries, BufWriter::new(file))?.flush()?;
+        Ok(())
     }
 }

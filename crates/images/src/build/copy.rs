@@ -52,9 +52,11 @@ impl Build<'_> {
         let chmod = flag(step, scope, "chmod")?;
 
         self.cached(draft, json!(["COPY", items, to, is_directory, chown, chmod]), || {
-            let mut placing = self.placing(draft, chown.as_deref(), chmod.as_deref())?;
+            let mut builder = self.placing(draft, chown.as_deref(), chmod.as_deref())?;
             let is_directory =
-                is_directory || placing.root.resolve(&to)?.1.is_some_and(|node| node.stat.is_dir());
+                is_directory || builder.root.resolve(&to)?.1.is_some_and(|node| node.stat.is_dir());
+
+            // The layer refers to the extracted files, so their directories must live until it is written.
             let mut unpacked = Vec::new();
             for item in &items {
                 let top = &item.tree[0].1;
@@ -64,17 +66,13 @@ impl Build<'_> {
                     let directory = self.store.scratch()?;
                     layer::unpack(archive, &directory.0, &[])
                         .map_err(|error| format!("{}: {error}", item.name.display()))?;
-                    placing.place(
-                        &sources::tree(node_in(&directory, "")?, &Ignore::default())?,
-                        &to,
-                        true,
-                    )?;
-
+                    let tree = sources::tree(node_in(&directory, "")?, &Ignore::default())?;
+                    builder.place(&tree, &to, true)?;
                     unpacked.push(directory);
                 } else if is_directory || top.stat.is_dir() {
-                    placing.place(&item.tree, &to.join(&item.name), item.keeps_owners)?;
+                    builder.place(&item.tree, &to.join(&item.name), item.keeps_owners)?;
                 } else if items.len() == 1 {
-                    placing.place(&item.tree, &to, item.keeps_owners)?;
+                    builder.place(&item.tree, &to, item.keeps_owners)?;
                 } else {
                     return Err(format!(
                         "with multiple source files, the destination must be a directory: use {}/",
@@ -84,7 +82,7 @@ impl Build<'_> {
                 }
             }
 
-            Ok(self.store.put_layer(&placing.entries)?)
+            Ok(self.store.put_layer(&builder.entries)?)
         })
     }
 
@@ -93,9 +91,9 @@ impl Build<'_> {
         let path = draft.path("");
         let user = draft.text("User");
         self.cached(draft, json!(["WORKDIR", path, user]), || {
-            let mut placing = self.placing(draft, Some(user), None)?;
-            placing.directory(&path)?;
-            Ok(self.store.put_layer(&placing.entries)?)
+            let mut builder = self.placing(draft, Some(user), None)?;
+            builder.directory(&path)?;
+            Ok(self.store.put_layer(&builder.entries)?)
         })
     }
 
@@ -113,11 +111,12 @@ impl Build<'_> {
         let unpacks = is_set("unpack")?;
         let has_parents = is_set("parents")? == Some(true);
 
-        let without =
+        let excluded =
             step.flag("exclude").map(|pattern| scope.word(pattern)).collect::<Result<Vec<_>, _>>()?;
-        let without = Ignore::parse(&without.join("\n"))?;
+        let excluded = Ignore::parse(&excluded.join("\n"))?;
+
         let item = |name: &Path, node, unpacks| -> io::Result<Item> {
-            let tree = sources::tree(node, &without)?;
+            let tree = sources::tree(node, &excluded)?;
             let keeps_owners = self.keeps_owners(from.as_deref());
             Ok(Item { name: clean(name), keeps_owners, unpacks, sum: self.sum(&tree, keeps_owners)?, tree })
         };
@@ -125,24 +124,30 @@ impl Build<'_> {
         let root = self.files_from(from.as_deref())?;
         let mut heredocs = step.heredocs.iter();
         let mut items = Vec::new();
-        for (own, source) in (0..).map(|number: u32| number.to_string()).zip(sources) {
+        for (number, source) in sources.iter().enumerate() {
+            let scratch_name = number.to_string();
             if let Some(heredoc) = opener(source).and_then(|_| heredocs.next()) {
                 let text = if heredoc.expands { scope.heredoc(&heredoc.body)? } else { heredoc.body.clone() };
-                files::replace(&scratch.0.join(&own), text.as_bytes(), 0o644)?;
-                items.push(item(heredoc.name.as_ref(), node_in(scratch, &own)?, false)?);
+                files::replace(&scratch.0.join(&scratch_name), text.as_bytes(), 0o644)?;
+                items.push(item(heredoc.name.as_ref(), node_in(scratch, &scratch_name)?, false)?);
             } else if is_add && (source.contains("://") || source.starts_with("git@")) {
-                let name = self.download(source, flag(step, scope, "checksum")?, &scratch.0.join(&own))?;
-                items.push(item(name.as_ref(), node_in(scratch, &own)?, unpacks == Some(true))?);
+                let name =
+                    self.download(source, flag(step, scope, "checksum")?, &scratch.0.join(&scratch_name))?;
+                items.push(item(name.as_ref(), node_in(scratch, &scratch_name)?, unpacks == Some(true))?);
             } else {
                 // With `--parents`, the preserved part of the path starts after `/./`.
                 let skipped =
                     source.split_once("/./").map_or(0, |(before, _)| clean(before.as_ref()).iter().count());
                 for (path, node) in sources::find(&root, source, from.as_deref())? {
-                    let name: PathBuf = match path.file_name() {
-                        _ if has_parents => path.iter().skip(skipped).collect(),
-                        name => name.filter(|_| !node.stat.is_dir()).unwrap_or_default().into(),
+                    let name: PathBuf = if has_parents {
+                        path.iter().skip(skipped).collect()
+                    } else if node.stat.is_dir() {
+                        PathBuf::new()
+                    } else {
+                        path.file_name().unwrap_or_default().into()
                     };
-                    if !without.hides(&name) {
+
+                    if !excluded.hides(&name) {
                         items.push(item(&name, node, is_add && unpacks != Some(false))?);
                     }
                 }
@@ -156,19 +161,18 @@ impl Build<'_> {
     fn download<'u>(&self, url: &'u str, checksum: Option<String>, to: &Path) -> Result<&'u str, StepError> {
         let path = url.split(['?', '#']).next().unwrap_or(url);
         if !url.starts_with("http") || path.ends_with(".git") {
-            return Err("ADD supports only HTTP and HTTPS URLs: for a Git repository, use RUN git clone"
-                .to_string()
-                .into());
+            let message = "ADD supports only HTTP and HTTPS URLs: for a Git repository, use RUN git clone";
+            return Err(StepError::Wrong(message.into()));
         }
 
         files::replace(to, b"", 0o600)?;
         self.machine.download(url, &mut File::create(to)?).map_err(|error| format!("{url}: {error}"))?;
 
-        if let Some(wanted) = checksum
+        if let Some(expected) = checksum
             && let got = Digest::of_reader(File::open(to)?)?.to_string()
-            && got != wanted
+            && got != expected
         {
-            return Err(format!("checksum mismatch for {url}: got {got}, expected {wanted}").into());
+            return Err(format!("checksum mismatch for {url}: got {got}, expected {expected}").into());
         }
 
         Ok(path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("download"))
@@ -205,16 +209,16 @@ struct Placing<'a> {
 impl Placing<'_> {
     /// Resolves a directory path, creating missing directories.
     fn directory(&mut self, path: &Path) -> Result<PathBuf, StepError> {
-        let (real, found) = self.root.resolve(path)?;
+        let (resolved, found) = self.root.resolve(path)?;
         if !found.is_some_and(|node| node.stat.is_dir()) {
-            self.enter(&real)?;
+            self.enter(&resolved)?;
         }
-        Ok(real)
+        Ok(resolved)
     }
 
     /// Adds a directory and its ancestors to the layer. Those that exist in the image keep their metadata.
-    fn enter(&mut self, real: &Path) -> Result<(), StepError> {
-        for path in real.ancestors().filter(|path| path.parent().is_some()) {
+    fn enter(&mut self, resolved: &Path) -> Result<(), StepError> {
+        for path in resolved.ancestors().filter(|path| path.parent().is_some()) {
             if self.entries.contains_key(path) {
                 break;
             }
@@ -236,31 +240,31 @@ impl Placing<'_> {
     /// Copies a file to `to`, or a directory's contents into `to`.
     fn place(&mut self, tree: &Tree, to: &Path, keeps_owners: bool) -> Result<(), StepError> {
         let top = &tree[0].1;
-        let none = Path::new("");
+        let top_path = Path::new("");
 
         if !top.stat.is_dir() {
-            let (real, there) = self.root.resolve(to)?;
-            return self.put(top, real, there.as_ref(), keeps_owners);
+            let (resolved, existing) = self.root.resolve(to)?;
+            return self.put(top, resolved, existing.as_ref(), keeps_owners);
         }
 
         // Maps each source directory to its resolved path in the image and the existing entry at that path.
-        let real = self.directory(to)?;
-        let mut places = BTreeMap::from([(none, self.root.resolve(&real)?)]);
+        let resolved = self.directory(to)?;
+        let mut destinations = BTreeMap::from([(top_path, self.root.resolve(&resolved)?)]);
         for (path, node) in &tree[1..] {
-            let (parent, above) = &places[path.parent().unwrap_or(none)];
-            let mut place = (
+            let (parent, parent_node) = &destinations[path.parent().unwrap_or(top_path)];
+            let mut destination = (
                 parent.join(node.name()),
-                above.as_ref().map_or(Ok(None), |above| above.child(node.name()))?,
+                parent_node.as_ref().map_or(Ok(None), |parent_node| parent_node.child(node.name()))?,
             );
 
             if node.stat.is_dir() {
-                if place.1.as_ref().is_some_and(|there| there.stat.is_symlink()) {
-                    place = self.root.resolve(&place.0)?;
+                if destination.1.as_ref().is_some_and(|existing| existing.stat.is_symlink()) {
+                    destination = self.root.resolve(&destination.0)?;
                 }
-                places.insert(path, place.clone());
+                destinations.insert(path, destination.clone());
             }
 
-            self.put(node, place.0, place.1.as_ref(), keeps_owners)?;
+            self.put(node, destination.0, destination.1.as_ref(), keeps_owners)?;
         }
 
         Ok(())
@@ -269,30 +273,30 @@ impl Placing<'_> {
     fn put(
         &mut self,
         node: &Node,
-        real: PathBuf,
-        there: Option<&Node>,
+        resolved: PathBuf,
+        existing: Option<&Node>,
         keeps_owners: bool,
     ) -> Result<(), StepError> {
         let stat = &node.stat;
-        if !stat.is_dir() && there.is_some_and(|there| there.stat.is_dir()) {
+        if !stat.is_dir() && existing.is_some_and(|existing| existing.stat.is_dir()) {
             return Err(format!(
                 "/{} is a directory in the image and cannot be replaced with a file",
-                real.display()
+                resolved.display()
             )
             .into());
         }
 
-        let Some(parent) = real.parent() else { return Ok(()) };
+        let Some(parent) = resolved.parent() else { return Ok(()) };
         self.enter(parent)?;
 
-        let mode = match self.chmod.filter(|_| !stat.is_symlink()) {
-            Some(text) => rights::mode(text, stat.mode())
+        let mode = match self.chmod {
+            Some(text) if !stat.is_symlink() => rights::mode(text, stat.mode())
                 .ok_or(format!("invalid --chmod={text}: use a mode such as 755, +x or u=rwX,go=rX"))?,
-            None => stat.mode() & 0o7777,
+            _ => stat.mode() & 0o7777,
         };
 
         let owner = self.owner.or(keeps_owners.then(|| (stat.uid(), stat.gid()))).unwrap_or_default();
-        self.entries.insert(real, Entry::Copy { node: node.clone(), mode, owner });
+        self.entries.insert(resolved, Entry::Copy { node: node.clone(), mode, owner });
         Ok(())
     }
 }

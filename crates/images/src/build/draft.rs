@@ -55,17 +55,20 @@ impl Draft {
         let manifest = store.manifest(manifest)?;
         let Document { config, history, author, created } =
             serde_json::from_slice(&store.document(&manifest.config.digest)?).map_err(io::Error::from)?;
+
         let layers = manifest.layers.iter().map(|layer| {
-            let packing = ["gzip", "zstd"].iter().find(|packing| layer.media_type.ends_with(*packing));
-            let media_type = packing.map_or(LAYER.into(), |packing| format!("{LAYER}+{packing}"));
+            let compression =
+                ["gzip", "zstd"].iter().find(|compression| layer.media_type.ends_with(*compression));
+            let media_type = compression.map_or(LAYER.into(), |compression| format!("{LAYER}+{compression}"));
             Blob { media_type, digest: layer.digest, size: layer.size }
         });
 
         // Other tools expect a history entry for each layer.
         let mut history = history.unwrap_or_default();
-        let told = history.iter().filter(|line| line["empty_layer"] != true).count();
+
+        let described = history.iter().filter(|line| line["empty_layer"] != true).count();
         history.extend(
-            (told..manifest.layers.len())
+            (described..manifest.layers.len())
                 .map(|_| json!({"created": created.as_deref().unwrap_or("1970-01-01T00:00:00Z")})),
         );
 
@@ -95,11 +98,11 @@ impl Draft {
     }
 
     /// Appends a history entry and the step's layer, if any.
-    pub fn push(&mut self, mut line: Value, made: Option<Made>) -> Result<(), String> {
-        self.created = made.map(|made| made.created.to_string()).or(self.created.take());
-        line["created"] = self.created();
+    pub fn push(&mut self, mut history_entry: Value, result: Option<Made>) -> Result<(), String> {
+        self.created = result.map(|result| result.created.to_string()).or(self.created.take());
+        history_entry["created"] = self.created();
 
-        match made.and_then(|made| made.layer) {
+        match result.and_then(|result| result.layer) {
             Some(_) if self.layers.len() == LAYERS_MAX => {
                 return Err(format!("an image can have at most {LAYERS_MAX} layers: combine some steps"));
             }
@@ -111,10 +114,10 @@ impl Draft {
                 });
                 self.diff_ids.push(layer.diff);
             }
-            None => line["empty_layer"] = json!(true),
+            None => history_entry["empty_layer"] = json!(true),
         }
 
-        self.history.push(line);
+        self.history.push(history_entry);
         Ok(())
     }
 
@@ -133,12 +136,11 @@ impl Draft {
 
         let manifest =
             json!({"schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": config, "layers": self.layers});
-        let manifest = store.put_document(&manifest)?;
-        let blobs = [manifest, (digest, size)]
-            .into_iter()
-            .chain(self.layers.iter().map(|layer| (layer.digest, layer.size)));
+        let (manifest_digest, manifest_size) = store.put_document(&manifest)?;
 
-        Ok(Loaded::new(manifest.0, blobs.collect()))
+        let documents = [(manifest_digest, manifest_size), (digest, size)];
+        let layers = self.layers.iter().map(|layer| (layer.digest, layer.size));
+        Ok(Loaded::new(manifest_digest, documents.into_iter().chain(layers).collect()))
     }
 
     pub(super) fn diff_ids(&self) -> &[Digest] {
@@ -162,6 +164,7 @@ impl Draft {
 
     pub fn set_variable(&mut self, name: &str, value: &str) {
         self.args.remove(name);
+
         let mut lines = self.list("Env");
         let start = format!("{name}=");
         match lines.iter_mut().find(|line| line.starts_with(&start)) {
@@ -176,11 +179,11 @@ impl Draft {
     /// BuildKit.
     pub(super) fn scope(&self, escape: char) -> Scope {
         let lines = self.list("Env");
-        let set = lines
+        let from_env = lines
             .iter()
             .filter_map(|line| line.split_once('='))
             .map(|(name, value)| (name.into(), value.into()));
-        Scope { variables: set.chain(self.args.clone()).collect(), escape }
+        Scope { variables: from_env.chain(self.args.clone()).collect(), escape }
     }
 
     /// Resolves a path against the working directory.

@@ -58,11 +58,17 @@ pub enum Source {
 #[derive(Default)]
 struct Mounts {
     all: Vec<Mount>,
-    /// The copies to make for bind mounts: source, destination, and whether to keep owners.
-    copies: Vec<(Tree, PathBuf, bool)>,
+    copies: Vec<BindCopy>,
     env: Variables,
     /// Inputs to the step's cache key.
     inputs: Vec<Value>,
+}
+
+/// The copy of a bind mount's source, which is made only if the step is not cached.
+struct BindCopy {
+    tree: Tree,
+    to: PathBuf,
+    keeps_owners: bool,
 }
 
 impl Build<'_> {
@@ -70,12 +76,8 @@ impl Build<'_> {
         let scratch = self.store.scratch()?;
         let mut mounts = Mounts::default();
         for (number, text) in step.flag("mount").enumerate() {
-            self.mount(
-                draft,
-                &Options::parse(&scope.word(text)?)?,
-                scratch.0.join(number.to_string()),
-                &mut mounts,
-            )?;
+            let options = Options::parse(&scope.word(text)?)?;
+            self.mount(draft, &options, scratch.0.join(number.to_string()), &mut mounts)?;
         }
 
         let has_network = match flag(step, scope, "network")?.as_deref() {
@@ -112,10 +114,9 @@ impl Build<'_> {
         ]);
 
         self.cached(draft, inputs, || {
-            mounts
-                .copies
-                .into_iter()
-                .try_for_each(|(tree, to, keeps_owners)| copy(tree, &to, keeps_owners))?;
+            for BindCopy { tree, to, keeps_owners } in mounts.copies {
+                copy(tree, &to, keeps_owners)?;
+            }
 
             let proxies = self.wish.args.clone().into_iter().filter(|(name, _)| stages::is_proxy(name));
             let env = proxies.chain(scope.variables.clone()).chain(mounts.env).collect();
@@ -125,47 +126,40 @@ impl Build<'_> {
         })
     }
 
-    /// Adds one `--mount` to `mounts`. `own` is an unused scratch path reserved for this mount.
+    /// Adds one `--mount` to `mounts`. `scratch_path` is unused and reserved for this mount.
     fn mount(
         &self,
         draft: &Draft,
         options: &Options,
-        own: PathBuf,
+        scratch_path: PathBuf,
         mounts: &mut Mounts,
     ) -> Result<(), StepError> {
         mounts.inputs.push(json!(options.0));
-        let kind = options.get("type").unwrap_or("bind");
 
+        let kind = options.get("type").unwrap_or("bind");
         let from = options.get("from");
         let mut target = options.get("target").map(|target| draft.path(target));
         let owner = (options.number("uid", 10, 0)?, options.number("gid", 10, 0)?);
+
         let source = match kind {
             "bind" => {
                 let path = options.get("source").unwrap_or("/");
                 let found = sources::find(&self.files_from(from)?, path, from)?.pop();
-                let tree = sources::tree(
-                    found.ok_or(format!("mount source {path} not found"))?.1,
-                    &Ignore::default(),
-                )?;
-                mounts.inputs.push(json!(self.sum(&tree, self.keeps_owners(from))?));
-                mounts.copies.push((tree, own.clone(), self.keeps_owners(from)));
+                let (_, node) = found.ok_or(format!("mount source {path} not found"))?;
+                let tree = sources::tree(node, &Ignore::default())?;
+                let keeps_owners = self.keeps_owners(from);
 
-                Source::Path(own)
+                mounts.inputs.push(json!(self.sum(&tree, keeps_owners)?));
+                mounts.copies.push(BindCopy { tree, to: scratch_path.clone(), keeps_owners });
+                Source::Path(scratch_path)
             }
             "cache" if from.is_some() => {
-                return Err("from= is not supported for cache mounts, which start empty: remove it"
-                    .to_string()
-                    .into());
+                let message = "from= is not supported for cache mounts, which start empty: remove it";
+                return Err(StepError::Wrong(message.into()));
             }
             "cache" => {
-                let id = options
-                    .get("id")
-                    .map(PathBuf::from)
-                    .or(target.clone())
-                    .unwrap_or_default()
-                    .display()
-                    .to_string();
-
+                let id = options.get("id").map(PathBuf::from).or(target.clone());
+                let id = id.unwrap_or_default().display().to_string();
                 let is_shared = options.get("sharing").is_none_or(|sharing| sharing == "shared");
                 Source::Cache { id, is_shared, mode: options.number("mode", 8, 0o755)?, owner }
             }
@@ -229,23 +223,22 @@ struct Options(Variables);
 
 impl Options {
     fn parse(text: &str) -> Result<Options, String> {
-        let pairs = text.split(',').map(|part| part.split_once('=').unwrap_or((part, "true"))).map(
-            |(name, value)| {
-                let name = match name {
-                    "target" | "dst" | "destination" => "target",
-                    "source" | "src" => "source",
-                    "ro" | "readonly" => "ro",
-                    "rw" | "readwrite" => "rw",
-                    "type" | "from" | "id" | "sharing" | "mode" | "uid" | "gid" | "size" | "required"
-                    | "env" | "z" | "Z" => name,
-                    _ => return Err(format!("--mount has no option {name:?}")),
-                };
+        let mut options = Variables::new();
+        for part in text.split(',') {
+            let (name, value) = part.split_once('=').unwrap_or((part, "true"));
+            let name = match name {
+                "target" | "dst" | "destination" => "target",
+                "source" | "src" => "source",
+                "ro" | "readonly" => "ro",
+                "rw" | "readwrite" => "rw",
+                "type" | "from" | "id" | "sharing" | "mode" | "uid" | "gid" | "size" | "required" | "env"
+                | "z" | "Z" => name,
+                _ => return Err(format!("--mount has no option {name:?}")),
+            };
+            options.insert(name.into(), value.into());
+        }
 
-                Ok((name.into(), value.into()))
-            },
-        );
-
-        pairs.collect::<Result<_, _>>().map(Options)
+        Ok(Options(options))
     }
 
     fn get(&self, name: &str) -> Option<&str> {

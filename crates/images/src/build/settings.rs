@@ -17,18 +17,26 @@ impl Draft {
         let scope = self.scope(step.escape);
         let rest = step.rest.as_str();
         match step.keyword {
-            "ENV" => scope.pairs(rest)?.iter().for_each(|(name, value)| self.set_variable(name, value)),
+            "ENV" => {
+                for (name, value) in &scope.pairs(rest)? {
+                    self.set_variable(name, value);
+                }
+            }
             "LABEL" => {
-                for (name, value) in scope.pairs(rest)?.iter() {
+                for (name, value) in &scope.pairs(rest)? {
                     self.insert("Labels", name, json!(value));
                 }
             }
-            "VOLUME" => scope.list(rest)?.iter().for_each(|path| self.insert("Volumes", path, json!({}))),
+            "VOLUME" => {
+                for path in &scope.list(rest)? {
+                    self.insert("Volumes", path, json!({}));
+                }
+            }
             "EXPOSE" => {
                 for word in scope.word(rest)?.split_whitespace() {
                     let ports = ports(word)
                         .ok_or(format!("invalid port {word}: use a form such as 80, 53/udp or 8000-8010"))?;
-                    for port in ports.iter() {
+                    for port in &ports {
                         self.insert("ExposedPorts", port, json!({}));
                     }
                 }
@@ -61,10 +69,10 @@ impl Draft {
             "ONBUILD" => {
                 let trigger = step.with_heredocs();
                 let inner = dockerfile::parse(&trigger).map_err(|error| error.why)?;
-                if let Some(wrong) =
+                if let Some(forbidden) =
                     inner.iter().find(|inner| matches!(inner.keyword, "ONBUILD" | "FROM" | "MAINTAINER"))
                 {
-                    return Err(format!("{} cannot follow ONBUILD", wrong.keyword));
+                    return Err(format!("{} cannot follow ONBUILD", forbidden.keyword));
                 }
 
                 self.put("OnBuild", json!([self.list("OnBuild"), vec![trigger]].concat()));
@@ -85,10 +93,16 @@ impl Draft {
 
     /// Parses a command: a JSON list is used as is (exec form), and anything else runs in the shell.
     pub(super) fn command(&self, text: &str) -> Vec<String> {
-        let shell = Some(self.list("Shell")).filter(|shell| !shell.is_empty());
-        words::json(text).unwrap_or_else(|| {
-            [shell.unwrap_or(vec!["/bin/sh".into(), "-c".into()]), vec![text.into()]].concat()
-        })
+        if let Some(words) = words::json(text) {
+            return words;
+        }
+
+        let mut command = self.list("Shell");
+        if command.is_empty() {
+            command = vec!["/bin/sh".into(), "-c".into()];
+        }
+        command.push(text.into());
+        command
     }
 }
 
@@ -114,6 +128,7 @@ fn health_check(step: &Instruction) -> Result<Value, String> {
 
     let mut check = json!({"Test": test});
     for (flag, value) in &step.flags {
+        // `start-period` becomes `StartPeriod`.
         let field: String = flag.split('-').map(|part| part[..1].to_uppercase() + &part[1..]).collect();
         let number = match flag.as_str() {
             "retries" => value.parse().ok(),

@@ -31,35 +31,38 @@ impl Sums {
         let stat = &node.stat;
         let identity = (stat.dev(), stat.ino(), stat.len(), stat.ctime(), stat.ctime_nsec());
 
-        let known = || self.0.lock();
-        if let Some(sum) = known().get(&identity) {
-            return Ok(*sum);
+        if let Some(digest) = self.0.lock().get(&identity) {
+            return Ok(*digest);
         }
 
-        let sum = Digest::of(format!("{} {:?}", Digest::of_reader(node.open()?)?, xattrs(node)?).as_bytes());
-        let mut known = known();
-        if known.len() >= SUMS_MAX {
-            known.clear();
+        let content = Digest::of_reader(node.open()?)?;
+        let digest = Digest::of(format!("{content} {:?}", xattrs(node)?).as_bytes());
+
+        let mut cache = self.0.lock();
+        if cache.len() >= SUMS_MAX {
+            cache.clear();
+        }
+        if stat.ctime() + SETTLED_SECONDS < now_seconds {
+            cache.insert(identity, digest);
         }
 
-        known.extend((stat.ctime() + SETTLED_SECONDS < now_seconds).then_some((identity, sum)));
-        Ok(sum)
+        Ok(digest)
     }
 }
 
 /// A file, or a directory and its descendants, with relative paths. The first entry is the top, with an empty path.
 pub type Tree = Vec<(PathBuf, Node)>;
 
-pub fn tree(top: Node, without: &Ignore) -> io::Result<Tree> {
-    let mut all = vec![(PathBuf::new(), top)];
+pub fn tree(top: Node, excluded: &Ignore) -> io::Result<Tree> {
+    let mut entries = vec![(PathBuf::new(), top)];
     let mut next = 0;
-    while let Some((path, node)) = all.get(next) {
-        let inside = node.children()?.into_iter().map(|child| (path.join(child.name()), child));
-        all.extend(inside.filter(|(path, _)| !without.hides(path)).collect::<Vec<_>>());
+    while let Some((path, node)) = entries.get(next) {
+        let children = node.children()?.into_iter().map(|child| (path.join(child.name()), child));
+        entries.extend(children.filter(|(path, _)| !excluded.hides(path)).collect::<Vec<_>>());
         next += 1;
     }
 
-    Ok(all)
+    Ok(entries)
 }
 
 /// Returns the files that match a path or glob, each with its matched path. Only a glob may match nothing.
@@ -70,24 +73,29 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
     }
 
     if !text.contains(['*', '?', '[']) {
-        let place = from.unwrap_or("the build context, or .dockerignore excludes it");
-        return Err(format!("{text} was not found in {place}").into());
+        let location = from.unwrap_or("the build context, or .dockerignore excludes it");
+        return Err(format!("{text} was not found in {location}").into());
     }
 
     let mut found = vec![(PathBuf::new(), root.clone())];
     for part in &path {
         let pattern = pattern(&part.to_string_lossy())?;
-        for (above, node) in std::mem::take(&mut found) {
+        for (parent, node) in std::mem::take(&mut found) {
             if part == "**" {
-                let all = tree(node, &Ignore::default())?.into_iter().filter(|(_, node)| node.stat.is_dir());
-                found.extend(all.map(|(path, node)| (above.join(path), node)));
+                let directories =
+                    tree(node, &Ignore::default())?.into_iter().filter(|(_, node)| node.stat.is_dir());
+                found.extend(directories.map(|(path, node)| (parent.join(path), node)));
                 continue;
             }
 
-            for child in
-                node.children()?.into_iter().filter(|child| pattern.matches(&child.name().to_string_lossy()))
-            {
-                found.push((above.join(child.name()), root.resolve(&child.path)?.1.unwrap_or(child)));
+            for child in node.children()? {
+                if !pattern.matches(&child.name().to_string_lossy()) {
+                    continue;
+                }
+
+                let path = parent.join(child.name());
+                let (_, target) = root.resolve(&child.path)?;
+                found.push((path, target.unwrap_or(child)));
             }
         }
     }
@@ -103,12 +111,10 @@ impl Build<'_> {
         // Only a directory's contents are copied, so its own metadata is not hashed.
         for (path, node) in tree.iter().skip(usize::from(tree[0].1.stat.is_dir())) {
             let stat = &node.stat;
-            let bytes = stat.is_file().then(|| self.sums.of(node, now)).transpose()?;
+            let content = stat.is_file().then(|| self.sums.of(node, now)).transpose()?;
             let target = stat.is_symlink().then(|| node.target()).transpose()?;
-            hasher.update(format!(
-                "{:?}",
-                (path, stat.mode(), with_owners.then(|| (stat.uid(), stat.gid())), bytes, target)
-            ));
+            let owner = with_owners.then(|| (stat.uid(), stat.gid()));
+            hasher.update(format!("{:?}", (path, stat.mode(), owner, content, target)));
         }
 
         Ok(Digest::from_bytes(hasher.finalize().into()))

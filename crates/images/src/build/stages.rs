@@ -40,33 +40,34 @@ pub struct Recipe {
 }
 
 impl Recipe {
-    pub fn of(wish: &BuildOptions) -> Result<Recipe, LineError> {
-        let mut recipe = Recipe { globals: platform(), contexts: wish.contexts.clone(), ..Recipe::default() };
-        recipe.unused = wish
+    pub fn of(options: &BuildOptions) -> Result<Recipe, LineError> {
+        let mut plan =
+            Recipe { globals: platform(), contexts: options.contexts.clone(), ..Recipe::default() };
+        plan.unused = options
             .args
             .keys()
-            .filter(|name| !is_proxy(name) && !wish.dockerfile.contains(*name))
+            .filter(|name| !is_proxy(name) && !options.dockerfile.contains(*name))
             .cloned()
             .collect();
 
-        for step in dockerfile::parse(&wish.dockerfile)? {
-            recipe.take(&step, wish).map_err(|why| step.wrong(why))?;
+        for step in dockerfile::parse(&options.dockerfile)? {
+            plan.take(&step, options).map_err(|why| step.wrong(why))?;
         }
 
-        let names: Vec<&str> = recipe.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
-        let target = match &wish.target {
+        let names: Vec<&str> = plan.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
+        let target = match &options.target {
             Some(name) => {
                 let others = if names.is_empty() { "none".into() } else { names.join(", ") };
-                recipe.find(name).ok_or(format!("stage {name} not found; named stages: {others}"))
+                plan.find(name).ok_or(format!("stage {name} not found; named stages: {others}"))
             }
-            None => recipe.stages.len().checked_sub(1).ok_or("the Dockerfile has no FROM instruction".into()),
+            None => plan.stages.len().checked_sub(1).ok_or("the Dockerfile has no FROM instruction".into()),
         };
 
-        recipe.visit(target.map_err(|why| LineError { line: 0, why })?, wish, &mut BTreeSet::new())?;
-        Ok(recipe)
+        plan.visit(target.map_err(|why| LineError { line: 0, why })?, options, &mut BTreeSet::new())?;
+        Ok(plan)
     }
 
-    fn take(&mut self, step: &Instruction, wish: &BuildOptions) -> Result<(), String> {
+    fn take(&mut self, step: &Instruction, options: &BuildOptions) -> Result<(), String> {
         let scope = Scope { variables: self.globals.clone(), escape: step.escape };
         match (step.keyword, self.stages.last_mut()) {
             ("FROM", _) => {
@@ -93,7 +94,7 @@ impl Recipe {
                 });
             }
             (_, Some(stage)) => stage.steps.push(step.clone()),
-            ("ARG", None) => self.globals.extend(declare(step, &scope, &wish.args, &scope.variables)?),
+            ("ARG", None) => self.globals.extend(declare(step, &scope, &options.args, &scope.variables)?),
             (_, None) => return Err("only ARG is allowed before the first FROM".into()),
         }
 
@@ -101,9 +102,9 @@ impl Recipe {
     }
 
     fn find(&self, name: &str) -> Option<usize> {
-        self.stages
-            .iter()
-            .position(|stage| stage.name.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(name)))
+        self.stages.iter().position(|stage| {
+            stage.name.as_ref().is_some_and(|stage_name| stage_name.eq_ignore_ascii_case(name))
+        })
     }
 
     /// Resolves a name to a named context, to a stage by name or number, or else to an image.
@@ -115,7 +116,7 @@ impl Recipe {
                 .to_string()
         };
 
-        if let Some((_, source)) = self.contexts.iter().find(|(own, _)| short(own) == short(name)) {
+        if let Some((_, source)) = self.contexts.iter().find(|(context, _)| short(context) == short(name)) {
             return source
                 .strip_prefix("docker-image://")
                 .map_or(Base::Directory(source.clone()), |image| Base::Image(image.into()));
@@ -140,18 +141,18 @@ impl Recipe {
     fn visit(
         &mut self,
         index: usize,
-        wish: &BuildOptions,
-        begun: &mut BTreeSet<usize>,
+        options: &BuildOptions,
+        visited: &mut BTreeSet<usize>,
     ) -> Result<(), LineError> {
-        begun.insert(index);
+        visited.insert(index);
 
-        for (line, base) in self.needs(&self.stages[index], wish)? {
+        for (line, base) in self.needs(&self.stages[index], options)? {
             match base {
                 Base::Stage(other) if self.order.contains(&other) => {}
-                Base::Stage(other) if begun.contains(&other) => {
+                Base::Stage(other) if visited.contains(&other) => {
                     return Err(LineError { line, why: "circular dependency between stages".into() });
                 }
-                Base::Stage(other) => self.visit(other, wish, begun)?,
+                Base::Stage(other) => self.visit(other, options, visited)?,
                 Base::Image(name) if self.images.iter().all(|(known, _)| *known != name) => {
                     self.images.push((name, line))
                 }
@@ -163,21 +164,25 @@ impl Recipe {
         Ok(())
     }
 
-    fn needs(&self, stage: &Stage, wish: &BuildOptions) -> Result<Vec<(usize, Base)>, LineError> {
+    fn needs(&self, stage: &Stage, options: &BuildOptions) -> Result<Vec<(usize, Base)>, LineError> {
         let mut scope = Scope { variables: self.globals.clone(), escape: stage.from.escape };
-        let own = format!("linux/{}", api::ARCHITECTURE);
-        let asked = super::flag(&stage.from, &scope, "platform").map_err(|why| stage.from.wrong(why))?;
-        if let Some(other) = asked.filter(|asked| !own.contains(asked) && !asked.starts_with(&own)) {
+        let native = format!("linux/{}", api::ARCHITECTURE);
+        let requested = super::flag(&stage.from, &scope, "platform").map_err(|why| stage.from.wrong(why))?;
+        if let Some(other) =
+            requested.filter(|requested| !native.contains(requested) && !requested.starts_with(&native))
+        {
             return Err(stage
                 .from
-                .wrong(format!("cannot build for platform {other}: this node builds only {own}")));
+                .wrong(format!("cannot build for platform {other}: this node builds only {native}")));
         }
 
-        let mut needs = vec![(stage.from.line, stage.base.clone())];
+        let mut dependencies = vec![(stage.from.line, stage.base.clone())];
         for step in &stage.steps {
             step.check_supported().map_err(|why| step.wrong(why))?;
             if step.keyword == "ARG" {
-                scope.variables.extend(declare(step, &scope, &wish.args, &self.globals).unwrap_or_default());
+                scope
+                    .variables
+                    .extend(declare(step, &scope, &options.args, &self.globals).unwrap_or_default());
             }
 
             let mounted = step
@@ -185,10 +190,10 @@ impl Recipe {
                 .flat_map(|mount| mount.split(','))
                 .filter_map(|part| part.strip_prefix("from="));
             let names = step.flag("from").chain(mounted).filter_map(|name| scope.word(name).ok());
-            needs.extend(names.map(|name| (step.line, self.named(&name))));
+            dependencies.extend(names.map(|name| (step.line, self.named(&name))));
         }
 
-        Ok(needs)
+        Ok(dependencies)
     }
 }
 
@@ -197,16 +202,16 @@ impl Recipe {
 pub(super) fn declare(
     step: &Instruction,
     scope: &Scope,
-    given: &Variables,
+    build_args: &Variables,
     globals: &Variables,
 ) -> Result<Variables, String> {
     let mut declared = Variables::new();
     for word in words::split(&step.rest, step.escape) {
         let (name, default) =
             word.split_once('=').map_or((word, None), |(name, default)| (name, Some(default)));
-        let value = match (given.get(name), default) {
+        let value = match (build_args.get(name), default) {
             (None, Some(default)) => Some(scope.word(default)?),
-            (given, _) => given.or(globals.get(name)).cloned(),
+            (build_args, _) => build_args.or(globals.get(name)).cloned(),
         };
         declared.extend(value.map(|value| (name.into(), value)));
     }
@@ -221,8 +226,9 @@ pub(super) fn is_proxy(name: &str) -> bool {
 }
 
 fn platform() -> Variables {
-    let whole = format!("linux/{}", api::ARCHITECTURE);
-    let parts = [("PLATFORM", whole.as_str()), ("OS", "linux"), ("ARCH", api::ARCHITECTURE), ("VARIANT", "")];
+    let platform = format!("linux/{}", api::ARCHITECTURE);
+    let parts =
+        [("PLATFORM", platform.as_str()), ("OS", "linux"), ("ARCH", api::ARCHITECTURE), ("VARIANT", "")];
     ["TARGET", "BUILD"]
         .iter()
         .flat_map(|side| parts.map(|(part, value)| (format!("{side}{part}"), value.into())))
@@ -236,15 +242,15 @@ mod tests {
     #[test]
     fn only_the_targets_dependencies_are_built_or_pulled() {
         let text = "ARG V=1\nFROM go:$V AS a\nFROM other AS b\nCOPY --from=b x y\nFROM scratch\nRUN --mount=from=tool,target=/t x\nCOPY --from=A x y";
-        let wish = |target: Option<&str>| BuildOptions {
+        let options = |target: Option<&str>| BuildOptions {
             dockerfile: text.into(),
             target: target.map(String::from),
             ..BuildOptions::default()
         };
 
-        let recipe = Recipe::of(&wish(None)).unwrap();
-        assert_eq!((recipe.order, recipe.images), (vec![0, 2], vec![("tool".into(), 6), ("go:1".into(), 2)]));
-        assert_eq!(Recipe::of(&wish(Some("b"))).err().unwrap().line, 4, "it needs itself");
-        assert!(Recipe::of(&wish(Some("c"))).err().unwrap().why.ends_with("a, b"));
+        let plan = Recipe::of(&options(None)).unwrap();
+        assert_eq!((plan.order, plan.images), (vec![0, 2], vec![("tool".into(), 6), ("go:1".into(), 2)]));
+        assert_eq!(Recipe::of(&options(Some("b"))).err().unwrap().line, 4, "it needs itself");
+        assert!(Recipe::of(&options(Some("c"))).err().unwrap().why.ends_with("a, b"));
     }
 }

@@ -33,26 +33,26 @@ pub struct Document {
 }
 
 impl Document {
-    /// `said` is the request's `Content-Type`.
-    pub fn parse(bytes: &[u8], said: &str) -> Result<Document, Fault> {
-        let refused = |why: &str| Fault::Manifest(why.into());
+    /// `content_type` is the request's header.
+    pub fn parse(bytes: &[u8], content_type: &str) -> Result<Document, Fault> {
+        let invalid = |why: &str| Fault::Manifest(why.into());
         let mut document: Document = serde_json::from_slice(bytes)
             .map_err(|error| Fault::Manifest(format!("invalid JSON document: {error}")))?;
         if document.schema_version != 2 {
-            return Err(refused("schemaVersion must be 2; older versions are not supported"));
+            return Err(invalid("schemaVersion must be 2; older versions are not supported"));
         }
 
-        let own = std::mem::take(&mut document.media_type);
-        let known = |text: &str| [OCI_MANIFEST, DOCKER_MANIFEST, OCI_INDEX, DOCKER_INDEX].contains(&text);
-        if !own.is_empty() && known(said) && own != said {
-            return Err(refused("mediaType does not match the request's Content-Type"));
+        let declared = std::mem::take(&mut document.media_type);
+        let is_known = |text: &str| [OCI_MANIFEST, DOCKER_MANIFEST, OCI_INDEX, DOCKER_INDEX].contains(&text);
+        if !declared.is_empty() && is_known(content_type) && declared != content_type {
+            return Err(invalid("mediaType does not match the request's Content-Type"));
         }
 
         let guess = if document.manifests.is_some() { OCI_INDEX } else { OCI_MANIFEST };
-        document.media_type = if !own.is_empty() {
-            own
-        } else if known(said) {
-            said.into()
+        document.media_type = if !declared.is_empty() {
+            declared
+        } else if is_known(content_type) {
+            content_type.into()
         } else {
             guess.into()
         };
@@ -60,10 +60,10 @@ impl Document {
         let is_index = [OCI_INDEX, DOCKER_INDEX].contains(&document.media_type.as_str());
         match (is_index, &document.manifests, &document.config, &document.layers) {
             (true, Some(_), None, None) | (false, None, Some(_), Some(_)) => Ok(document),
-            _ if !known(&document.media_type) => {
-                Err(refused("mediaType is neither a manifest nor an index type"))
+            _ if !is_known(&document.media_type) => {
+                Err(invalid("mediaType is neither a manifest nor an index type"))
             }
-            _ => Err(refused(
+            _ => Err(invalid(
                 "expected either config and layers (a manifest) or manifests (an index), but not both",
             )),
         }
@@ -71,10 +71,10 @@ impl Document {
 
     /// The blobs that the manifest requires. Foreign and non-distributable layers are excluded.
     pub fn blobs(&self) -> impl Iterator<Item = &Descriptor> {
-        let is_ours = |layer: &&Descriptor| {
+        let is_distributable = |layer: &&Descriptor| {
             !layer.media_type.contains("foreign") && !layer.media_type.contains("nondistributable")
         };
-        self.config.iter().chain(self.layers.iter().flatten().filter(is_ours))
+        self.config.iter().chain(self.layers.iter().flatten().filter(is_distributable))
     }
 
     /// The manifests that an index lists.
@@ -123,8 +123,8 @@ mod tests {
         json!({"mediaType": kind, "digest": Digest::of(b"x"), "size": 1})
     }
 
-    fn parsed(document: &Value, said: &str) -> Result<Document, Fault> {
-        Document::parse(document.to_string().as_bytes(), said)
+    fn parsed(document: &Value, content_type: &str) -> Result<Document, Fault> {
+        Document::parse(document.to_string().as_bytes(), content_type)
     }
 
     #[test]

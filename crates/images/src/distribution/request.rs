@@ -67,31 +67,36 @@ impl Call {
 
         let unsupported = || Fault::Unsupported(format!("{method} {path} is not a registry API operation"));
         let page = || -> Result<Page, Fault> {
-            let wrong =
+            let invalid =
                 |_| Fault::Parameter("the parameter n must be the number of results to return".into());
-            let count = query("n").map(|count| count.parse().map_err(wrong)).transpose()?;
+            let count = query("n").map(|count| count.parse().map_err(invalid)).transpose()?;
             Ok(Page { count, last: query("last").map(String::from) })
         };
 
         let digest = |text: &str| text.parse::<Digest>().map_err(Fault::from);
         let rest = path.strip_prefix("/v2").ok_or_else(unsupported)?;
         let parts: Vec<&str> = rest.trim_start_matches('/').split('/').collect();
+
         match (parts.as_slice(), verb) {
             ([""], Some(Verb::Get | Verb::Head)) => Ok(Call::Ping),
             (["_catalog"], Some(Verb::Get)) => Ok(Call::Repositories(page()?)),
             ([name @ .., "tags", "list"], Some(Verb::Get)) => {
                 Ok(Call::Tags { repository: repository(name)?, page: page()? })
             }
-            ([name @ .., "referrers", of], Some(Verb::Get)) => Ok(Call::Referrers {
+            ([name @ .., "referrers", reference], Some(Verb::Get)) => Ok(Call::Referrers {
                 repository: repository(name)?,
-                digest: digest(of)?,
+                digest: digest(reference)?,
                 artifact_type: query("artifactType").map(String::from),
             }),
             ([name @ .., "blobs", "uploads"] | [name @ .., "blobs", "uploads", ""], None)
                 if method == Method::POST =>
             {
                 // Any other algorithm is rejected with the invalid-digest error.
-                query("digest-algorithm").filter(|name| *name != "sha256").map(digest).transpose()?;
+                if let Some(algorithm) = query("digest-algorithm")
+                    && algorithm != "sha256"
+                {
+                    digest(algorithm)?;
+                }
 
                 let mount = query("mount").map(digest).transpose()?;
                 Ok(Call::BeginUpload {
@@ -113,12 +118,12 @@ impl Call {
                     _ => Err(unsupported()),
                 }
             }
-            ([name @ .., "blobs", of], Some(verb)) if verb != Verb::Put => {
-                Ok(Call::Blob { verb, repository: repository(name)?, digest: digest(of)? })
+            ([name @ .., "blobs", reference], Some(verb)) if verb != Verb::Put => {
+                Ok(Call::Blob { verb, repository: repository(name)?, digest: digest(reference)? })
             }
-            ([name @ .., "manifests", of], Some(verb)) => {
+            ([name @ .., "manifests", reference], Some(verb)) => {
                 let repository = repository(name)?;
-                let name = manifest_name(&repository, of)?;
+                let name = manifest_name(&repository, reference)?;
                 Ok(Call::Manifest { verb, repository, name })
             }
             _ => Err(unsupported()),
@@ -161,8 +166,8 @@ pub fn follows(range: &str, length: Option<u64>, size: u64) -> Result<(), Fault>
 
     match range {
         Some((first, last)) if first == size && first <= last => {
-            let is_said = length.is_none_or(|length| length.checked_sub(1) == Some(last - first));
-            if is_said { Ok(()) } else { Err(Fault::Size) }
+            let length_matches = length.is_none_or(|length| length.checked_sub(1) == Some(last - first));
+            if length_matches { Ok(()) } else { Err(Fault::Size) }
         }
         _ => Err(Fault::Gap(size)),
     }
@@ -229,8 +234,8 @@ mod tests {
             (Method::GET, "/v2/a", "UNSUPPORTED"),
             (Method::GET, "/v1/search", "UNSUPPORTED"),
         ] {
-            let fault = parsed(&method, target).unwrap_err();
-            assert_eq!(fault.body()["errors"][0]["code"], code, "{method} {target}");
+            let error = parsed(&method, target).unwrap_err();
+            assert_eq!(error.body()["errors"][0]["code"], code, "{method} {target}");
         }
     }
 
@@ -255,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_chunk_begins_where_the_upload_stands_and_is_as_long_as_it_says() {
-        for (range, done) in [
+        for (range, expected) in [
             ("4-5", Ok(())),
             ("bytes 4-5/9", Ok(())),
             ("4-6", Err(Fault::Size)),
@@ -264,7 +269,7 @@ mod tests {
             ("4-3", Err(Fault::Gap(4))),
             ("4", Err(Fault::Gap(4))),
         ] {
-            assert_eq!(follows(range, Some(2), 4), done, "{range}");
+            assert_eq!(follows(range, Some(2), 4), expected, "{range}");
         }
 
         assert_eq!(follows("4-18446744073709551615", None, 4), Ok(()));

@@ -130,14 +130,16 @@ impl<K: Ord + Clone> Shelf<K> {
 
     /// The size of a blob, if it is in any repository that the caller may read.
     pub fn anywhere(&self, digest: &Digest, may_read: impl Fn(&str) -> bool) -> Option<u64> {
-        let having = |name: &String| Some(self.blob(name, digest)?.1).filter(|_| may_read(name));
-        self.repositories.keys().find_map(having)
+        self.repositories.keys().find_map(|name| {
+            let (_, size) = self.blob(name, digest)?;
+            may_read(name).then_some(size)
+        })
     }
 
     /// The records that resolve to `digest`, under any name.
     pub fn meaning(&self, repository: &str, digest: &Digest) -> Vec<K> {
-        let means = self.entries(repository).filter(|(_, entry)| entry.digest == *digest);
-        means.map(|(key, _)| key.clone()).collect()
+        let matching = self.entries(repository).filter(|(_, entry)| entry.digest == *digest);
+        matching.map(|(key, _)| key.clone()).collect()
     }
 
     /// The digest that the record with this key resolves to.
@@ -156,24 +158,26 @@ impl<K: Ord + Clone> Shelf<K> {
     /// top-level first. A child manifest with a subject keeps its record, because the referrers API finds it
     /// through that.
     pub fn nameless(&self, repository: &str, digests: &[Digest]) -> Vec<K> {
-        let is_nameless = |entry: &Entry| {
-            let is_own = digests.first() == Some(&entry.digest);
-            entry.tag.is_none() && (is_own || entry.subject.is_none() && digests.contains(&entry.digest))
+        let is_redundant = |entry: &Entry| {
+            let is_top_level = digests.first() == Some(&entry.digest);
+            entry.tag.is_none()
+                && (is_top_level || entry.subject.is_none() && digests.contains(&entry.digest))
         };
-        let found = self.entries(repository).filter(|(_, entry)| is_nameless(entry));
+        let found = self.entries(repository).filter(|(_, entry)| is_redundant(entry));
         found.map(|(key, _)| key.clone()).collect()
     }
 
     /// The manifests that refer to `subject`, each with the key of one record.
     pub fn referrers(&self, repository: &str, subject: &Digest) -> BTreeMap<Digest, K> {
-        let about = self.entries(repository).filter(|(_, entry)| entry.subject == Some(*subject));
-        about.map(|(key, entry)| (entry.digest, key.clone())).collect()
+        let referring = self.entries(repository).filter(|(_, entry)| entry.subject == Some(*subject));
+        referring.map(|(key, entry)| (entry.digest, key.clone())).collect()
     }
 }
 
 fn cut(names: BTreeSet<String>, page: &Page) -> (Vec<String>, bool) {
     let mut names: Vec<String> =
         names.into_iter().filter(|name| page.last.as_ref().is_none_or(|last| name > last)).collect();
+
     let count = page.count.unwrap_or(usize::MAX);
     let has_more = names.len() > count;
     names.truncate(count);
@@ -194,50 +198,50 @@ mod tests {
     }
 
     fn shelf(images: &[Object]) -> Shelf<usize> {
-        let mut shelf = Shelf::default();
+        let mut index = Shelf::default();
         for (key, image) in images.iter().enumerate() {
-            shelf.change(&key, None, Entry::of(image).as_ref());
+            index.change(&key, None, Entry::of(image).as_ref());
         }
-        shelf
+        index
     }
 
     #[test]
     fn a_repository_gives_out_what_its_own_images_need() {
-        let shelf = shelf(&[
+        let index = shelf(&[
             image("registry.skein:5000/jane/app:1", b"m1", &[b"layer"]),
             image("registry.skein:5000/eve/app:1", b"m2", &[]),
             image("docker.io/library/nginx:1", b"m3", &[]),
         ]);
 
         let layer = Digest::of(b"layer");
-        assert_eq!(shelf.blob("jane/app", &layer), Some((&0, 5)));
-        assert_eq!(shelf.blob("eve/app", &layer), None);
+        assert_eq!(index.blob("jane/app", &layer), Some((&0, 5)));
+        assert_eq!(index.blob("eve/app", &layer), None);
 
         let tag = ManifestName::Tag("1".into());
-        assert_eq!(shelf.find("eve/app", &tag), Some((&1, Digest::of(b"m2"))));
-        assert_eq!(shelf.find("eve/app", &ManifestName::Digest(Digest::of(b"m1"))), None);
-        assert_eq!(shelf.repositories(&Page::default(), |_| true).0, ["eve/app", "jane/app"]);
-        assert_eq!(shelf.repositories(&Page::default(), |name| name.starts_with("jane/")).0, ["jane/app"]);
+        assert_eq!(index.find("eve/app", &tag), Some((&1, Digest::of(b"m2"))));
+        assert_eq!(index.find("eve/app", &ManifestName::Digest(Digest::of(b"m1"))), None);
+        assert_eq!(index.repositories(&Page::default(), |_| true).0, ["eve/app", "jane/app"]);
+        assert_eq!(index.repositories(&Page::default(), |name| name.starts_with("jane/")).0, ["jane/app"]);
     }
 
     #[test]
     fn pages_go_on_behind_the_last_name() {
         let images = ["c", "a", "b"].map(|tag| image(&format!("registry.skein:5000/x:{tag}"), b"m", &[]));
-        let shelf = shelf(&images);
+        let index = shelf(&images);
         let page = |count, last: Option<&str>| Page { count, last: last.map(String::from) };
-        assert_eq!(shelf.tags("x", &page(Some(2), None)), (vec!["a".into(), "b".into()], true));
-        assert_eq!(shelf.tags("x", &page(Some(2), Some("b"))), (vec!["c".into()], false));
-        assert_eq!(shelf.tags("x", &page(Some(0), None)), (vec![], true));
+        assert_eq!(index.tags("x", &page(Some(2), None)), (vec!["a".into(), "b".into()], true));
+        assert_eq!(index.tags("x", &page(Some(2), Some("b"))), (vec!["c".into()], false));
+        assert_eq!(index.tags("x", &page(Some(0), None)), (vec![], true));
     }
 
     #[test]
     fn what_went_is_found_no_more() {
         let before = Entry::of(&image("registry.skein:5000/x:1", b"m", &[])).unwrap();
-        let mut shelf = Shelf::default();
-        shelf.change(&0, None, Some(&before));
-        assert!(shelf.has("x"));
+        let mut index = Shelf::default();
+        index.change(&0, None, Some(&before));
+        assert!(index.has("x"));
 
-        shelf.change(&0, Some(&before), None);
-        assert!(!shelf.has("x"));
+        index.change(&0, Some(&before), None);
+        assert!(!index.has("x"));
     }
 }

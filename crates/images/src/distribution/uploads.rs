@@ -27,8 +27,14 @@ pub struct Uploads {
 struct State {
     /// Uploads in progress, by ID.
     open: BTreeMap<String, Open>,
-    /// Uploaded blobs by repository and digest, with the time of last use and the size.
-    brought: BTreeMap<(String, Digest), (u64, u64)>,
+    /// Uploaded blobs by repository and digest.
+    brought: BTreeMap<(String, Digest), LinkedBlob>,
+}
+
+#[derive(Debug)]
+struct LinkedBlob {
+    size: u64,
+    last_used_ms: u64,
 }
 
 #[derive(Debug)]
@@ -59,18 +65,18 @@ impl Uploads {
 
     /// Expires idle uploads, and the uploaded blobs of repositories with no recent upload activity.
     pub fn give_up(&self, now_ms: u64) {
-        let State { open, brought } = &mut *self.state();
-        let is_fresh = |heard_ms: u64| now_ms.saturating_sub(heard_ms) < IDLE_MS;
+        let State { open, brought: linked } = &mut *self.state();
+        let is_fresh = |last_active_ms: u64| now_ms.saturating_sub(last_active_ms) < IDLE_MS;
 
         // An upload does not expire while a request is writing to it.
         open.retain(|_, open| open.upload.is_none() || is_fresh(open.heard_ms));
 
         let busy: BTreeSet<&String> = open.values().map(|open| &open.repository).collect();
-        brought.retain(|(repository, _), (heard_ms, _)| {
+        linked.retain(|(repository, _), blob| {
             if busy.contains(repository) {
-                *heard_ms = now_ms;
+                blob.last_used_ms = now_ms;
             }
-            is_fresh(*heard_ms)
+            is_fresh(blob.last_used_ms)
         });
     }
 
@@ -130,22 +136,22 @@ impl Uploads {
 
     /// Records an uploaded blob, so that a manifest in this repository may reference it.
     pub fn bring(&self, repository: &str, digest: Digest, size: u64, now_ms: u64) {
-        self.state().brought.insert((repository.into(), digest), (now_ms, size));
+        self.state().brought.insert((repository.into(), digest), LinkedBlob { size, last_used_ms: now_ms });
     }
 
     /// The size of a blob that was uploaded to this repository. Resets its idle timer.
     pub fn brought(&self, repository: &str, digest: &Digest, now_ms: u64) -> Option<u64> {
         let mut state = self.state();
-        let (heard_ms, size) = state.brought.get_mut(&(repository.into(), *digest))?;
-        *heard_ms = now_ms;
-        Some(*size)
+        let blob = state.brought.get_mut(&(repository.into(), *digest))?;
+        blob.last_used_ms = now_ms;
+        Some(blob.size)
     }
 
     /// The size of a blob, if it was uploaded to any repository that the caller may read.
     pub fn brought_anywhere(&self, digest: &Digest, may_read: impl Fn(&str) -> bool) -> Option<u64> {
         let state = self.state();
-        let mut places = state.brought.iter().filter(|((_, brought), _)| brought == digest);
-        places.find_map(|((name, _), (_, size))| may_read(name).then_some(*size))
+        let mut links = state.brought.iter().filter(|((_, linked), _)| linked == digest);
+        links.find_map(|((repository, _), blob)| may_read(repository).then_some(blob.size))
     }
 
     /// Forgets an uploaded blob, so that manifests can no longer reference it. Returns `false` if it was unknown.
@@ -201,7 +207,7 @@ mod tests {
         let uploading = uploads.take("a", "1").unwrap();
         uploads.give_up(2 * IDLE_MS);
         uploads.put_back(uploading, 2 * IDLE_MS);
-        assert_eq!(uploads.size("a", "1"), Ok(4), "it was written to for long");
+        assert_eq!(uploads.size("a", "1"), Ok(4), "an upload does not expire during a write");
         assert_eq!(uploads.needed(), [Digest::of(b"before")], "its manifest is still to come");
 
         uploads.give_up(3 * IDLE_MS);

@@ -11,33 +11,46 @@ const BY_NAMES: MatchOptions = MatchOptions {
     require_literal_leading_dot: false,
 };
 
-/// Patterns, each with `true` if it excludes files and `false` if it re-includes them (`!`).
 #[derive(Default)]
-pub struct Ignore(Vec<(Pattern, bool)>);
+pub struct Ignore(Vec<Rule>);
+
+struct Rule {
+    pattern: Pattern,
+    /// Whether the line starts with `!`, and so includes files again.
+    is_exception: bool,
+}
 
 impl Ignore {
     pub fn parse(text: &str) -> Result<Ignore, String> {
-        let lines =
-            text.trim_start_matches('\u{feff}').lines().filter(|line| !line.starts_with('#')).map(str::trim);
-        let rules = lines.filter(|line| !line.is_empty()).map(|line| {
-            let path = clean(Path::new(line.strip_prefix('!').unwrap_or(line).trim()));
-            Ok((pattern(&path.to_string_lossy())?, !line.starts_with('!')))
-        });
+        let mut rules = Vec::new();
+        for line in text.trim_start_matches('\u{feff}').lines() {
+            if line.starts_with('#') || line.trim().is_empty() {
+                continue;
+            }
 
-        rules.collect::<Result<_, _>>().map(Ignore)
+            let line = line.trim();
+            let path = clean(Path::new(line.strip_prefix('!').unwrap_or(line).trim()));
+            rules.push(Rule {
+                pattern: pattern(&path.to_string_lossy())?,
+                is_exception: line.starts_with('!'),
+            });
+        }
+
+        Ok(Ignore(rules))
     }
 
     pub fn hides(&self, path: &Path) -> bool {
-        let above = || path.ancestors().filter(|path| !path.as_os_str().is_empty());
-        let matches =
-            |pattern: &Pattern| above().any(|path| pattern.matches_with(&path.to_string_lossy(), BY_NAMES));
-        self.0.iter().rfind(|(pattern, _)| matches(pattern)).is_some_and(|(_, hides)| *hides)
+        let ancestors = || path.ancestors().filter(|path| !path.as_os_str().is_empty());
+        let matches = |pattern: &Pattern| {
+            ancestors().any(|path| pattern.matches_with(&path.to_string_lossy(), BY_NAMES))
+        };
+        self.0.iter().rfind(|rule| matches(&rule.pattern)).is_some_and(|rule| !rule.is_exception)
     }
 
     /// Whether a `!` pattern could re-include something in an excluded directory.
     pub fn may_spare(&self, directory: &Path) -> bool {
         let fits = |(part, name): (&str, &std::ffi::OsStr)| part.contains(['*', '?', '[']) || name == part;
-        self.0.iter().filter(|(_, hides)| !hides).map(|(pattern, _)| pattern.as_str()).any(|pattern| {
+        self.0.iter().filter(|rule| rule.is_exception).map(|rule| rule.pattern.as_str()).any(|pattern| {
             let is_deeper = pattern.split('/').count() > directory.iter().count();
             pattern.contains("**") || is_deeper && pattern.split('/').zip(directory).all(fits)
         })
@@ -53,11 +66,11 @@ pub fn pattern(text: &str) -> Result<Pattern, String> {
             '\\' => out += &Pattern::escape(&chars.next().unwrap_or(c).to_string()),
             '^' if out.ends_with('[') => out.push('!'),
             '*' if chars.next_if_eq(&'*').is_some() => {
-                let begins = out.is_empty() || out.ends_with('/');
-                let ends = chars.peek().is_none_or(|c| *c == '/');
-                out += if begins && ends {
+                let starts_name = out.is_empty() || out.ends_with('/');
+                let ends_name = chars.peek().is_none_or(|c| *c == '/');
+                out += if starts_name && ends_name {
                     "**"
-                } else if begins {
+                } else if starts_name {
                     "**/*"
                 } else {
                     "*"
@@ -76,7 +89,9 @@ pub fn clean(path: &Path) -> PathBuf {
     for part in path.components() {
         match part {
             Component::Normal(name) => clean.push(name),
-            Component::ParentDir => drop(clean.pop()),
+            Component::ParentDir => {
+                clean.pop();
+            }
             _ => {}
         }
     }

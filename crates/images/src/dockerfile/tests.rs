@@ -16,21 +16,23 @@ fn lines_are_joined_over_comments_however_the_file_was_saved() {
 
 #[test]
 fn heredocs_stand_anywhere_in_a_line_but_within_quotes() {
-    let all = parse("RUN cat <<A >a && cat <<-'B' '<<C' $((1 <<2))\n# kept \\\nA\n\tb\n\tB\nUSER x").unwrap();
-    let found: Vec<_> = all[0].heredocs.iter().map(|one| (one.body.as_str(), one.expands)).collect();
-    assert_eq!((found, all[1].line), (vec![("# kept \\\n", true), ("b\n", false)], 6));
+    let instructions =
+        parse("RUN cat <<A >a && cat <<-'B' '<<C' $((1 <<2))\n# kept \\\nA\n\tb\n\tB\nUSER x").unwrap();
+    let found: Vec<_> =
+        instructions[0].heredocs.iter().map(|heredoc| (heredoc.body.as_str(), heredoc.expands)).collect();
+    assert_eq!((found, instructions[1].line), (vec![("# kept \\\n", true), ("b\n", false)], 6));
 }
 
 #[test]
 fn mistakes_have_their_lines() {
-    for (text, why) in [
+    for (text, message) in [
         ("apt-get x", "unknown instruction"),
         ("COPY --form=a b c", "--from"),
         ("RUN <<A", "unterminated heredoc"),
         ("USER", "requires at least one argument"),
     ] {
         let error = parse(&format!("FROM a\n{text}")).unwrap_err();
-        assert!(error.line == 2 && error.why.contains(why), "{error:?}");
+        assert!(error.line == 2 && error.why.contains(message), "{error:?}");
     }
 }
 
@@ -40,17 +42,17 @@ fn variables_are_put_in_once() {
         [("V", "1.2.3"), ("E", ""), ("Q", "'$V")].map(|(name, value)| (name.into(), value.into()));
     let scope = Scope { variables: variables.into(), escape: '\\' };
 
-    for (text, meant) in [
+    for (text, expected) in [
         (r#"$V-${V}x"$V \" \n"'$V'\$V$"#, r#"1.2.3-1.2.3x1.2.3 " \n$V$V$"#),
         ("${E:-a}${E-b}${N-c}${V:+d}${E:+e}${N:-${E:-f}}", "acdf"),
         ("${V%.*} ${V%%.*} ${V#*.} ${V##*.} ${V/./-} ${V//./}", "1.2 1 2.3 3 1-2.3 123"),
         ("$Q", "'$V"),
     ] {
-        assert_eq!(scope.word(text).unwrap(), meant);
+        assert_eq!(scope.word(text).unwrap(), expected);
     }
 
-    for wrong in ["${N:?say it}", "${V", "\"a", "'a", "${V:1}", &"${N:-".repeat(9999)] {
-        assert!(scope.word(wrong).is_err(), "{wrong}");
+    for invalid in ["${N:?say it}", "${V", "\"a", "'a", "${V:1}", &"${N:-".repeat(9999)] {
+        assert!(scope.word(invalid).is_err(), "{invalid}");
     }
 }
 

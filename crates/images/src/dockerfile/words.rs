@@ -90,11 +90,11 @@ impl Scope {
         pairs.collect()
     }
 
-    fn read(&self, text: &mut Text<'_>, within: Within, depth: usize) -> Result<String, String> {
+    fn read(&self, text: &mut Text<'_>, quoting: Within, depth: usize) -> Result<String, String> {
         let mut out = String::new();
-        let is_bare = matches!(within, Within::Word | Within::Braces);
+        let is_bare = matches!(quoting, Within::Word | Within::Braces);
         while let Some(c) = text.next() {
-            match (c, within) {
+            match (c, quoting) {
                 _ if depth > DEPTH_MAX || out.len() > LENGTH_MAX => {
                     return Err("the text is too long after variable expansion".into());
                 }
@@ -107,7 +107,7 @@ impl Scope {
                 ('\'', _) if is_bare => out.extend(text.by_ref().take_while(|c| *c != '\'')),
                 _ if c == self.escape => {
                     let is_special = |next: &char| {
-                        is_bare || [c, '$'].contains(next) || (*next, within) == ('"', Within::Quotes)
+                        is_bare || [c, '$'].contains(next) || (*next, quoting) == ('"', Within::Quotes)
                     };
                     out.push(text.next_if(is_special).unwrap_or(c));
                 }
@@ -115,7 +115,7 @@ impl Scope {
             }
         }
 
-        match within {
+        match quoting {
             Within::Quotes => Err("unterminated double quote".into()),
             Within::Braces => Err("unterminated ${".into()),
             Within::Word | Within::Heredoc => Ok(out),
@@ -127,23 +127,23 @@ impl Scope {
         let has_braces = text.next_if_eq(&'{').is_some();
         let name: String =
             std::iter::from_fn(|| text.next_if(|c| c.is_alphanumeric() || *c == '_')).collect();
-        let known = self.variables.get(&name);
-        let value = known.cloned().unwrap_or_default();
+        let defined = self.variables.get(&name);
+        let value = defined.cloned().unwrap_or_default();
 
         if !has_braces || text.next_if_eq(&'}').is_some() {
             return Ok(if name.is_empty() { "$".into() } else { value });
         }
 
-        let is_set = if text.next_if_eq(&':').is_some() { !value.is_empty() } else { known.is_some() };
-        let sign = text.next().unwrap_or('}');
-        let is_double = "#%/".contains(sign) && text.next_if_eq(&sign).is_some();
+        let is_set = if text.next_if_eq(&':').is_some() { !value.is_empty() } else { defined.is_some() };
+        let operator = text.next().unwrap_or('}');
+        let is_double = "#%/".contains(operator) && text.next_if_eq(&operator).is_some();
         let word = self.read(text, Within::Braces, depth)?;
-        Ok(match (sign, is_set) {
+        Ok(match (operator, is_set) {
             ('-' | '?', true) => value,
             ('-', false) | ('+', true) => word,
             ('+', false) => String::new(),
             ('?', false) => return Err(format!("{name} is not set: {word}")),
-            ('#' | '%', _) => trimmed(&value, &word, sign == '#', is_double).into(),
+            ('#' | '%', _) => trimmed(&value, &word, operator == '#', is_double).into(),
             ('/', _) => {
                 let (old, new) = word.split_once('/').unwrap_or((&word, ""));
                 replaced(&value, old, new, is_double)
@@ -156,10 +156,11 @@ impl Scope {
 /// Removes the prefix or suffix that matches a pattern.
 fn trimmed<'a>(value: &'a str, pattern: &str, at_front: bool, longest: bool) -> &'a str {
     let Ok(pattern) = glob::Pattern::new(pattern) else { return value };
-    let cuts = (0..=value.len()).filter_map(|at| value.split_at_checked(at));
-    let cuts = cuts.map(|(front, back)| if at_front { (front, back) } else { (back, front) });
-    let mut rests = cuts.filter(|(gone, _)| pattern.matches(gone)).map(|(_, rest)| rest);
-    if at_front == longest { rests.next_back() } else { rests.next() }.unwrap_or(value)
+    let splits = (0..=value.len()).filter_map(|at| value.split_at_checked(at));
+    let splits = splits.map(|(front, back)| if at_front { (front, back) } else { (back, front) });
+    let mut rests = splits.filter(|(removed, _)| pattern.matches(removed)).map(|(_, rest)| rest);
+    let rest = if at_front == longest { rests.next_back() } else { rests.next() };
+    rest.unwrap_or(value)
 }
 
 fn replaced(mut value: &str, pattern: &str, new: &str, all: bool) -> String {
@@ -170,7 +171,7 @@ fn replaced(mut value: &str, pattern: &str, new: &str, all: bool) -> String {
             out.push(c);
             value = &value[c.len_utf8()..];
         } else if all {
-            out = out + new;
+            out += new;
             value = rest;
         } else {
             return out + new + rest;

@@ -26,25 +26,26 @@ pub(super) enum Lower {
 
 impl Below<'_> {
     pub fn find(&self, path: &Path) -> io::Result<Option<Lower>> {
-        let mut here = Vec::new();
+        // The directories that are merged at the path so far, topmost first.
+        let mut directories = Vec::new();
         for layer in self.0.iter().rev() {
-            here.push(File::open(layer)?);
+            directories.push(File::open(layer)?);
         }
 
         let mut names = path.iter().peekable();
         while let Some(name) = names.next() {
-            let above = std::mem::take(&mut here);
-            for parent in &above {
+            let parents = std::mem::take(&mut directories);
+            for parent in &parents {
                 if let Some(found) = directory(parent, name)? {
                     let is_opaque = found.get_xattr(OPAQUE)?.is_some();
-                    here.push(found);
+                    directories.push(found);
                     if is_opaque {
                         break;
                     }
                 } else if let Some((found, stat)) = other(parent, name)? {
                     // A non-directory hides lower layers. A device is a whiteout, as layers store no other devices.
                     let is_whiteout = stat.st_mode & libc::S_IFMT == libc::S_IFCHR;
-                    if here.is_empty() && names.peek().is_none() && !is_whiteout {
+                    if directories.is_empty() && names.peek().is_none() && !is_whiteout {
                         return Ok(Some(Lower::Other(found, stat)));
                     }
                     break;
@@ -52,13 +53,13 @@ impl Below<'_> {
             }
         }
 
-        Ok(here.into_iter().next().map(Lower::Directory))
+        Ok(directories.into_iter().next().map(Lower::Directory))
     }
 }
 
 /// Reopens an `O_PATH` descriptor for reading.
-pub(super) fn reopen(named: &OwnedFd) -> io::Result<File> {
-    File::open(format!("/proc/self/fd/{}", named.as_raw_fd()))
+pub(super) fn reopen(descriptor: &OwnedFd) -> io::Result<File> {
+    File::open(format!("/proc/self/fd/{}", descriptor.as_raw_fd()))
 }
 
 fn directory(parent: &File, name: &OsStr) -> io::Result<Option<File>> {

@@ -40,11 +40,11 @@ impl Changes {
 
     /// Recursively records the changes in a directory of the upper layer.
     fn compare(&mut self, now: &Node, before: Option<&Node>) -> io::Result<()> {
-        let had = before.map_or(Ok(Vec::new()), Node::children)?;
-        let mut had: BTreeMap<PathBuf, Node> =
-            had.into_iter().map(|node| (node.path.clone(), node)).collect();
+        let old_children = before.map_or(Ok(Vec::new()), Node::children)?;
+        let mut old_children: BTreeMap<PathBuf, Node> =
+            old_children.into_iter().map(|node| (node.path.clone(), node)).collect();
         for node in now.children()? {
-            let old = had.remove(&node.path);
+            let old = old_children.remove(&node.path);
             if !node.is_beside(now) || self.mounts.contains(&node.path) || node.stat.file_type().is_socket() {
                 continue;
             }
@@ -55,31 +55,35 @@ impl Changes {
             }
 
             let differs = match &old {
+                // Something below this directory has changed.
                 _ if self.entries.len() > count => true,
                 Some(old) => !is_same(old, &node)?,
                 None => !self.mounts.iter().any(|mount| mount.starts_with(&node.path)),
             };
 
             if differs {
-                self.added.extend(old.is_none().then(|| node.path.clone()));
+                if old.is_none() {
+                    self.added.insert(node.path.clone());
+                }
                 self.entries.insert(node.path.clone(), Entry::of(node));
             }
         }
 
-        self.entries.extend(had.into_keys().map(|path| (path, Entry::Deleted)));
+        self.entries.extend(old_children.into_keys().map(|path| (path, Entry::Deleted)));
         Ok(())
     }
 }
 
 fn is_same(old: &Node, new: &Node) -> io::Result<bool> {
-    let outside = |Node { stat, .. }: &Node| {
+    let attributes = |Node { stat, .. }: &Node| {
         (stat.mode(), stat.uid(), stat.gid(), (!stat.is_dir()).then(|| (stat.len(), stat.mtime())))
     };
-    if outside(old) != outside(new) || xattrs(old)? != xattrs(new)? {
+    if attributes(old) != attributes(new) || xattrs(old)? != xattrs(new)? {
         return Ok(false);
     }
 
     // A hard-linked file always counts as changed, because a new link needs its target in the same layer.
-    let is_alone = new.stat.is_file() && new.stat.nlink() == 1;
-    Ok(new.stat.is_dir() || is_alone && Digest::of_reader(old.open()?)? == Digest::of_reader(new.open()?)?)
+    let has_one_link = new.stat.is_file() && new.stat.nlink() == 1;
+    Ok(new.stat.is_dir()
+        || has_one_link && Digest::of_reader(old.open()?)? == Digest::of_reader(new.open()?)?)
 }

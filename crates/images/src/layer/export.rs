@@ -69,25 +69,29 @@ struct Export<W: Write> {
 
 impl<W: Write> Export<W> {
     fn tree(&mut self, file: OwnedFd, path: &Path, depth: usize) -> io::Result<()> {
-        let is_of_kernel = is_of_kernel(&file)?;
+        let is_kernel_file = is_of_kernel(&file)?;
         let file = File::from(file);
         let stat = file.metadata().map_err(at(path))?;
         let file = OwnedFd::from(file);
 
-        match is_of_kernel {
-            true if depth == 0 => return Err(kernel_error()),
-            true if !stat.is_dir() => return Ok(()),
-            _ if depth > DEPTH_MAX => return Err(at(path)(io::Error::other("it is nested too deeply"))),
-            _ => self.entry(&file, &stat, path).map_err(at(path))?,
+        if is_kernel_file && depth == 0 {
+            return Err(kernel_error());
+        }
+        if is_kernel_file && !stat.is_dir() {
+            return Ok(());
+        }
+        if depth > DEPTH_MAX {
+            return Err(at(path)(io::Error::other("it is nested too deeply")));
         }
 
-        if !stat.is_dir() || is_of_kernel {
+        self.entry(&file, &stat, path).map_err(at(path))?;
+        if !stat.is_dir() || is_kernel_file {
             return Ok(());
         }
 
-        let mut all = fs::read_dir(format!("/proc/self/fd/{}", file.as_raw_fd())).map_err(at(path))?;
+        let mut entries = fs::read_dir(format!("/proc/self/fd/{}", file.as_raw_fd())).map_err(at(path))?;
         loop {
-            let batch = all.by_ref().take(BATCH).map(|entry| Ok(entry?.file_name()));
+            let batch = entries.by_ref().take(BATCH).map(|entry| Ok(entry?.file_name()));
             let mut names = batch.collect::<io::Result<Vec<OsString>>>().map_err(at(path))?;
             if names.is_empty() {
                 return Ok(());

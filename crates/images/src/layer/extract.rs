@@ -108,19 +108,21 @@ impl Extract<'_> {
                     _ => Err(io::Error::other("the sparse file is too large or in an unsupported format")),
                 }
             }
-            EntryType::Symlink => replace(&parent, name, |new| {
-                symlinkat(target()?.as_os_str(), &parent, new)?;
-                set_owner_and_time(&parent, new, &meta)
+            EntryType::Symlink => replace(&parent, name, |temporary| {
+                symlinkat(target()?.as_os_str(), &parent, temporary)?;
+                set_owner_and_time(&parent, temporary, &meta)
             }),
-            EntryType::Fifo => replace(&parent, name, |new| {
-                mkfifoat(&parent, new, meta.mode)?;
-                set_owner_and_time(&parent, new, &meta)
+            EntryType::Fifo => replace(&parent, name, |temporary| {
+                mkfifoat(&parent, temporary, meta.mode)?;
+                set_owner_and_time(&parent, temporary, &meta)
             }),
             EntryType::Link => {
                 let first = self.checked(Path::new(&target()?))?;
                 let from = self.parent(&first)?;
                 let first = first.file_name().unwrap_or_default();
-                replace(&parent, name, |new| Ok(linkat(&from, first, &parent, new, AtFlags::empty())?))
+                replace(&parent, name, |temporary| {
+                    Ok(linkat(&from, first, &parent, temporary, AtFlags::empty())?)
+                })
             }
             _ => Err(io::Error::other("unknown type of archive entry")),
         }
@@ -153,9 +155,9 @@ impl Extract<'_> {
                 Ok(parent)
             }
             Confinement::Local { directory, .. } => {
-                parent.iter().try_fold(directory.try_clone()?, |above, name| {
-                    let _ = mkdirat(&above, name, Mode::from_bits_truncate(0o755));
-                    open_real(&above, Path::new(name), OFlag::O_PATH | OFlag::O_DIRECTORY)
+                parent.iter().try_fold(directory.try_clone()?, |ancestor, name| {
+                    let _ = mkdirat(&ancestor, name, Mode::from_bits_truncate(0o755));
+                    open_real(&ancestor, Path::new(name), OFlag::O_PATH | OFlag::O_DIRECTORY)
                 })
             }
         }
@@ -232,8 +234,8 @@ impl Extract<'_> {
 
         if !is_mount_point(parent, name) {
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
-            return replace(parent, name, |new| {
-                let file = fill(openat(parent, new, flags, Mode::S_IRUSR | Mode::S_IWUSR)?.into())?;
+            return replace(parent, name, |temporary| {
+                let file = fill(openat(parent, temporary, flags, Mode::S_IRUSR | Mode::S_IWUSR)?.into())?;
                 self.changed(&file)?;
 
                 match meta.apply(&file) {
@@ -261,8 +263,8 @@ impl Extract<'_> {
 
     /// Finishes the directories that do not contain `next`.
     fn close_directories(&mut self, next: Option<&Path>) -> io::Result<()> {
-        let is_left = |path: &Path| next.is_none_or(|next| next == path || !next.starts_with(path));
-        while let Some((path, directory, meta)) = self.open.pop_if(|(path, ..)| is_left(path)) {
+        let is_finished = |path: &Path| next.is_none_or(|next| next == path || !next.starts_with(path));
+        while let Some((path, directory, meta)) = self.open.pop_if(|(path, ..)| is_finished(path)) {
             self.changed(&directory)?;
 
             match meta.apply(&directory) {
@@ -294,13 +296,13 @@ fn replace(parent: &OwnedFd, name: &OsStr, create: impl FnOnce(&str) -> io::Resu
         return Err(io::Error::other("cannot replace a mount point"));
     }
 
-    let new = format!(".skein-cp-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-    let remove = || unlinkat(parent, new.as_str(), UnlinkatFlags::NoRemoveDir).unwrap_or_default();
+    let temporary = format!(".skein-cp-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+    let remove = || unlinkat(parent, temporary.as_str(), UnlinkatFlags::NoRemoveDir).unwrap_or_default();
 
     // A process with the same ID may have been killed during a copy.
     remove();
 
-    let replaced = create(&new).and_then(|()| Ok(renameat(parent, new.as_str(), parent, name)?));
+    let replaced = create(&temporary).and_then(|()| Ok(renameat(parent, temporary.as_str(), parent, name)?));
     // Renaming also leaves it in place if both names are links to one file.
     remove();
 
@@ -343,9 +345,10 @@ mod tests {
     }
 
     fn download(archive: &[u8], directory: &Path) -> io::Result<()> {
-        let own = directory.metadata().map(|stat| (stat.uid(), stat.gid())).ok();
+        let owner = directory.metadata().map(|stat| (stat.uid(), stat.gid())).ok();
         let directory = File::open(directory).unwrap().into();
-        extract(archive, &Confinement::Local { directory: &directory, name: Path::new("top") }, own).map(drop)
+        extract(archive, &Confinement::Local { directory: &directory, name: Path::new("top") }, owner)
+            .map(drop)
     }
 
     #[test]

@@ -30,18 +30,18 @@ pub(super) fn directory(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     Ok(mkdirat(parent, name, Mode::from_bits_truncate(0o755))?)
 }
 
-/// Creates a regular file from at most `left` bytes. Returns the number written.
+/// Creates a regular file from at most `max_bytes`. Returns the number written.
 pub(super) fn file(
     parent: &OwnedFd,
     name: &OsStr,
     meta: &Meta,
     bytes: &mut impl Read,
-    left: u64,
+    max_bytes: u64,
 ) -> io::Result<u64> {
     room(parent, name)?;
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let mut file = File::from(openat(parent, name, flags, Mode::from_bits_truncate(0o600))?);
-    let written = fill(&mut file, &mut bytes.take(left))?;
+    let written = fill(&mut file, &mut bytes.take(max_bytes))?;
     meta.apply(&file)?;
     Ok(written)
 }

@@ -27,9 +27,9 @@ impl Meta {
     pub fn of_entry(header: &Header, records: &Records<'_>) -> io::Result<Meta> {
         let old = header.as_old();
         let mode = Mode::from_bits_truncate(number(&old.mode, header.mode())? & 0o7777);
-        let id = |said: Option<u64>, field: &[u8], read| match said {
+        let id = |from_pax: Option<u64>, field: &[u8], parsed| match from_pax {
             Some(id) => u32::try_from(id).map_err(io::Error::other),
-            None => u32::try_from(number(field, read)?).map_err(io::Error::other),
+            None => u32::try_from(number(field, parsed)?).map_err(io::Error::other),
         };
         let owner = (
             Uid::from_raw(id(records.number("uid"), &old.uid, header.uid())?),
@@ -51,8 +51,9 @@ impl Meta {
     pub fn of_file(file: &File) -> io::Result<Meta> {
         let mut meta = Meta::of_stat(&fstat(file)?);
         for name in file.list_xattr()?.filter(|name| is_allowed_xattr(name)) {
-            let value = file.get_xattr(&name)?;
-            meta.xattrs.extend(value.map(|value| (name, value)));
+            if let Some(value) = file.get_xattr(&name)? {
+                meta.xattrs.push((name, value));
+            }
         }
         Ok(meta)
     }
@@ -75,7 +76,7 @@ impl Meta {
             match file.set_xattr(name, value) {
                 // The file system does not support this attribute. runc and containerd ignore that too.
                 Err(error) if error.raw_os_error() == Some(Errno::EOPNOTSUPP as i32) => {}
-                done => done?,
+                result => result?,
             }
         }
 
@@ -92,8 +93,8 @@ fn time(text: &[u8]) -> Option<TimeSpec> {
 }
 
 /// Reads a numeric header field. An empty field is zero, as in other tar readers.
-fn number<T: Default>(field: &[u8], read: io::Result<T>) -> io::Result<T> {
-    if field.iter().all(|byte| matches!(byte, 0 | b' ')) { Ok(T::default()) } else { read }
+fn number<T: Default>(field: &[u8], parsed: io::Result<T>) -> io::Result<T> {
+    if field.iter().all(|byte| matches!(byte, 0 | b' ')) { Ok(T::default()) } else { parsed }
 }
 
 /// Allows only file capabilities and `user.*`. `trusted.*` and `user.overlay.*` would let a layer control

@@ -22,7 +22,7 @@ pub enum Entry {
         mode: u32,
         owner: (u32, u32),
     },
-    /// A new directory, with `seconds` as its modification time.
+    /// A new directory, with its modification time in seconds.
     Directory {
         owner: (u32, u32),
         seconds: u64,
@@ -62,17 +62,19 @@ pub fn write<W: Write>(entries: &Entries, to: W) -> io::Result<W> {
                 let whiteout = path.with_file_name(OsString::from_iter([".wh.".as_ref(), name]));
                 tar.append_data(&mut header(EntryType::Regular, 0, (0, 0), 0), whiteout, io::empty())
             }
-            Entry::Directory { owner, seconds } => tar.append_data(
-                &mut header(EntryType::Directory, 0o755, *owner, *seconds),
+            Entry::Directory { owner, seconds: mtime } => tar.append_data(
+                &mut header(EntryType::Directory, 0o755, *owner, *mtime),
                 path.join(""),
                 io::empty(),
             ),
             Entry::Copy { node, mode, owner } => {
                 let stat = &node.stat;
                 let header = |kind| header(kind, *mode, *owner, stat.mtime().max(0).cast_unsigned());
-                match (stat.is_file() && stat.nlink() > 1)
-                    .then(|| *linked.entry((stat.dev(), stat.ino())).or_insert(path))
-                {
+                let is_hard_linked = stat.is_file() && stat.nlink() > 1;
+                let first_name =
+                    is_hard_linked.then(|| *linked.entry((stat.dev(), stat.ino())).or_insert(path));
+
+                match first_name {
                     Some(first) if first != path => {
                         tar.append_link(&mut header(EntryType::Link), path, first)
                     }
@@ -130,14 +132,14 @@ fn copy(
     }
 }
 
-pub(super) fn header(kind: EntryType, mode: u32, (uid, gid): (u32, u32), seconds: u64) -> Header {
+pub(super) fn header(kind: EntryType, mode: u32, (uid, gid): (u32, u32), mtime: u64) -> Header {
     let mut header = Header::new_gnu();
     header.set_entry_type(kind);
     header.set_size(0);
     header.set_mode(mode);
     header.set_uid(uid.into());
     header.set_gid(gid.into());
-    header.set_mtime(seconds);
+    header.set_mtime(mtime);
 
     header
 }

@@ -8,7 +8,7 @@ use tar::{EntryType, Header};
 
 const BLOCK: usize = 512;
 
-/// Records the bytes read while `wanted` is `Some`, which are the headers that precede an entry's data.
+/// Records the bytes read while `header_budget` is `Some`, which are the headers that precede an entry's data.
 pub(super) struct Heads<'a, R> {
     pub inner: R,
     pub wanted: &'a Cell<Option<u64>>,
@@ -30,9 +30,9 @@ impl<R: Read> Read for Heads<'_, R> {
 pub(super) struct Records<'a>(Vec<(&'a [u8], &'a [u8])>);
 
 impl<'a> Records<'a> {
-    /// `heads` ends with the entry's header, and may start with the previous entry's padding.
-    pub fn of_heads(heads: &'a [u8]) -> io::Result<Records<'a>> {
-        let mut rest = &heads[heads.len() % BLOCK..];
+    /// `headers` ends with the entry's header, and may start with the previous entry's padding.
+    pub fn of_heads(headers: &'a [u8]) -> io::Result<Records<'a>> {
+        let mut rest = &headers[headers.len() % BLOCK..];
         while let Some((block, after)) = rest.split_at_checked(BLOCK) {
             let header = Header::from_byte_slice(block);
             let is_extended = header.entry_type() == EntryType::XHeader;

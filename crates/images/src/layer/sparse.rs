@@ -12,10 +12,10 @@ const BLOCK: u64 = 512;
 
 /// A sparse file's real size. `None` if the file is not sparse, and `Some(None)` if its format is unsupported.
 pub(super) fn size(records: &Records<'_>) -> Option<Option<u64>> {
-    let is_ours =
+    let is_supported =
         records.get("GNU.sparse.major") == Some(b"1") && records.get("GNU.sparse.minor") == Some(b"0");
     let is_sparse = records.below("GNU.sparse.").next().is_some();
-    is_sparse.then(|| records.number("GNU.sparse.realsize").filter(|_| is_ours))
+    is_sparse.then(|| records.number("GNU.sparse.realsize").filter(|_| is_supported))
 }
 
 /// Reads a sparse file with its holes filled with zeros.
@@ -29,39 +29,40 @@ pub(super) struct Expanded<R> {
 
 impl<R: Read> Expanded<R> {
     pub fn new(mut data: R, size: u64) -> io::Result<Self> {
-        let mut read = 0;
-        let mut parts = VecDeque::new();
+        let mut map_bytes = 0;
+        let mut regions = VecDeque::new();
         let mut end = 0;
 
-        let count = number(&mut data, &mut read)?;
+        let count = number(&mut data, &mut map_bytes)?;
         if count > PARTS_MAX {
             return Err(malformed());
         }
 
         for _ in 0..count {
-            let part = (number(&mut data, &mut read)?, number(&mut data, &mut read)?);
-            let fits = part.0 >= end && part.0.checked_add(part.1).is_some_and(|end| end <= size);
+            let offset = number(&mut data, &mut map_bytes)?;
+            let length = number(&mut data, &mut map_bytes)?;
+            let fits = offset >= end && offset.checked_add(length).is_some_and(|end| end <= size);
             if !fits {
                 return Err(malformed());
             }
 
-            end = part.0 + part.1;
-            parts.push_back(part);
+            end = offset + length;
+            regions.push_back((offset, length));
         }
 
-        let padding = read.next_multiple_of(BLOCK) - read;
+        let padding = map_bytes.next_multiple_of(BLOCK) - map_bytes;
         io::copy(&mut data.by_ref().take(padding), &mut io::sink())?;
-        Ok(Self { data, parts, at: 0, size })
+        Ok(Self { data, parts: regions, at: 0, size })
     }
 }
 
 /// Reads a decimal number terminated by a newline.
-fn number(data: &mut impl Read, read: &mut u64) -> io::Result<u64> {
+fn number(data: &mut impl Read, map_bytes: &mut u64) -> io::Result<u64> {
     let mut number: u64 = 0;
     for _ in 0..20 {
         let mut byte = [0];
         data.read_exact(&mut byte)?;
-        *read += 1;
+        *map_bytes += 1;
 
         number = match byte[0] {
             b'\n' => return Ok(number),
@@ -83,18 +84,18 @@ impl<R: Read> Read for Expanded<R> {
             self.parts.pop_front();
         }
 
-        let most = |until: u64| usize::try_from(until - self.at).unwrap_or(usize::MAX).min(buffer.len());
+        let room_until = |end: u64| usize::try_from(end - self.at).unwrap_or(usize::MAX).min(buffer.len());
         let count = match self.parts.front() {
             Some((from, length)) if *from <= self.at => {
-                let most = most(from + length);
-                let count = self.data.read(&mut buffer[..most])?;
-                if count == 0 && most > 0 {
+                let limit = room_until(from + length);
+                let count = self.data.read(&mut buffer[..limit])?;
+                if count == 0 && limit > 0 {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
                 count
             }
-            hole => {
-                let count = most(hole.map_or(self.size, |(from, _)| *from));
+            next_region => {
+                let count = room_until(next_region.map_or(self.size, |(from, _)| *from));
                 buffer[..count].fill(0);
                 count
             }

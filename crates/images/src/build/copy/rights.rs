@@ -11,20 +11,30 @@ const DATABASE_MAX: u64 = 1 << 20;
 /// Parses `USER[:GROUP]`. The group defaults to the user's primary group, or to the UID for a numeric user.
 pub fn owner(root: &Node, text: &str) -> Result<(u32, u32), StepError> {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
-    let (uid, own) = numbers(root, "/etc/passwd", if user.is_empty() { "0" } else { user })?;
-    Ok((uid, if group.is_empty() { own } else { numbers(root, "/etc/group", group)?.0 }))
+    let user = if user.is_empty() { "0" } else { user };
+    let (uid, primary_gid) = numbers(root, "/etc/passwd", user)?;
+    if group.is_empty() {
+        return Ok((uid, primary_gid));
+    }
+
+    let (gid, _) = numbers(root, "/etc/group", group)?;
+    Ok((uid, gid))
 }
 
 /// Looks up `name` in a passwd or group file and returns the third and fourth fields (the IDs).
 fn numbers(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepError> {
-    if let Ok(number) = if name == "root" { Ok(0) } else { name.parse() } {
+    if name == "root" {
+        return Ok((0, 0));
+    }
+    if let Ok(number) = name.parse() {
         return Ok((number, number));
     }
 
-    let bytes = root
-        .resolve(Path::new(file))?
-        .1
-        .map_or(Ok(Vec::new()), |node| read_bounded(node.open()?, DATABASE_MAX))?;
+    let bytes = match root.resolve(Path::new(file))? {
+        (_, Some(node)) => read_bounded(node.open()?, DATABASE_MAX)?,
+        (_, None) => Vec::new(),
+    };
+
     let found = String::from_utf8_lossy(&bytes).lines().find_map(|line| {
         let mut fields =
             line.strip_prefix(name)?.strip_prefix(':')?.split(':').skip(1).map(|field| field.parse().ok());
@@ -41,7 +51,9 @@ pub fn mode(text: &str, before: u32) -> Option<u32> {
         return u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
     }
 
-    let searched = if before & libc::S_IFMT == libc::S_IFDIR || before & 0o111 != 0 { 0o111 } else { 0 };
+    // `X` applies only to directories and to files that somebody can already execute.
+    let conditional_execute =
+        if before & libc::S_IFMT == libc::S_IFDIR || before & 0o111 != 0 { 0o111 } else { 0 };
     let bits = |letters: &str, table: &[(char, u32)]| {
         letters
             .chars()
@@ -50,20 +62,25 @@ pub fn mode(text: &str, before: u32) -> Option<u32> {
 
     text.split(',').try_fold(before & 0o7777, |mode, clause| {
         let (who, what) = clause.split_at(clause.find(['+', '-', '='])?);
-        let who = bits(
-            if who.is_empty() { "a" } else { who },
-            &[('u', 0o4700), ('g', 0o2070), ('o', 0o1007), ('a', 0o7777)],
-        )?;
-        let rights = who
-            & bits(
-                &what[1..],
-                &[('r', 0o444), ('w', 0o222), ('x', 0o111), ('X', searched), ('s', 0o6000), ('t', 0o1000)],
-            )?;
+        let (operator, letters) = what.split_at(1);
 
-        Some(match &what[..1] {
-            "+" => mode | rights,
-            "-" => mode & !rights,
-            _ => mode & !who | rights,
+        let classes = [('u', 0o4700), ('g', 0o2070), ('o', 0o1007), ('a', 0o7777)];
+        let mask = bits(if who.is_empty() { "a" } else { who }, &classes)?;
+
+        let flags = [
+            ('r', 0o444),
+            ('w', 0o222),
+            ('x', 0o111),
+            ('X', conditional_execute),
+            ('s', 0o6000),
+            ('t', 0o1000),
+        ];
+        let permissions = mask & bits(letters, &flags)?;
+
+        Some(match operator {
+            "+" => mode | permissions,
+            "-" => mode & !permissions,
+            _ => mode & !mask | permissions,
         })
     })
 }

@@ -23,6 +23,7 @@ use hyper::body::{Bytes, Incoming};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderName, RANGE};
 use hyper::{Method, Response, StatusCode};
 use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use tokio::sync::mpsc;
 
@@ -214,32 +215,45 @@ struct Document {
 }
 
 impl Registry {
-    /// `configured` is the folder of `hosts.toml` files.
-    pub fn new(reference: &Reference, configured: &Path, keys: &[Key]) -> Result<Registry, RegistryError> {
-        Registry::of(reference, places(configured, reference.registry())?, keys)
+    /// `config_directory` holds the `hosts.toml` files.
+    pub fn new(
+        reference: &Reference,
+        config_directory: &Path,
+        credentials: &[Key],
+    ) -> Result<Registry, RegistryError> {
+        Registry::of(reference, places(config_directory, reference.registry())?, credentials)
     }
 
-    fn of(reference: &Reference, places: Vec<Place>, keys: &[Key]) -> Result<Registry, RegistryError> {
+    fn of(reference: &Reference, hosts: Vec<Place>, credentials: &[Key]) -> Result<Registry, RegistryError> {
         let name = reference.registry().to_string();
         let path = reference.path().to_string();
 
         let mut servers = Vec::new();
-        for place in places {
-            let http = Http::new(&place.tls)?;
-            let whose = if place.is_mirror { place.authority() } else { &name };
-            let keys = keys.iter().filter(|key| key.fits(whose, &path)).cloned().collect();
+        for host in hosts {
+            let http = Http::new(&host.tls)?;
+            let authority = if host.is_mirror { host.authority() } else { &name };
+            let credentials =
+                credentials.iter().filter(|credential| credential.fits(authority, &path)).cloned().collect();
             servers.push(Server {
-                place,
+                place: host,
                 http,
-                keys,
+                keys: credentials,
                 taken: Mutex::default(),
                 anonymous_tokens: Mutex::default(),
             });
         }
 
         let digest = reference.digest().map(String::from);
-        let wanted = digest.clone().unwrap_or_else(|| reference.tag().into());
-        Ok(Registry { name, path, wanted, digest, servers, pushes: false, neighbours: BTreeSet::new() })
+        let tag_or_digest = digest.clone().unwrap_or_else(|| reference.tag().into());
+        Ok(Registry {
+            name,
+            path,
+            wanted: tag_or_digest,
+            digest,
+            servers,
+            pushes: false,
+            neighbours: BTreeSet::new(),
+        })
     }
 
     pub fn name(&self) -> &str {
@@ -253,15 +267,15 @@ impl Registry {
 
     /// The digest of the manifest or index that the reference currently resolves to.
     pub async fn digest(&self) -> Result<Digest, RegistryError> {
-        let said =
-            match self.ask(&Method::HEAD, &format!("manifests/{}", self.wanted), &accepted(), true).await {
-                Ok(answer) => answer.headers().get("docker-content-digest").cloned(),
-                // Only the response to a GET has a body with the reason.
-                Err(error) if error.is_denial() => None,
-                Err(error) => return Err(error),
-            };
+        let manifest = format!("manifests/{}", self.wanted);
+        let declared = match self.ask(&Method::HEAD, &manifest, &accepted(), true).await {
+            Ok(response) => response.headers().get("docker-content-digest").cloned(),
+            // Only the response to a GET has a body with the reason.
+            Err(error) if error.is_denial() => None,
+            Err(error) => return Err(error),
+        };
 
-        match said.and_then(|digest| digest.to_str().ok()?.parse().ok()) {
+        match declared.and_then(|digest| digest.to_str().ok()?.parse().ok()) {
             Some(digest) => Ok(digest),
             None => Ok(self.document(&self.wanted).await?.digest),
         }
@@ -274,15 +288,15 @@ impl Registry {
             return Err(self.nonsense("the manifest does not match the requested digest"));
         }
 
-        let mut all = Vec::new();
+        let mut images = Vec::new();
         for architecture in architectures {
             match self.follow(root.clone(), architecture).await? {
                 Some(found) if found.index.is_none() => return Ok(vec![found]),
-                found => all.extend(found),
+                found => images.extend(found),
             }
         }
 
-        if all.is_empty() {
+        if images.is_empty() {
             let registry = self.name.clone();
             let path = self.path.clone();
             return Err(RegistryError::WrongPlatform {
@@ -292,7 +306,7 @@ impl Registry {
             });
         }
 
-        Ok(all)
+        Ok(images)
     }
 
     /// Follows indexes to the manifest for an architecture.
@@ -330,24 +344,26 @@ impl Registry {
         digest: &Digest,
         size: u64,
         to: &mpsc::Sender<Bytes>,
-        so_far: &AtomicU64,
+        progress: &AtomicU64,
     ) -> Result<(), RegistryError> {
-        let mut got = 0;
-        let mut breaks = 0;
-        while got < size && !to.is_closed() {
-            let before = got;
-            let broke = self.blob_from((digest, size), &mut got, to, so_far).await.err();
-            breaks = if got - before >= http::LEAST { 0 } else { breaks + 1 };
+        let mut received = 0;
+        let mut failures = 0;
+        while received < size && !to.is_closed() {
+            let before = received;
+            let failure = self.blob_from((digest, size), &mut received, to, progress).await.err();
 
-            match broke {
+            // A transfer that still makes progress starts the count again.
+            failures = if received - before >= http::LEAST { 0 } else { failures + 1 };
+
+            match failure {
                 Some(error) if error.is_passing() => {
-                    if breaks >= BREAKS {
+                    if failures >= BREAKS {
                         return Err(error);
                     }
-                    tokio::time::sleep(Duration::from_millis(AGAIN_MS << breaks)).await;
+                    tokio::time::sleep(Duration::from_millis(AGAIN_MS << failures)).await;
                 }
                 Some(error) => return Err(error),
-                None if breaks >= BREAKS => return Err(self.nonsense("a blob is truncated")),
+                None if failures >= BREAKS => return Err(self.nonsense("a blob is truncated")),
                 None => {}
             }
         }
@@ -358,30 +374,30 @@ impl Registry {
     async fn blob_from(
         &self,
         (digest, size): (&Digest, u64),
-        got: &mut u64,
+        received: &mut u64,
         to: &mpsc::Sender<Bytes>,
-        so_far: &AtomicU64,
+        progress: &AtomicU64,
     ) -> Result<(), RegistryError> {
-        let range = (*got > 0).then(|| (RANGE, format!("bytes={got}-")));
-        let answer = self.ask(&Method::GET, &format!("blobs/{digest}"), range.as_slice(), false).await?;
+        let range = (*received > 0).then(|| (RANGE, format!("bytes={received}-")));
+        let response = self.ask(&Method::GET, &format!("blobs/{digest}"), range.as_slice(), false).await?;
 
         // A server without range support restarts from the beginning, so skip the bytes already received.
-        let mut known = if answer.status() == StatusCode::PARTIAL_CONTENT { 0 } else { *got };
-        let mut body = http::Paced::new(answer.into_body(), &self.name);
+        let mut to_skip = if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { *received };
+        let mut body = http::Paced::new(response.into_body(), &self.name);
         while let Some(mut bytes) = body.piece().await? {
-            let skipped = known.min(bytes.len() as u64);
-            known -= skipped;
+            let skipped = to_skip.min(bytes.len() as u64);
+            to_skip -= skipped;
 
             let bytes = bytes.split_off(usize::try_from(skipped).unwrap_or(usize::MAX));
-            *got += bytes.len() as u64;
+            *received += bytes.len() as u64;
 
-            if *got > size {
+            if *received > size {
                 return Err(self.nonsense(&format!(
                     "{digest} is larger than the {size} bytes declared in the manifest"
                 )));
             }
 
-            so_far.store(*got, Ordering::Relaxed);
+            progress.store(*received, Ordering::Relaxed);
             if !bytes.is_empty() && to.send(bytes).await.is_err() {
                 return Ok(());
             }
@@ -390,11 +406,12 @@ impl Registry {
         Ok(())
     }
 
-    async fn document(&self, wanted: &str) -> Result<Document, RegistryError> {
-        let answer = self.ask(&Method::GET, &format!("manifests/{wanted}"), &accepted(), true).await?;
-        let media_type = answer.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+    async fn document(&self, tag_or_digest: &str) -> Result<Document, RegistryError> {
+        let response =
+            self.ask(&Method::GET, &format!("manifests/{tag_or_digest}"), &accepted(), true).await?;
+        let media_type = response.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
         let media_type = media_type.unwrap_or_default().to_string();
-        let bytes = http::whole(answer.into_body(), &self.name, manifest::DOCUMENT_MAX).await?;
+        let bytes = http::whole(response.into_body(), &self.name, manifest::DOCUMENT_MAX).await?;
         Ok(Document { digest: Digest::of(&bytes), bytes, media_type })
     }
 
@@ -402,37 +419,37 @@ impl Registry {
     async fn ask(
         &self,
         method: &Method,
-        what: &str,
+        subpath: &str,
         headers: &[(HeaderName, String)],
-        resolving: bool,
+        is_resolving: bool,
     ) -> Result<Response<Incoming>, RegistryError> {
         for attempt in 1..=pause::SAT_OUT {
-            let answer = self.ask_each(method, what, headers, resolving).await;
-            match answer.as_ref().err().and_then(RegistryError::pause) {
+            let response = self.ask_each(method, subpath, headers, is_resolving).await;
+            match response.as_ref().err().and_then(RegistryError::pause) {
                 Some(pause) if pause <= pause::SHORT => tokio::time::sleep(pause).await,
-                _ if resolving && answer.as_ref().is_err_and(RegistryError::is_transient) => {
+                _ if is_resolving && response.as_ref().is_err_and(RegistryError::is_transient) => {
                     tokio::time::sleep(Duration::from_millis(AGAIN_MS << attempt)).await;
                 }
-                _ => return answer,
+                _ => return response,
             }
         }
 
-        self.ask_each(method, what, headers, resolving).await
+        self.ask_each(method, subpath, headers, is_resolving).await
     }
 
     /// Tries each server in order. If all fail, returns the last error together with the mirrors' errors.
     async fn ask_each(
         &self,
         method: &Method,
-        what: &str,
+        subpath: &str,
         headers: &[(HeaderName, String)],
-        resolving: bool,
+        is_resolving: bool,
     ) -> Result<Response<Incoming>, RegistryError> {
         let mut last = None;
-        let able = |server: &&Server| server.place.pulls && (server.place.resolves || !resolving);
-        for server in self.servers.iter().filter(able) {
-            match self.ask_one(server, method, what, headers).await {
-                Ok(answer) => return Ok(answer),
+        let is_capable = |server: &&Server| server.place.pulls && (server.place.resolves || !is_resolving);
+        for server in self.servers.iter().filter(is_capable) {
+            match self.ask_one(server, method, subpath, headers).await {
+                Ok(response) => return Ok(response),
                 // A mirror need not have every image, so its "not found" is not reported.
                 Err(error) => match last.filter(|before| !matches!(before, RegistryError::NotFound { .. })) {
                     Some(mirror) => {
@@ -450,12 +467,12 @@ impl Registry {
         &self,
         server: &Server,
         method: &Method,
-        what: &str,
+        subpath: &str,
         headers: &[(HeaderName, String)],
     ) -> Result<Response<Incoming>, RegistryError> {
-        let url = format!("{}/{}/{what}{}", server.place.base, self.path, self.whose(server));
-        let question = Question { method, what, headers, payload: Payload::Nothing };
-        self.ask_at(server, &url, &question).await
+        let url = format!("{}/{}/{subpath}{}", server.place.base, self.path, self.whose(server));
+        let call = Question { method, what: subpath, headers, payload: Payload::Nothing };
+        self.ask_at(server, &url, &call).await
     }
 
     /// The `ns` query parameter that tells a mirror which upstream registry is meant.
@@ -467,36 +484,36 @@ impl Registry {
         &self,
         server: &Server,
         url: &str,
-        question: &Question<'_>,
+        call: &Question<'_>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let taken = server.taken.lock().clone();
-        let answer = self.send(server, url, question, taken).await?;
-        if answer.status() != StatusCode::UNAUTHORIZED {
-            return self.checked(server, answer, question.what).await;
+        let accepted = server.taken.lock().clone();
+        let response = self.send(server, url, call, accepted).await?;
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return self.checked(server, response, call.what).await;
         }
 
-        let Some(challenge) = challenge::of(answer.headers()) else {
-            return Err(self.refusal(server, answer, question.what).await);
+        let Some(challenge) = challenge::of(response.headers()) else {
+            return Err(self.refusal(server, response, call.what).await);
         };
 
         // A user may have several credentials for one registry. The first denial is the most specific.
         let mut denial = None;
-        for key in server.keys.iter().map(Some).chain([None]) {
+        for credential in server.keys.iter().map(Some).chain([None]) {
             let attempt = async {
-                let Some(authorization) = self.authorization(server, &challenge, key).await? else {
+                let Some(authorization) = self.authorization(server, &challenge, credential).await? else {
                     return Ok(None);
                 };
 
-                let answer = self.send(server, url, question, Some(authorization.clone())).await?;
-                if !matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+                let response = self.send(server, url, call, Some(authorization.clone())).await?;
+                if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
                     *server.taken.lock() = Some(authorization);
                 }
 
-                self.checked(server, answer, question.what).await.map(Some)
+                self.checked(server, response, call.what).await.map(Some)
             };
 
             match attempt.await {
-                Ok(Some(answer)) => return Ok(answer),
+                Ok(Some(response)) => return Ok(response),
                 Ok(None) => {}
                 Err(error) if error.is_denial() || matches!(error, RegistryError::Blocked { .. }) => {
                     denial.get_or_insert(error);
@@ -512,14 +529,18 @@ impl Registry {
     async fn checked(
         &self,
         server: &Server,
-        answer: Response<Incoming>,
-        what: &str,
+        response: Response<Incoming>,
+        subpath: &str,
     ) -> Result<Response<Incoming>, RegistryError> {
-        if answer.status().is_success() { Ok(answer) } else { Err(self.refusal(server, answer, what).await) }
+        if response.status().is_success() {
+            Ok(response)
+        } else {
+            Err(self.refusal(server, response, subpath).await)
+        }
     }
 
-    fn nonsense(&self, why: &str) -> RegistryError {
-        RegistryError::Nonsense { at: self.name.clone(), why: why.into() }
+    fn nonsense(&self, reason: &str) -> RegistryError {
+        RegistryError::Nonsense { at: self.name.clone(), why: reason.into() }
     }
 }
 
@@ -540,8 +561,9 @@ fn as_index(document: &Document) -> Result<Option<Index>, ManifestError> {
 
     let malformed = |source| ManifestError::Malformed { digest: document.digest, source };
     let kind: Kind = serde_json::from_slice(&document.bytes).map_err(malformed)?;
-    let said = if kind.media_type.is_empty() { &document.media_type } else { &kind.media_type };
-    if kind.manifests.is_none() && ![manifest::OCI_INDEX, manifest::DOCKER_INDEX].contains(&said.as_str()) {
+    let declared = if kind.media_type.is_empty() { &document.media_type } else { &kind.media_type };
+    if kind.manifests.is_none() && ![manifest::OCI_INDEX, manifest::DOCKER_INDEX].contains(&declared.as_str())
+    {
         return Ok(None);
     }
 
@@ -556,9 +578,16 @@ fn origin(url: &str) -> &str {
 
 /// Percent-encodes the value of a query parameter.
 fn escaped(text: &str) -> String {
-    let keep =
-        |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_' | b'~' | b':' | b'/' | b',');
-    text.bytes().map(|b| if keep(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~')
+        .remove(b':')
+        .remove(b'/')
+        .remove(b',');
+
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -175,8 +175,8 @@ impl ImageStore {
         }
 
         for name in files::names(&self.blobs).map_err(at("list", &self.blobs))? {
-            let damaged = name.strip_suffix(blob::DAMAGED).and_then(|hex| Digest::from_hex(hex).ok());
-            if damaged.is_some_and(|digest| !blobs.contains(&digest)) {
+            let quarantined = name.strip_suffix(blob::DAMAGED).and_then(|hex| Digest::from_hex(hex).ok());
+            if quarantined.is_some_and(|digest| !blobs.contains(&digest)) {
                 let path = self.blobs.join(name);
                 files::remove_file(&path).map_err(at("remove", &path))?;
             }

@@ -32,9 +32,9 @@ fn a_long_name_is_refused_with_its_place_and_the_limit() {
         file(&mut archive, "etc/second");
 
         let root = tempfile::tempdir().unwrap();
-        let refused = unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap_err();
+        let error = unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap_err();
         let text = "layer entry 2 (after \"etc/first\") has a name or attributes larger than 1048576 bytes";
-        assert_eq!(refused.to_string(), text, "{kind:?}");
+        assert_eq!(error.to_string(), text, "{kind:?}");
     }
 }
 
@@ -78,7 +78,6 @@ fn directories_of_the_oldest_archives_are_known_by_their_names() {
     header.set_mode(0o700);
     header.set_size(0);
     header.set_cksum();
-
     archive.append(&header, io::empty()).unwrap();
     file(&mut archive, "etc/file");
 
@@ -94,10 +93,10 @@ fn an_archive_may_end_without_padding_but_not_within_data_or_a_header() {
     file(&mut archive, "first");
     file(&mut archive, "last");
 
-    let whole = archive.into_inner().unwrap();
+    let complete = archive.into_inner().unwrap();
     for (length, is_valid) in [(1540, true), (1600, true), (1539, false), (1536, false), (1400, false)] {
         let root = tempfile::tempdir().unwrap();
-        assert_eq!(unpack(&whole[..length], root.path(), &[]).is_ok(), is_valid, "{length}");
+        assert_eq!(unpack(&complete[..length], root.path(), &[]).is_ok(), is_valid, "{length}");
         assert!(!is_valid || std::fs::read(root.path().join("last")).unwrap() == b"text");
     }
 }
@@ -109,8 +108,8 @@ fn hard_links_to_devices_are_left_out_like_the_devices() {
     header.set_size(0);
     header.set_mode(0o666);
     header.set_entry_type(EntryType::Char);
-
     archive.append_data(&mut header, "dev/null", io::empty()).unwrap();
+
     header.set_entry_type(EntryType::Link);
     archive.append_link(&mut header, "dev/other", "./dev/null").unwrap();
     file(&mut archive, "dev/file");

@@ -50,11 +50,11 @@ pub(super) struct Place {
 }
 
 impl<'a> Tree<'a> {
-    pub fn new(root: &Path, below: &'a [PathBuf]) -> io::Result<Tree<'a>> {
+    pub fn new(root: &Path, lower_layers: &'a [PathBuf]) -> io::Result<Tree<'a>> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         Ok(Tree {
             root: openat(AT_FDCWD, root, flags, Mode::empty())?,
-            below: Below(below),
+            below: Below(lower_layers),
             last: None,
             directories: BTreeMap::new(),
             hidden: BTreeSet::new(),
@@ -66,48 +66,50 @@ impl<'a> Tree<'a> {
 
     /// Opens the directory at a path, creating it if it is missing.
     pub fn place(&mut self, path: &Path) -> io::Result<Rc<Place>> {
-        if let Some((_, place)) = self.last.as_ref().filter(|(known, _)| known == path) {
-            return Ok(place.clone());
+        if let Some((_, directory)) = self.last.as_ref().filter(|(known, _)| known == path) {
+            return Ok(directory.clone());
         }
 
-        let real = self.resolve(path, true)?;
-        let place = Rc::new(Place { directory: self.open(&real)?, path: real });
-        self.last = Some((path.to_owned(), place.clone()));
+        let resolved = self.resolve(path, true)?;
+        let directory = Rc::new(Place { directory: self.open(&resolved)?, path: resolved });
+        self.last = Some((path.to_owned(), directory.clone()));
 
-        Ok(place)
+        Ok(directory)
     }
 
     /// Opens the directory at an already resolved path, creating it in this layer if needed. A symlink is an error.
-    fn raise(&mut self, real: &Path) -> io::Result<OwnedFd> {
-        let mut here = PathBuf::new();
-        for name in real {
-            here.push(name);
-            if self.enter(&here, true)?.is_some() {
+    fn raise(&mut self, resolved: &Path) -> io::Result<OwnedFd> {
+        let mut current = PathBuf::new();
+        for name in resolved {
+            current.push(name);
+            if self.enter(&current, true)?.is_some() {
                 return Err(Errno::ELOOP.into());
             }
         }
 
-        self.open(real)
+        self.open(resolved)
     }
 
-    fn open(&self, real: &Path) -> io::Result<OwnedFd> {
-        open_real(&self.root, real, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
+    fn open(&self, resolved: &Path) -> io::Result<OwnedFd> {
+        open_real(&self.root, resolved, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
     }
 
-    /// Resolves the symlinks in a directory path. Creates missing directories if `makes` is set.
-    fn resolve(&mut self, path: &Path, makes: bool) -> io::Result<PathBuf> {
-        let mut real = PathBuf::new();
+    /// Resolves the symlinks in a directory path. Creates missing directories if `creates` is set.
+    fn resolve(&mut self, path: &Path, creates: bool) -> io::Result<PathBuf> {
+        let mut resolved = PathBuf::new();
         let mut links = 0;
-        let mut rest: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
-        while let Some(name) = rest.pop() {
+        let mut pending: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
+        while let Some(name) = pending.pop() {
             match name.as_encoded_bytes() {
-                b"/" => real = PathBuf::new(),
+                b"/" => resolved = PathBuf::new(),
                 b"." => {}
-                b".." => drop(real.pop()),
+                b".." => {
+                    resolved.pop();
+                }
                 _ => {
-                    let here = real.join(&name);
-                    let Some(target) = self.enter(&here, makes)? else {
-                        real = here;
+                    let current = resolved.join(&name);
+                    let Some(target) = self.enter(&current, creates)? else {
+                        resolved = current;
                         continue;
                     };
 
@@ -116,18 +118,18 @@ impl<'a> Tree<'a> {
                         return Err(Errno::ELOOP.into());
                     }
 
-                    rest.extend(Path::new(&target).iter().rev().map(OsStr::to_owned));
+                    pending.extend(Path::new(&target).iter().rev().map(OsStr::to_owned));
                 }
             }
         }
 
-        Ok(real)
+        Ok(resolved)
     }
 
-    /// Returns the target if `at` is a symlink. Otherwise creates the directory if it is missing and `makes`
+    /// Returns the target if `path` is a symlink. Otherwise creates the directory if it is missing and `creates`
     /// is set.
-    fn enter(&mut self, at: &Path, makes: bool) -> io::Result<Option<OsString>> {
-        match open_real(&self.root, at, OFlag::O_PATH) {
+    fn enter(&mut self, path: &Path, creates: bool) -> io::Result<Option<OsString>> {
+        match open_real(&self.root, path, OFlag::O_PATH) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             found => {
                 let found = found?;
@@ -139,7 +141,7 @@ impl<'a> Tree<'a> {
             }
         }
 
-        let meta = match self.lower(at)? {
+        let meta = match self.lower(path)? {
             Some(Lower::Directory(found)) => Some(Meta::of_file(&found)?),
             Some(Lower::Other(found, stat)) if kind(&stat) == libc::S_IFLNK => {
                 return Ok(Some(readlinkat(&found, "")?));
@@ -147,39 +149,43 @@ impl<'a> Tree<'a> {
             _ => None,
         };
 
-        if !makes {
+        if !creates {
             return Ok(None);
         }
 
-        let (parent, name) = self.split(at)?;
+        let (parent, name) = self.split(path)?;
         mkdirat(&parent, name, Mode::from_bits_truncate(0o755))?;
-        self.directories.extend(meta.map(|meta| (at.to_owned(), meta)));
+        if let Some(meta) = meta {
+            self.directories.insert(path.to_owned(), meta);
+        }
 
         Ok(None)
     }
 
-    fn lower(&mut self, at: &Path) -> io::Result<Option<Lower>> {
+    fn lower(&mut self, path: &Path) -> io::Result<Option<Lower>> {
         self.depends = true;
-        if self.is_hidden(at) { Ok(None) } else { self.below.find(at) }
+        if self.is_hidden(path) { Ok(None) } else { self.below.find(path) }
     }
 
-    fn is_hidden(&self, at: &Path) -> bool {
-        self.hidden.contains(at) || self.is_in_hidden(at)
+    fn is_hidden(&self, path: &Path) -> bool {
+        self.hidden.contains(path) || self.is_in_hidden(path)
     }
 
-    fn is_in_hidden(&self, at: &Path) -> bool {
-        at.ancestors().skip(1).any(|path| self.hidden.contains(path) || self.emptied.contains(path))
+    fn is_in_hidden(&self, path: &Path) -> bool {
+        path.ancestors().skip(1).any(|path| self.hidden.contains(path) || self.emptied.contains(path))
     }
 
-    fn split<'p>(&self, at: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
-        let name = at.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-        Ok((self.open(at.parent().unwrap_or(Path::new("")))?, name))
+    fn split<'p>(&self, path: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
+        let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
+        Ok((self.open(path.parent().unwrap_or(Path::new("")))?, name))
     }
 
     /// Records that an entry was created. For a directory, `directory` is the metadata that `finish` applies.
-    pub fn made(&mut self, at: PathBuf, directory: Option<Meta>) {
-        self.copied.remove(&at);
-        self.directories.extend(directory.map(|meta| (at, meta)));
+    pub fn made(&mut self, path: PathBuf, directory: Option<Meta>) {
+        self.copied.remove(&path);
+        if let Some(meta) = directory {
+            self.directories.insert(path, meta);
+        }
     }
 
     /// Hides the lower layers' entry of this name, whether or not this layer recreates it.
@@ -201,18 +207,18 @@ impl<'a> Tree<'a> {
     /// The parent directory and name of a hard link's target, which is copied up if necessary.
     pub fn linked<'p>(&mut self, target: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
         let name = target.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-        let at = self.resolve(target.parent().unwrap_or(Path::new("")), true)?.join(name);
-        let (parent, _) = self.split(&at)?;
+        let path = self.resolve(target.parent().unwrap_or(Path::new("")), true)?.join(name);
+        let (parent, _) = self.split(&path)?;
         if let Err(Errno::ENOENT) = fstatat(&parent, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
-            self.copy_up(&parent, name, &at)?;
-            self.copied.insert(at);
+            self.copy_up(&parent, name, &path)?;
+            self.copied.insert(path);
         }
 
         Ok((parent, name))
     }
 
-    fn copy_up(&mut self, parent: &OwnedFd, name: &OsStr, at: &Path) -> io::Result<()> {
-        let Some(Lower::Other(found, stat)) = self.lower(at)? else {
+    fn copy_up(&mut self, parent: &OwnedFd, name: &OsStr, path: &Path) -> io::Result<()> {
+        let Some(Lower::Other(found, stat)) = self.lower(path)? else {
             return Err(io::ErrorKind::NotFound.into());
         };
 
@@ -230,7 +236,7 @@ impl<'a> Tree<'a> {
     /// written to them. Returns whether the result depends on the lower layers. An error includes the failing
     /// path.
     pub fn finish(mut self) -> Result<bool, (PathBuf, io::Error)> {
-        let each = |paths: Vec<PathBuf>, act: &mut dyn FnMut(&Path) -> io::Result<()>| {
+        let for_each_path = |paths: Vec<PathBuf>, act: &mut dyn FnMut(&Path) -> io::Result<()>| {
             paths.into_iter().try_for_each(|path| match act(&path) {
                 // Ignore paths that a later entry of the archive replaced.
                 Err(error) if !is_replaced(&error) => Err((path, error)),
@@ -239,22 +245,22 @@ impl<'a> Tree<'a> {
         };
 
         let copied = self.copied.iter().filter(|path| self.is_hidden(path)).cloned().collect();
-        each(copied, &mut |path| {
+        for_each_path(copied, &mut |path| {
             let (parent, name) = self.split(path)?;
             Ok(unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)?)
         })?;
 
         let hidden = self.hidden.iter().filter(|path| !self.is_in_hidden(path)).cloned().collect();
-        each(hidden, &mut |path| self.white_out(path))?;
+        for_each_path(hidden, &mut |path| self.white_out(path))?;
 
-        let emptied = self.emptied.iter().filter(|path| !self.is_hidden(path)).cloned().collect();
-        each(emptied, &mut |path| match self.below.find(path)? {
+        let opaque = self.emptied.iter().filter(|path| !self.is_hidden(path)).cloned().collect();
+        for_each_path(opaque, &mut |path| match self.below.find(path)? {
             Some(Lower::Directory(_)) => mark_opaque(self.raise(path)?),
             _ => Ok(()),
         })?;
 
         for (path, meta) in std::mem::take(&mut self.directories).into_iter().rev() {
-            each(vec![path], &mut |path| meta.apply(&File::from(self.open(path)?)))?;
+            for_each_path(vec![path], &mut |path| meta.apply(&File::from(self.open(path)?)))?;
         }
 
         Ok(self.depends)
@@ -271,7 +277,7 @@ impl<'a> Tree<'a> {
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         match mknodat(&parent, name, SFlag::S_IFCHR, Mode::empty(), 0) {
             Err(Errno::EEXIST) => mark_opaque(self.open(path)?),
-            done => Ok(done?),
+            result => Ok(result?),
         }
     }
 }

@@ -68,14 +68,17 @@ impl Node {
 
     pub fn child(&self, name: &OsStr) -> io::Result<Option<Node>> {
         let path = self.path.join(name);
-        let mut layers = Vec::new();
-        let mut top = None;
-
         if path.iter().count() > DEPTH_MAX {
             return Err(Errno::ENAMETOOLONG.into());
         }
+        if !self.stat.is_dir() {
+            return Ok(None);
+        }
 
-        for layer in self.layers.iter().filter(|_| self.stat.is_dir()) {
+        // Directories merge downward, until a whiteout, another type of file or an opaque directory ends that.
+        let mut layers = Vec::new();
+        let mut top = None;
+        for layer in &self.layers {
             let stat = match open_real(&**layer, &path, OFlag::O_PATH) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 found => File::from(found?).metadata()?,
@@ -90,28 +93,27 @@ impl Node {
             layers.push(layer.clone());
             top.get_or_insert(stat);
 
-            if !is_dir
-                || self.layers.len() > 1
-                    && File::from(open_real(&**layer, &path, OFlag::O_DIRECTORY)?)
-                        .get_xattr(OPAQUE)?
-                        .is_some()
-            {
+            if !is_dir || self.layers.len() > 1 && is_opaque(layer, &path)? {
                 break;
             }
         }
 
         let Some(stat) = top else { return Ok(None) };
         let node = Node { path, stat, layers, ignore: self.ignore.clone() };
-        let is_seen = !self.ignore.hides(&node.path)
+        let is_visible = !self.ignore.hides(&node.path)
             || self.ignore.may_spare(&node.path) && !node.children()?.is_empty();
 
-        Ok(is_seen.then_some(node))
+        Ok(is_visible.then_some(node))
     }
 
     /// The directory's entries, sorted by name.
     pub fn children(&self) -> io::Result<Vec<Node>> {
+        if !self.stat.is_dir() {
+            return Ok(Vec::new());
+        }
+
         let mut names = BTreeSet::new();
-        for layer in self.layers.iter().filter(|_| self.stat.is_dir()) {
+        for layer in &self.layers {
             let directory = open_real(&**layer, &self.path, OFlag::O_DIRECTORY)?;
             for entry in fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))? {
                 names.insert(entry?.file_name());
@@ -123,35 +125,53 @@ impl Node {
 
     /// Resolves a path from this root. Returns the resolved path and the file there, if any.
     pub fn resolve(&self, path: &Path) -> io::Result<(PathBuf, Option<Node>)> {
-        let mut real = PathBuf::new();
-        let mut way = Vec::<Option<Node>>::new();
+        let mut resolved = PathBuf::new();
+        // The file at each component of `resolved`, if it exists.
+        let mut ancestors = Vec::<Option<Node>>::new();
         let mut links = 0;
-        let mut rest: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
-        while let Some(name) = rest.pop() {
+        let mut pending: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
+
+        while let Some(name) = pending.pop() {
             match name.as_encoded_bytes() {
-                b"/" => (real, way) = (PathBuf::new(), Vec::new()),
+                b"/" => {
+                    resolved = PathBuf::new();
+                    ancestors.clear();
+                }
                 b"." => {}
-                b".." => drop((real.pop(), way.pop())),
-                _ => match way
-                    .last()
-                    .map_or(Some(self), Option::as_ref)
-                    .map_or(Ok(None), |parent| parent.child(&name))?
-                {
-                    Some(link) if link.stat.is_symlink() => {
-                        links += 1;
-                        if links > LINKS_MAX {
-                            return Err(Errno::ELOOP.into());
+                b".." => {
+                    // At the root both are empty, so `..` cannot leave the tree.
+                    resolved.pop();
+                    ancestors.pop();
+                }
+                _ => {
+                    let child = match ancestors.last() {
+                        None => self.child(&name)?,
+                        Some(Some(parent)) => parent.child(&name)?,
+                        Some(None) => None,
+                    };
+
+                    match child {
+                        Some(link) if link.stat.is_symlink() => {
+                            links += 1;
+                            if links > LINKS_MAX {
+                                return Err(Errno::ELOOP.into());
+                            }
+                            pending.extend(Path::new(&link.target()?).iter().rev().map(OsStr::to_owned));
                         }
-                        rest.extend(Path::new(&link.target()?).iter().rev().map(OsStr::to_owned));
+                        child => {
+                            resolved.push(name);
+                            ancestors.push(child);
+                        }
                     }
-                    found => {
-                        real.push(name);
-                        way.push(found);
-                    }
-                },
+                }
             }
         }
 
-        Ok((real, way.pop().unwrap_or_else(|| Some(self.clone()))))
+        Ok((resolved, ancestors.pop().unwrap_or_else(|| Some(self.clone()))))
     }
+}
+
+fn is_opaque(layer: &File, path: &Path) -> io::Result<bool> {
+    let directory = File::from(open_real(layer, path, OFlag::O_DIRECTORY)?);
+    Ok(directory.get_xattr(OPAQUE)?.is_some())
 }

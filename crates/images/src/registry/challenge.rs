@@ -25,14 +25,14 @@ pub fn parse(header: &str) -> Option<Challenge> {
     let mut scheme = String::new();
     let mut parameters = Vec::new();
     for part in parts(header) {
-        let (begins, rest) = match part.split_once(' ') {
+        let (new_scheme, rest) = match part.split_once(' ') {
             // "Bearer realm=…": a scheme before its first parameter.
             Some((word, rest)) if !word.contains('=') => (Some(word), rest.trim()),
             _ if !part.contains('=') => (Some(part), ""),
             _ => (None, part),
         };
 
-        if let Some(next) = begins {
+        if let Some(next) = new_scheme {
             if let Some(found) = challenge(&scheme, &parameters) {
                 return Some(found);
             }
@@ -79,12 +79,12 @@ fn unquoted(value: &str) -> String {
     };
 
     let mut escaped = false;
-    let kept = inner.chars().filter(|c| {
+    let unescaped = inner.chars().filter(|c| {
         escaped = *c == '\\' && !escaped;
         !escaped
     });
 
-    kept.collect()
+    unescaped.collect()
 }
 
 fn challenge(scheme: &str, parameters: &[(String, String)]) -> Option<Challenge> {
@@ -110,7 +110,7 @@ mod tests {
             Some(Challenge::Bearer { realm: realm.into(), service, scope })
         };
 
-        for (header, meant) in [
+        for (header, expected) in [
             (
                 r#"Bearer realm="https://a/token",service="r.io",scope="repository:x/y:pull,push""#,
                 bearer("https://a/token", Some("r.io"), Some("repository:x/y:pull,push")),
@@ -125,7 +125,7 @@ mod tests {
             ("", None),
             ("\"", None),
         ] {
-            assert_eq!(parse(header), meant, "{header}");
+            assert_eq!(parse(header), expected, "{header}");
         }
     }
 }

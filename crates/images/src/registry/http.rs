@@ -83,15 +83,15 @@ pub enum Payload<'a> {
 /// Downloads a URL to a file, with the same proxies and timeouts as an image pull.
 pub async fn download(url: &str, to: &mut File) -> io::Result<()> {
     let http = Http::new(&Tls::default()).map_err(io::Error::other)?;
-    let answer =
+    let response =
         http.send(&Method::GET, url, Vec::new(), &Payload::Nothing).await.map_err(io::Error::other)?;
-    if !answer.status().is_success() {
-        return Err(io::Error::other(format!("the server returned {}", answer.status())));
+    if !response.status().is_success() {
+        return Err(io::Error::other(format!("the server returned {}", response.status())));
     }
 
-    let mut body = Paced::new(answer.into_body(), url);
-    while let Some(piece) = body.piece().await.map_err(io::Error::other)? {
-        io::Write::write_all(to, &piece)?;
+    let mut body = Paced::new(response.into_body(), url);
+    while let Some(chunk) = body.piece().await.map_err(io::Error::other)? {
+        io::Write::write_all(to, &chunk)?;
     }
 
     Ok(())
@@ -105,17 +105,17 @@ impl Http {
 
     pub fn by(proxies: Proxies, options: &Tls) -> Result<Http, RegistryError> {
         let resolver = Resolver::default();
-        let mut straight = HttpConnector::new_with_resolver(resolver.clone());
-        straight.enforce_http(false);
-        straight.set_connect_timeout(Some(REACH));
+        let mut direct = HttpConnector::new_with_resolver(resolver.clone());
+        direct.enforce_http(false);
+        direct.set_connect_timeout(Some(REACH));
 
         let tls = tls(options)?;
         let with_tls =
             || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http().enable_http1();
-        let to_proxy = with_tls().wrap_connector(straight.clone());
-        let way = Way { proxies: proxies.clone(), straight, to_proxy };
+        let to_proxy = with_tls().wrap_connector(direct.clone());
+        let connector = Way { proxies: proxies.clone(), straight: direct, to_proxy };
         let mut builder = Client::builder(TokioExecutor::new());
-        let client = builder.pool_timer(TokioTimer::new()).build(with_tls().wrap_connector(way));
+        let client = builder.pool_timer(TokioTimer::new()).build(with_tls().wrap_connector(connector));
 
         Ok(Http { client, proxies, resolver })
     }
@@ -146,15 +146,11 @@ impl Http {
         for _ in 0..REDIRECTS {
             let host = url.host().ok_or_else(|| malformed(&url.to_string()))?.to_string();
             let mut request = Request::builder().method(method).uri(&url).header(USER_AGENT, "skein");
-            match self.proxies.to(&url) {
-                // No local DNS lookup, because the name may be resolvable only by the proxy.
-                Some(_) => {
-                    if let Some(value) = self.proxies.authorization(&url) {
-                        request = request.header(PROXY_AUTHORIZATION, value);
-                    }
-                }
-                // Done first, because it may take long and has its own error.
-                None => drop(self.resolver.resolve(&host).await?),
+            if self.proxies.to(&url).is_none() {
+                // Done first, because it may take long and has its own error. A proxy resolves the name itself.
+                self.resolver.resolve(&host).await?;
+            } else if let Some(value) = self.proxies.authorization(&url) {
+                request = request.header(PROXY_AUTHORIZATION, value);
             }
 
             // Google's registry rejects an empty POST without a length.
@@ -170,14 +166,16 @@ impl Http {
                 request = request.header(AUTHORIZATION, token);
             }
 
-            let mut answer =
+            let mut response =
                 self.once(&url, request, payload).await.inspect_err(|_| self.resolver.forget())?;
             if server(&url) != requested {
-                answer.extensions_mut().insert(Redirected(server(&url)));
+                response.extensions_mut().insert(Redirected(server(&url)));
             }
 
-            let next = answer.headers().get(LOCATION).filter(|_| answer.status().is_redirection());
-            let Some(next) = next else { return Ok(answer) };
+            let next = match response.headers().get(LOCATION) {
+                Some(location) if response.status().is_redirection() => location,
+                _ => return Ok(response),
+            };
 
             let next = next.to_str().ok().and_then(|next| follow(&url, next));
             let next = next.ok_or_else(|| RegistryError::Nonsense {
@@ -186,9 +184,9 @@ impl Http {
             })?;
             if server(&next) != server(&url) {
                 if matches!(payload, Payload::Secret(_)) {
-                    let why =
+                    let reason =
                         "refusing to follow a redirect that would send credentials to another server".into();
-                    return Err(RegistryError::Nonsense { at: server(&url), why });
+                    return Err(RegistryError::Nonsense { at: server(&url), why: reason });
                 }
 
                 // Custom headers from hosts.toml may contain credentials too.
@@ -208,15 +206,15 @@ impl Http {
         payload: &Payload<'_>,
     ) -> Result<Response<Incoming>, RegistryError> {
         let malformed = |_| RegistryError::Nonsense { at: url.to_string(), why: "invalid URL".into() };
-        let unreachable = |why: String| match self.proxies.to(url) {
+        let unreachable = |reason: String| match self.proxies.to(url) {
             Some(proxy) => {
-                let why = format!("through the proxy {}: {why}", server(proxy.uri()));
-                RegistryError::Unreachable { at: server(url), why }
+                let reason = format!("through the proxy {}: {reason}", server(proxy.uri()));
+                RegistryError::Unreachable { at: server(url), why: reason }
             }
-            None => RegistryError::Unreachable { at: server(url), why },
+            None => RegistryError::Unreachable { at: server(url), why: reason },
         };
 
-        let ask = async |request: Request<Body>| {
+        let send = async |request: Request<Body>| {
             self.client.request(request).await.map_err(|error| unreachable(cause(&error)))
         };
         let (open, size, sent) = match payload {
@@ -229,8 +227,8 @@ impl Http {
                     _ => Empty::new().map_err(|never| match never {}).boxed(),
                 };
 
-                let answer = timeout(SILENCE, ask(request.body(body).map_err(malformed)?)).await;
-                return answer.map_err(|_| unreachable("timed out waiting for a response".into()))?;
+                let response = timeout(SILENCE, send(request.body(body).map_err(malformed)?)).await;
+                return response.map_err(|_| unreachable("timed out waiting for a response".into()))?;
             }
         };
 
@@ -240,18 +238,18 @@ impl Http {
         let (sender, body) = Channel::<Bytes, io::Error>::new(4);
         let request = request.header(CONTENT_LENGTH, size).body(body.boxed()).map_err(malformed)?;
 
-        let mut answer = std::pin::pin!(ask(request));
-        let mut feeding = std::pin::pin!(feed(file, sender, sent));
+        let mut response = std::pin::pin!(send(request));
+        let mut streaming = std::pin::pin!(feed(file, sender, sent));
         let mut before = 0;
-        let mut fed = false;
+        let mut is_streamed = false;
         loop {
-            let patience = if fed { SETTLING } else { SILENCE };
+            let idle_timeout = if is_streamed { SETTLING } else { SILENCE };
             tokio::select! {
-                answer = &mut answer => return answer,
-                () = &mut feeding, if !fed => fed = true,
-                () = tokio::time::sleep(patience) => {
+                response = &mut response => return response,
+                () = &mut streaming, if !is_streamed => is_streamed = true,
+                () = tokio::time::sleep(idle_timeout) => {
                     let now = sent.load(Ordering::Relaxed);
-                    if fed || now == before {
+                    if is_streamed || now == before {
                         return Err(unreachable("timed out sending the request body".into()));
                     }
                     before = now;
@@ -283,7 +281,7 @@ async fn feed(file: File, mut to: Sender<Bytes, io::Error>, sent: &AtomicU64) {
 pub struct Paced<'a> {
     body: Incoming,
     at: &'a str,
-    /// The deadline of the current rate window. `came` counts the bytes received in it.
+    /// The deadline of the current rate window. `window_bytes` counts the bytes received in it.
     time: Pin<Box<Sleep>>,
     came: u64,
 }
@@ -296,17 +294,17 @@ impl<'a> Paced<'a> {
 
     /// The next chunk, or `None` at the end.
     pub async fn piece(&mut self) -> Result<Option<Bytes>, RegistryError> {
-        let broken = |why: String| RegistryError::Unreachable { at: self.at.into(), why };
+        let interrupted = |reason: String| RegistryError::Unreachable { at: self.at.into(), why: reason };
         loop {
             let frame = tokio::select! {
                 biased;
-                frame = timeout(SILENCE, self.body.frame()) => frame.map_err(|_| broken("timed out reading the response".into()))?,
+                frame = timeout(SILENCE, self.body.frame()) => frame.map_err(|_| interrupted("timed out reading the response".into()))?,
                 () = &mut self.time => {
-                    return Err(broken(format!("received less than {LEAST} bytes in {} s", LEAST_IN.as_secs())));
+                    return Err(interrupted(format!("received less than {LEAST} bytes in {} s", LEAST_IN.as_secs())));
                 }
             };
 
-            let frame = frame.transpose().map_err(|error| broken(cause(&error)))?;
+            let frame = frame.transpose().map_err(|error| interrupted(cause(&error)))?;
             let Some(frame) = frame else { return Ok(None) };
             let Ok(bytes) = frame.into_data() else { continue };
 
@@ -325,11 +323,11 @@ impl<'a> Paced<'a> {
 pub async fn whole(body: Incoming, at: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
     let mut bytes = Vec::new();
     let mut body = Paced::new(body, at);
-    while let Some(piece) = body.piece().await? {
-        bytes.extend_from_slice(&piece);
+    while let Some(chunk) = body.piece().await? {
+        bytes.extend_from_slice(&chunk);
         if bytes.len() as u64 > limit {
-            let why = format!("the response is larger than {limit} bytes");
-            return Err(RegistryError::Nonsense { at: at.into(), why });
+            let reason = format!("the response is larger than {limit} bytes");
+            return Err(RegistryError::Nonsense { at: at.into(), why: reason });
         }
     }
 
@@ -344,11 +342,15 @@ pub fn server(url: &Uri) -> String {
 
 /// Resolves a redirect's target. A downgrade from HTTPS to HTTP is rejected.
 pub fn follow(from: &Uri, to: &str) -> Option<Uri> {
-    let next = match to {
-        _ if to.contains("://") => to.to_string(),
-        _ if to.starts_with("//") => format!("{}:{to}", from.scheme_str()?),
-        _ if to.starts_with('/') => format!("{}{to}", server(from)),
-        _ => format!("{}{}/{to}", server(from), from.path().rsplit_once('/')?.0),
+    let next = if to.contains("://") {
+        to.to_string()
+    } else if to.starts_with("//") {
+        format!("{}:{to}", from.scheme_str()?)
+    } else if to.starts_with('/') {
+        format!("{}{to}", server(from))
+    } else {
+        let (directory, _) = from.path().rsplit_once('/')?;
+        format!("{}{directory}/{to}", server(from))
     };
 
     let next: Uri = next.parse().ok()?;
@@ -380,19 +382,19 @@ fn cause(error: &dyn std::error::Error) -> String {
 
 fn tls(options: &Tls) -> Result<ClientConfig, RegistryError> {
     let provider = Arc::new(ring::default_provider());
-    let unusable = |why: String| RegistryError::Authority { why };
+    let unusable = |reason: String| RegistryError::Authority { why: reason };
 
-    let mut named = Vec::new();
+    let mut pinned = Vec::new();
     for path in &options.authorities {
         let unusable = |error: pem::Error| unusable(format!("{}: {error}", path.display()));
         for certificate in CertificateDer::pem_file_iter(path).map_err(unusable)? {
-            named.push(certificate.map_err(unusable)?);
+            pinned.push(certificate.map_err(unusable)?);
         }
     }
 
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots.add_parsable_certificates(named.iter().cloned());
+    roots.add_parsable_certificates(pinned.iter().cloned());
 
     // A node without CA certificates can still use plain HTTP.
     let verifier =
@@ -401,7 +403,7 @@ fn tls(options: &Tls) -> Result<ClientConfig, RegistryError> {
 
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| unusable(error.to_string()))?;
-    let trust = Arc::new(Trust { verifier, named, skip_verify: options.skip_verify, algorithms });
+    let trust = Arc::new(Trust { verifier, named: pinned, skip_verify: options.skip_verify, algorithms });
     let builder = builder.dangerous().with_custom_certificate_verifier(trust);
     let Some((certificate, key)) = &options.client else { return Ok(builder.with_no_client_auth()) };
 
@@ -428,7 +430,7 @@ impl ServerCertVerifier for Trust {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         stapled: &[u8],
         now: UnixTime,
@@ -442,9 +444,9 @@ impl ServerCertVerifier for Trust {
             return Ok(ServerCertVerified::assertion());
         }
 
-        let none = "this node has no trusted CA certificates: install the ca-certificates package";
-        let verifier = self.verifier.as_ref().ok_or_else(|| rustls::Error::General(none.into()))?;
-        verifier.verify_server_cert(certificate, between, name, stapled, now)
+        let no_roots = "this node has no trusted CA certificates: install the ca-certificates package";
+        let verifier = self.verifier.as_ref().ok_or_else(|| rustls::Error::General(no_roots.into()))?;
+        verifier.verify_server_cert(certificate, intermediates, name, stapled, now)
     }
 
     fn verify_tls12_signature(

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key {
     /// A registry, optionally with a path prefix. `*` is a wildcard within one label of the host name.
+    #[serde(rename = "place")]
     place: String,
     user: String,
     password: String,
@@ -76,13 +77,14 @@ impl Key {
 }
 
 fn keys(entries: BTreeMap<String, Entry>) -> Vec<Key> {
-    let mut keys: Vec<Key> = entries.into_iter().filter_map(|(place, entry)| key(&place, entry)).collect();
+    let mut credentials: Vec<Key> =
+        entries.into_iter().filter_map(|(scope, entry)| key(&scope, entry)).collect();
     // Credentials for a path take precedence over those for a whole registry.
-    keys.sort_by_key(|key| std::cmp::Reverse(key.place.len()));
-    keys
+    credentials.sort_by_key(|credential| std::cmp::Reverse(credential.place.len()));
+    credentials
 }
 
-fn key(place: &str, entry: Entry) -> Option<Key> {
+fn key(scope: &str, entry: Entry) -> Option<Key> {
     let mut user = entry.username;
     let mut password = entry.password;
     let mut identity = entry.identitytoken;
@@ -91,18 +93,19 @@ fn key(place: &str, entry: Entry) -> Option<Key> {
     }
 
     if user.is_empty() && identity.is_empty() {
-        let both = String::from_utf8(STANDARD.decode(entry.auth.trim()).ok()?).ok()?;
-        (user, password) = both.split_once(':').map(|(user, password)| (user.into(), password.into()))?;
+        let user_and_password = String::from_utf8(STANDARD.decode(entry.auth.trim()).ok()?).ok()?;
+        (user, password) =
+            user_and_password.split_once(':').map(|(user, password)| (user.into(), password.into()))?;
     }
 
-    let place = place.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
-    let place = place.strip_suffix("/v1").or_else(|| place.strip_suffix("/v2")).unwrap_or(place);
-    let place = match place.split_once('/').map_or((place, ""), |(host, path)| (host, path)) {
+    let scope = scope.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
+    let scope = scope.strip_suffix("/v1").or_else(|| scope.strip_suffix("/v2")).unwrap_or(scope);
+    let scope = match scope.split_once('/').unwrap_or((scope, "")) {
         ("index.docker.io" | "registry-1.docker.io", "") => "docker.io".into(),
-        _ => place.to_string(),
+        _ => scope.to_string(),
     };
 
-    Some(Key { place, user, password, identity })
+    Some(Key { place: scope, user, password, identity })
 }
 
 fn is_like(pattern: &str, text: &str) -> bool {
@@ -130,7 +133,7 @@ mod tests {
             "helper.io": {"username": "<token>", "password": "long"},
         }});
 
-        let keys = Key::of_config(config.to_string().as_bytes()).unwrap();
+        let credentials = Key::of_config(config.to_string().as_bytes()).unwrap();
         for (registry, path, users) in [
             ("docker.io", "library/nginx", vec!["hub"]),
             ("r.io:5000", "team/app", vec!["team", "plain"]),
@@ -140,16 +143,19 @@ mod tests {
             ("a.b.corp.io", "x", vec![]),
             ("broken", "x", vec![]),
         ] {
-            let found = keys.iter().filter(|key| key.fits(registry, path)).map(|key| key.user.as_str());
+            let found = credentials
+                .iter()
+                .filter(|credential| credential.fits(registry, path))
+                .map(|credential| credential.user.as_str());
             assert_eq!(found.collect::<Vec<_>>(), users, "{registry}/{path}");
         }
 
-        let of_port = keys.iter().find(|key| key.user == "plain").unwrap();
+        let of_port = credentials.iter().find(|credential| credential.user == "plain").unwrap();
         assert_eq!(of_port.basic(), format!("Basic {}", STANDARD.encode("plain:with:colons")));
 
-        for place in ["identity.io", "helper.io"] {
-            let key = keys.iter().find(|key| key.fits(place, "x")).unwrap();
-            assert_eq!(key.identity(), Some("long"), "{place}");
+        for scope in ["identity.io", "helper.io"] {
+            let credential = credentials.iter().find(|credential| credential.fits(scope, "x")).unwrap();
+            assert_eq!(credential.identity(), Some("long"), "{scope}");
         }
 
         assert_eq!(of_port.identity(), None);

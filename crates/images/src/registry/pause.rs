@@ -14,13 +14,13 @@ pub fn asked(headers: &HeaderMap) -> Option<Duration> {
     let text = |name| headers.get(name)?.to_str().ok();
     let date = |name| httpdate::parse_http_date(text(name)?).ok();
     let seconds = text(RETRY_AFTER)?.parse().ok().map(Duration::from_secs);
-    let pause = seconds.or_else(|| date(RETRY_AFTER)?.duration_since(date(DATE)?).ok())?;
-    (!pause.is_zero()).then_some(pause.min(LONGEST))
+    let delay = seconds.or_else(|| date(RETRY_AFTER)?.duration_since(date(DATE)?).ok())?;
+    (!delay.is_zero()).then_some(delay.min(LONGEST))
 }
 
 /// Formats the delay as a suffix for an error message.
-pub fn told(pause: &Option<Duration>) -> String {
-    pause.map(|pause| format!(" (retry after {} s)", pause.as_secs())).unwrap_or_default()
+pub fn told(delay: &Option<Duration>) -> String {
+    delay.map(|delay| format!(" (retry after {} s)", delay.as_secs())).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -32,7 +32,7 @@ mod tests {
         let seconds = |text: &str| {
             let headers = [(RETRY_AFTER, text), (DATE, "Thu, 01 Jan 2026 10:00:00 GMT")];
             let headers = headers.into_iter().map(|(name, text)| (name, text.parse().unwrap())).collect();
-            asked(&headers).map(|pause| pause.as_secs())
+            asked(&headers).map(|delay| delay.as_secs())
         };
         assert_eq!(
             ["7", "Thu, 01 Jan 2026 10:02:00 GMT", "99999999999"].map(seconds),

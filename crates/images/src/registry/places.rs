@@ -76,77 +76,80 @@ struct Options {
 
 /// Mirrors first, then the registry itself.
 pub fn places(directory: &Path, registry: &str) -> Result<Vec<Place>, PlacesError> {
-    let own = directory.join(registry);
+    let specific = directory.join(registry);
     let default = directory.join("_default");
-    let places = match configured(&own, registry)? {
-        Some(places) => return Ok(places),
+    let hosts = match configured(&specific, registry)? {
+        Some(hosts) => return Ok(hosts),
         None => configured(&default, registry)?,
     };
 
-    let is_configured = places.is_some();
-    let files = certificate_files(&own).or_else(|| certificate_files(&default).filter(|_| !is_configured));
-    let plain = || {
-        of_file("", directory, registry).map_err(|why| PlacesError::Malformed { path: directory.into(), why })
+    let files = match certificate_files(&specific) {
+        None if hosts.is_none() => certificate_files(&default),
+        files => files,
     };
-    let mut places = places.map_or_else(plain, Ok)?;
+    let mut hosts = match hosts {
+        Some(hosts) => hosts,
+        None => of_file("", directory, registry)
+            .map_err(|reason| PlacesError::Malformed { path: directory.into(), why: reason })?,
+    };
 
-    if let Some((files, server)) = files.zip(places.last_mut()) {
+    if let Some((files, server)) = files.zip(hosts.last_mut()) {
         server.tls.authorities.extend(files.authorities);
         server.tls.client = files.client.or(server.tls.client.take());
     }
 
-    Ok(places)
+    Ok(hosts)
 }
 
 /// The servers in a directory's hosts.toml, if it has one.
-fn configured(folder: &Path, registry: &str) -> Result<Option<Vec<Place>>, PlacesError> {
-    let path = folder.join("hosts.toml");
+fn configured(directory: &Path, registry: &str) -> Result<Option<Vec<Place>>, PlacesError> {
+    let path = directory.join("hosts.toml");
     match std::fs::read_to_string(&path) {
-        Ok(text) => of_file(&text, folder, registry)
+        Ok(text) => of_file(&text, directory, registry)
             .map(Some)
-            .map_err(|why| PlacesError::Malformed { path, why: why.trim().replace('\n', " ") }),
+            .map_err(|reason| PlacesError::Malformed { path, why: reason.trim().replace('\n', " ") }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(PlacesError::Unreadable { path, source }),
     }
 }
 
 /// Docker's layout, for a directory without hosts.toml: `*.crt` are CAs, and `NAME.cert` with `NAME.key` is a client certificate.
-fn certificate_files(folder: &Path) -> Option<Tls> {
-    let mut files: Vec<PathBuf> = folder.read_dir().ok()?.flatten().map(|entry| entry.path()).collect();
+fn certificate_files(directory: &Path) -> Option<Tls> {
+    let mut files: Vec<PathBuf> = directory.read_dir().ok()?.flatten().map(|entry| entry.path()).collect();
     files.sort();
 
-    let ending = |extension: &'static str| {
+    let with_extension = |extension: &'static str| {
         files.iter().filter(move |file| file.extension() == Some(extension.as_ref()))
     };
-    let client = ending("cert").next().map(|certificate| {
+    let client = with_extension("cert").next().map(|certificate| {
         let key = Some(certificate.with_extension("key")).filter(|key| files.contains(key));
         (certificate.clone(), key.unwrap_or_else(|| certificate.clone()))
     });
-    let tls = Tls { authorities: ending("crt").cloned().collect(), skip_verify: false, client };
+    let tls = Tls { authorities: with_extension("crt").cloned().collect(), skip_verify: false, client };
 
     (tls != Tls::default()).then_some(tls)
 }
 
 /// The host and port of each of a registry's mirrors, which have their own credentials.
 pub fn mirrors(directory: &Path, registry: &str) -> Result<Vec<String>, PlacesError> {
-    let places = places(directory, registry)?;
-    Ok(places.iter().filter(|place| place.is_mirror).map(|place| place.authority().into()).collect())
+    let hosts = places(directory, registry)?;
+    Ok(hosts.iter().filter(|host| host.is_mirror).map(|host| host.authority().into()).collect())
 }
 
-fn of_file(text: &str, folder: &Path, registry: &str) -> Result<Vec<Place>, String> {
+fn of_file(text: &str, directory: &Path, registry: &str) -> Result<Vec<Place>, String> {
     let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
-    let mut places = Vec::new();
+    let mut hosts = Vec::new();
     for (url, options) in file.host {
         let options: Options = options.try_into().map_err(|error| format!("host {url:?}: {error}"))?;
-        places.push(place(&url, options, folder, true)?);
+        hosts.push(place(&url, options, directory, true)?);
     }
 
     let server = file.server.unwrap_or_else(|| own_server(registry));
-    places.push(place(&server, file.own, folder, false)?);
-    Ok(places)
+    hosts.push(place(&server, file.own, directory, false)?);
+    Ok(hosts)
 }
 
-fn place(url: &str, options: Options, folder: &Path, is_mirror: bool) -> Result<Place, String> {
+fn place(url: &str, options: Options, directory: &Path, is_mirror: bool) -> Result<Place, String> {
     let url = if url.contains("://") { url.to_string() } else { format!("https://{url}") };
     if !url.starts_with("https://") && !url.starts_with("http://") {
         return Err(format!("{url:?} must begin with https:// or http://"));
@@ -154,12 +157,16 @@ fn place(url: &str, options: Options, folder: &Path, is_mirror: bool) -> Result<
 
     let url = url.trim_end_matches('/');
     let base = if options.override_path || url.ends_with("/v2") { url.into() } else { format!("{url}/v2") };
-    let can = |what: &str| options.capabilities.as_ref().is_none_or(|all| all.iter().any(|one| one == what));
+    let can = |what: &str| {
+        options.capabilities.as_ref().is_none_or(|entries| entries.iter().any(|entry| entry == what))
+    };
 
     let authorities = match &options.ca {
         None => Vec::new(),
-        Some(Value::String(one)) => vec![folder.join(one)],
-        Some(Value::Array(all)) => all.iter().filter_map(Value::as_str).map(|one| folder.join(one)).collect(),
+        Some(Value::String(entry)) => vec![directory.join(entry)],
+        Some(Value::Array(entries)) => {
+            entries.iter().filter_map(Value::as_str).map(|entry| directory.join(entry)).collect()
+        }
         Some(_) => return Err("ca must be a file name or a list of file names".into()),
     };
 
@@ -172,10 +179,10 @@ fn place(url: &str, options: Options, folder: &Path, is_mirror: bool) -> Result<
     }
 
     for name in options.unknown.keys() {
-        tracing::warn!(folder = %folder.display(), name, "hosts.toml has an unsupported setting, which has no effect");
+        tracing::warn!(folder = %directory.display(), name, "hosts.toml has an unsupported setting, which has no effect");
     }
 
-    let client = options.client.map(|client| client_files(&client, folder)).transpose()?.flatten();
+    let client = options.client.map(|client| client_files(&client, directory)).transpose()?.flatten();
     Ok(Place {
         base,
         is_mirror,
@@ -192,15 +199,15 @@ fn one_or_many(value: &Value) -> &[Value] {
 }
 
 /// `client` is a file with certificate and key, or a list of such files or of `[certificate, key]` pairs.
-fn client_files(client: &Value, folder: &Path) -> Result<Option<(PathBuf, PathBuf)>, String> {
+fn client_files(client: &Value, directory: &Path) -> Result<Option<(PathBuf, PathBuf)>, String> {
     let Some((first, more)) = one_or_many(client).split_first() else { return Ok(None) };
     if !more.is_empty() {
-        tracing::warn!(folder = %folder.display(), "hosts.toml lists several client certificates: using the first");
+        tracing::warn!(folder = %directory.display(), "hosts.toml lists several client certificates: using the first");
     }
 
     match one_or_many(first).iter().map(Value::as_str).collect::<Vec<_>>()[..] {
-        [Some(both)] | [Some(both), Some("")] => Ok(Some((folder.join(both), folder.join(both)))),
-        [Some(certificate), Some(key)] => Ok(Some((folder.join(certificate), folder.join(key)))),
+        [Some(both)] | [Some(both), Some("")] => Ok(Some((directory.join(both), directory.join(both)))),
+        [Some(certificate), Some(key)] => Ok(Some((directory.join(certificate), directory.join(key)))),
         _ => Err("client must be a file name, or a list such as [[\"client.cert\", \"client.key\"]]".into()),
     }
 }
@@ -208,13 +215,15 @@ fn client_files(client: &Value, folder: &Path) -> Result<Option<(PathBuf, PathBu
 /// A registry's default URL: plain HTTP for loopback addresses, and HTTPS otherwise.
 fn own_server(registry: &str) -> String {
     let host = registry.rsplit_once(':').map_or(registry, |(host, _)| host);
-    match host {
-        _ if registry == "docker.io" => "https://registry-1.docker.io".into(),
-        "localhost" | "[::1]" => format!("http://{registry}"),
-        _ if host.parse::<Ipv4Addr>().is_ok_and(|address| address.is_loopback()) => {
-            format!("http://{registry}")
-        }
-        _ => format!("https://{registry}"),
+    let is_loopback = matches!(host, "localhost" | "[::1]")
+        || host.parse::<Ipv4Addr>().is_ok_and(|address| address.is_loopback());
+
+    if registry == "docker.io" {
+        "https://registry-1.docker.io".into()
+    } else if is_loopback {
+        format!("http://{registry}")
+    } else {
+        format!("https://{registry}")
     }
 }
 
@@ -223,7 +232,7 @@ mod tests {
     use super::*;
 
     fn bases(text: &str, registry: &str) -> Vec<String> {
-        of_file(text, "/c".as_ref(), registry).unwrap().into_iter().map(|place| place.base).collect()
+        of_file(text, "/c".as_ref(), registry).unwrap().into_iter().map(|host| host.base).collect()
     }
 
     #[test]
@@ -250,12 +259,14 @@ mod tests {
             capabilities = ["push"]
         "#;
 
-        let places = of_file(text, "/c".as_ref(), "r.io").unwrap();
-        let can = |p: &Place| [p.resolves, p.pulls, p.pushes];
-        let all: Vec<_> =
-            places.iter().map(|p| (p.base.as_str(), p.is_mirror, can(p), p.tls.skip_verify)).collect();
+        let hosts = of_file(text, "/c".as_ref(), "r.io").unwrap();
+        let can = |host: &Place| [host.resolves, host.pulls, host.pushes];
+        let entries: Vec<_> = hosts
+            .iter()
+            .map(|host| (host.base.as_str(), host.is_mirror, can(host), host.tls.skip_verify))
+            .collect();
         assert_eq!(
-            all,
+            entries,
             [
                 ("https://z.io/v2", true, [true, true, false], false),
                 ("http://a.io/proxy/v2", true, [false, true, false], false),
@@ -264,8 +275,8 @@ mod tests {
             ]
         );
 
-        assert_eq!(places[0].tls.authorities, [PathBuf::from("/c/z.crt")]);
-        assert_eq!(places[1].tls.authorities, [PathBuf::from("/a"), PathBuf::from("/c/b")]);
+        assert_eq!(hosts[0].tls.authorities, [PathBuf::from("/c/z.crt")]);
+        assert_eq!(hosts[1].tls.authorities, [PathBuf::from("/a"), PathBuf::from("/c/b")]);
     }
 
     #[test]
@@ -278,8 +289,8 @@ mod tests {
             ("client = 1", "client must"),
             ("header = {a = 1}", "header \"a\""),
         ] {
-            let said = of_file(text, "/c".as_ref(), "r.io").unwrap_err();
-            assert!(said.contains(words), "{text}: {said}");
+            let message = of_file(text, "/c".as_ref(), "r.io").unwrap_err();
+            assert!(message.contains(words), "{text}: {message}");
         }
     }
 }

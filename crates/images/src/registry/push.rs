@@ -38,23 +38,27 @@ pub enum Sent {
 }
 
 impl Registry {
-    /// Creates a client for the first server that accepts pushes. `neighbours` are repositories to mount
+    /// Creates a client for the first server that accepts pushes. `mount_sources` are repositories to mount
     /// blobs from.
     pub fn to_push(
         reference: &Reference,
-        configured: &Path,
-        keys: &[Key],
-        neighbours: BTreeSet<String>,
+        config_directory: &Path,
+        credentials: &[Key],
+        mount_sources: BTreeSet<String>,
     ) -> Result<Registry, RegistryError> {
-        let mut places = places(configured, reference.registry())?;
-        places.retain(|place| place.pushes);
-        places.truncate(1);
+        let mut hosts = places(config_directory, reference.registry())?;
+        hosts.retain(|host| host.pushes);
+        hosts.truncate(1);
 
-        if places.is_empty() {
+        if hosts.is_empty() {
             return Err(RegistryError::NothingPushed { registry: reference.registry().into() });
         }
 
-        Ok(Registry { pushes: true, neighbours, ..Registry::of(reference, places, keys)? })
+        Ok(Registry {
+            pushes: true,
+            neighbours: mount_sources,
+            ..Registry::of(reference, hosts, credentials)?
+        })
     }
 
     /// The scopes to request for a token.
@@ -63,8 +67,8 @@ impl Registry {
             _ if self.path.is_empty() => Vec::new(),
             // Request push access even for an existence check, because an upload follows.
             _ if self.pushes => {
-                let neighbours = self.neighbours.iter().map(|path| format!("repository:{path}:pull"));
-                std::iter::once(format!("repository:{}:pull,push", self.path)).chain(neighbours).collect()
+                let mount_sources = self.neighbours.iter().map(|path| format!("repository:{path}:pull"));
+                std::iter::once(format!("repository:{}:pull,push", self.path)).chain(mount_sources).collect()
             }
             None => vec![format!("repository:{}:pull", self.path)],
             Some(scope) => vec![scope.into()],
@@ -73,21 +77,21 @@ impl Registry {
 
     /// Ensures that the registry has a blob. After a transient error, the upload restarts from the beginning.
     pub async fn push_blob(&self, blob: &Blob<'_>) -> Result<Sent, RegistryError> {
-        let mut breaks = 0;
+        let mut failures = 0;
         loop {
             match self.push_once(blob).await {
-                Err(error) if is_passing(&error) && breaks < BREAKS => {
-                    breaks += 1;
-                    tokio::time::sleep(Duration::from_millis(AGAIN_MS << breaks)).await;
+                Err(error) if is_passing(&error) && failures < BREAKS => {
+                    failures += 1;
+                    tokio::time::sleep(Duration::from_millis(AGAIN_MS << failures)).await;
                 }
-                done => return done,
+                result => return result,
             }
         }
     }
 
     async fn push_once(&self, blob: &Blob<'_>) -> Result<Sent, RegistryError> {
-        let what = format!("blobs/{}", blob.digest);
-        match self.tell(&Method::HEAD, &what, Payload::Nothing, None).await {
+        let subpath = format!("blobs/{}", blob.digest);
+        match self.tell(&Method::HEAD, &subpath, Payload::Nothing, None).await {
             Ok(_) => return Ok(Sent::WasThere),
             Err(error @ (RegistryError::Unreachable { .. } | RegistryError::Unresolved { .. })) => {
                 return Err(error);
@@ -96,34 +100,35 @@ impl Registry {
             Err(_) => {}
         }
 
-        let mut begun = None;
+        let mut session = None;
         if let Some(other) = blob.perhaps_of {
             let mount = format!("blobs/uploads/?mount={}&from={}", blob.digest, escaped(other));
             match self.tell(&Method::POST, &mount, Payload::Nothing, None).await {
-                Ok(answer) if answer.status() == StatusCode::CREATED => {
+                Ok(response) if response.status() == StatusCode::CREATED => {
                     return Ok(Sent::Mounted(other.into()));
                 }
-                answer => begun = answer.ok(),
+                response => session = response.ok(),
             }
         }
 
-        let begun = match begun {
-            Some(begun) => begun,
+        let session = match session {
+            Some(session) => session,
             None => self.tell(&Method::POST, "blobs/uploads/", Payload::Nothing, None).await?,
         };
-        let server = self.server()?;
 
-        let at: Uri = self.url(server, "").parse().map_err(|_| self.nonsense("invalid URL"))?;
-        let place = begun.headers().get(LOCATION).and_then(|place| http::follow(&at, place.to_str().ok()?));
-        let place =
-            place.ok_or_else(|| self.nonsense("the upload response has no Location header"))?.to_string();
-        let separator = if place.contains('?') { '&' } else { '?' };
-        let url = format!("{place}{separator}digest={}", blob.digest);
+        let server = self.server()?;
+        let base: Uri = self.url(server, "").parse().map_err(|_| self.nonsense("invalid URL"))?;
+        let location =
+            session.headers().get(LOCATION).and_then(|location| http::follow(&base, location.to_str().ok()?));
+        let location =
+            location.ok_or_else(|| self.nonsense("the upload response has no Location header"))?.to_string();
+        let separator = if location.contains('?') { '&' } else { '?' };
+        let url = format!("{location}{separator}digest={}", blob.digest);
 
         let payload = Payload::Blob { open: blob.open, size: blob.size, sent: blob.sent };
         let headers = [(CONTENT_TYPE, "application/octet-stream".to_string())];
-        let question = Question { method: &Method::PUT, what: &what, headers: &headers, payload };
-        self.ask_at(server, &url, &question).await?;
+        let call = Question { method: &Method::PUT, what: &subpath, headers: &headers, payload };
+        self.ask_at(server, &url, &call).await?;
 
         Ok(Sent::Uploaded)
     }
@@ -136,21 +141,25 @@ impl Registry {
         digest: Option<&Digest>,
     ) -> Result<(), RegistryError> {
         let name = digest.map_or_else(|| self.wanted.clone(), ToString::to_string);
-        let what = format!("manifests/{name}");
-        self.tell(&Method::PUT, &what, Payload::Document(document), Some(media_type)).await.map(drop)
+        let subpath = format!("manifests/{name}");
+        self.tell(&Method::PUT, &subpath, Payload::Document(document), Some(media_type)).await.map(drop)
     }
 
     /// Verifies credentials with a registry. A registry that requires no authentication accepts any.
-    pub async fn check_user(registry: &str, configured: &Path, key: &Key) -> Result<(), RegistryError> {
+    pub async fn check_user(
+        registry: &str,
+        config_directory: &Path,
+        credential: &Key,
+    ) -> Result<(), RegistryError> {
         let name = registry.to_string();
-        let nonsense = |why: &str| RegistryError::Nonsense { at: name.clone(), why: why.into() };
+        let invalid = |reason: &str| RegistryError::Nonsense { at: name.clone(), why: reason.into() };
         let reference =
-            Reference::parse(&format!("{registry}/any")).map_err(|why| nonsense(&why.to_string()))?;
-        let mut places = places(configured, registry)?;
-        places.retain(|place| !place.is_mirror);
+            Reference::parse(&format!("{registry}/any")).map_err(|reason| invalid(&reason.to_string()))?;
+        let mut hosts = places(config_directory, registry)?;
+        hosts.retain(|host| !host.is_mirror);
 
-        let all = Registry { path: String::new(), ..Registry::of(&reference, places, &[])? };
-        let server = all.server()?;
+        let client = Registry { path: String::new(), ..Registry::of(&reference, hosts, &[])? };
+        let server = client.server()?;
 
         let url = format!("{}/", server.place.base);
         let send = |headers| {
@@ -162,47 +171,49 @@ impl Registry {
             )
         };
 
-        let answer = send(Vec::new()).await?;
-        if answer.status() != StatusCode::UNAUTHORIZED {
-            return all.checked(server, answer, "").await.map(drop);
+        let response = send(Vec::new()).await?;
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return client.checked(server, response, "").await.map(drop);
         }
-        if let Some(Redirected(to)) = answer.extensions().get() {
+        if let Some(Redirected(to)) = response.extensions().get() {
             return Err(RegistryError::RedirectDenied { registry: name.clone(), to: to.clone() });
         }
 
-        let challenge = challenge::of(answer.headers())
-            .ok_or_else(|| nonsense("the response has no supported authentication challenge"))?;
+        let challenge = challenge::of(response.headers())
+            .ok_or_else(|| invalid("the response has no supported authentication challenge"))?;
         let refused = |error: RegistryError| {
             if error.is_denial() { RegistryError::NoSuchUser { registry: name.clone() } } else { error }
         };
-        let authorization = all.authorization(server, &challenge, Some(key)).await.map_err(refused)?;
+        let authorization =
+            client.authorization(server, &challenge, Some(credential)).await.map_err(refused)?;
         let headers = authorization.map(|value| (hyper::header::AUTHORIZATION, value));
-        let answer = send(headers.into_iter().collect()).await?;
+        let response = send(headers.into_iter().collect()).await?;
 
-        all.checked(server, answer, "").await.map(drop).map_err(refused)
+        client.checked(server, response, "").await.map(drop).map_err(refused)
     }
 
     fn server(&self) -> Result<&Server, RegistryError> {
         self.servers.first().ok_or_else(|| self.nonsense("its hosts.toml lists no server"))
     }
 
-    fn url(&self, server: &Server, what: &str) -> String {
-        let whose = self.whose(server);
-        let whose = if what.contains('?') { whose.replace('?', "&") } else { whose };
-        format!("{}/{}/{what}{whose}", server.place.base, self.path)
+    fn url(&self, server: &Server, subpath: &str) -> String {
+        let query = self.whose(server);
+        let query = if subpath.contains('?') { query.replace('?', "&") } else { query };
+        format!("{}/{}/{subpath}{query}", server.place.base, self.path)
     }
 
     async fn tell(
         &self,
         method: &Method,
-        what: &str,
+        subpath: &str,
         payload: Payload<'_>,
-        kind: Option<&str>,
+        content_type: Option<&str>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let headers: Vec<_> = kind.map(|kind| (CONTENT_TYPE, kind.to_string())).into_iter().collect();
+        let headers: Vec<_> =
+            content_type.map(|content_type| (CONTENT_TYPE, content_type.to_string())).into_iter().collect();
         let server = self.server()?;
-        let question = Question { method, what, headers: &headers, payload };
-        self.ask_at(server, &self.url(server, what), &question).await
+        let call = Question { method, what: subpath, headers: &headers, payload };
+        self.ask_at(server, &self.url(server, subpath), &call).await
     }
 }
 

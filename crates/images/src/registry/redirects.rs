@@ -20,13 +20,13 @@ impl Registry {
         &self,
         server: &Server,
         url: &str,
-        question: &Question<'_>,
+        call: &Question<'_>,
         authorization: Option<String>,
     ) -> Result<Response<Incoming>, RegistryError> {
         let own_origin = origin(&server.place.base);
 
         // An upload may continue on another server.
-        let mut headers: Vec<(HeaderName, String)> = question.headers.to_vec();
+        let mut headers: Vec<(HeaderName, String)> = call.headers.to_vec();
         if origin(url) == own_origin {
             headers.extend(server.place.headers.iter().cloned());
             headers.extend(authorization.map(|value| (AUTHORIZATION, value)));
@@ -37,7 +37,7 @@ impl Registry {
             let tokens = server.anonymous_tokens.lock().clone();
             let response = server
                 .http
-                .send_with_tokens(question.method, url, headers.clone(), &question.payload, &tokens)
+                .send_with_tokens(call.method, url, headers.clone(), &call.payload, &tokens)
                 .await?;
 
             let redirected = response.extensions().get::<Redirected>();

@@ -23,17 +23,20 @@ impl Registry {
         let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         let message =
             ["/errors/0/message", "/details"].iter().find_map(|pointer| json.pointer(pointer)?.as_str());
-        let said = one_line(message.unwrap_or(&String::from_utf8_lossy(&body)));
+        let explanation = one_line(message.unwrap_or(&String::from_utf8_lossy(&body)));
 
         match (head.status, head.extensions.get::<Redirected>()) {
             // A CDN takes no login, and a registry responds in JSON.
-            (StatusCode::FORBIDDEN, Some(Redirected(at))) => RegistryError::Blocked { at: at.clone(), said },
-            (StatusCode::FORBIDDEN, None) if json.is_null() && !body.is_empty() => {
-                RegistryError::Blocked { at: format!("registry {}", server.place.authority()), said }
+            (StatusCode::FORBIDDEN, Some(Redirected(at))) => {
+                RegistryError::Blocked { at: at.clone(), said: explanation }
             }
+            (StatusCode::FORBIDDEN, None) if json.is_null() && !body.is_empty() => RegistryError::Blocked {
+                at: format!("registry {}", server.place.authority()),
+                said: explanation,
+            },
             (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => match message {
                 Some(message) if !GENERIC.contains(&message.to_lowercase().as_str()) => {
-                    RegistryError::Explained { denial: self.denied(server).into(), said }
+                    RegistryError::Explained { denial: self.denied(server).into(), said: explanation }
                 }
                 _ => self.denied(server),
             },
@@ -46,7 +49,7 @@ impl Registry {
             (status, _) => RegistryError::Refused {
                 at: self.name.clone(),
                 status,
-                said,
+                said: explanation,
                 pause: pause::asked(&head.headers),
             },
         }

@@ -21,16 +21,15 @@ pub struct Resolver(Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>);
 impl Resolver {
     pub async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, RegistryError> {
         let name = host.trim_matches(['[', ']']);
-        let known = || self.0.lock();
-        if let Some(addresses) = known().get(name) {
+        if let Some(addresses) = self.0.lock().get(name) {
             return Ok(addresses.clone());
         }
 
-        let unresolved = |why: String| RegistryError::Unresolved { host: host.into(), why };
+        let unresolved = |reason: String| RegistryError::Unresolved { host: host.into(), why: reason };
         let found = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host((name, 0))).await;
         let found = found.map_err(|_| unresolved("the DNS lookup timed out".into()))?;
         let addresses: Vec<SocketAddr> = found.map_err(|error| unresolved(error.to_string()))?.collect();
-        known().insert(name.into(), addresses.clone());
+        self.0.lock().insert(name.into(), addresses.clone());
 
         Ok(addresses)
     }

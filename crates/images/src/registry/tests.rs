@@ -76,8 +76,8 @@ fn respond(request: &str, port: u16) -> Vec<u8> {
     }
 
     if header("authorization") != Some("Bearer T") {
-        let asks = format!("Bearer realm=\"http://127.0.0.1:{port}/token\",service=\"a, b\"");
-        return answer(&format!("401 Unauthorized\r\nWWW-Authenticate: {asks}"), b"");
+        let challenge = format!("Bearer realm=\"http://127.0.0.1:{port}/token\",service=\"a, b\"");
+        return answer(&format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}"), b"");
     }
 
     match path {
@@ -151,13 +151,13 @@ fn an_image_for_this_machine_comes_by_token_redirect_and_a_broken_line() {
         let (digest, size) = found.blobs[1];
         assert_eq!((digest, size), (Digest::of(LAYER), LAYER.len() as u64));
 
-        let (sender, mut pieces) = mpsc::channel(16);
+        let (sender, mut chunks) = mpsc::channel(16);
         registry.blob(&digest, size, &sender, &AtomicU64::new(0)).await.unwrap();
         drop(sender);
 
         let mut bytes = Vec::new();
-        while let Some(piece) = pieces.recv().await {
-            bytes.extend_from_slice(&piece);
+        while let Some(chunk) = chunks.recv().await {
+            bytes.extend_from_slice(&chunk);
         }
 
         assert_eq!(bytes, LAYER);
@@ -167,19 +167,23 @@ fn an_image_for_this_machine_comes_by_token_redirect_and_a_broken_line() {
 #[test]
 fn a_registry_that_gives_nothing_is_told_with_its_reason() {
     with_registry(async |port| {
-        let ask = async |name: &str, keys: &[Key]| {
+        let pull_error = async |name: &str, keys: &[Key]| {
             image(port, name, keys).find(&[api::ARCHITECTURE.into()]).await.unwrap_err()
         };
         let keys = keys(port);
-        for (error, words, settled) in [
-            (ask("team/app:1", &[]).await, "add a pull secret", true),
-            (ask("team/app:1", &keys[..1]).await, "denied access to team/app with the credentials", true),
-            (ask("team/app:none", &keys).await, "has no team/app:none", true),
-            (ask("team/app:busy", &keys).await, "429 Too Many Requests: slow down", false),
-            (ask("round/app:1", &keys).await, "too many redirects", false),
+        for (error, words, is_final) in [
+            (pull_error("team/app:1", &[]).await, "add a pull secret", true),
+            (
+                pull_error("team/app:1", &keys[..1]).await,
+                "denied access to team/app with the credentials",
+                true,
+            ),
+            (pull_error("team/app:none", &keys).await, "has no team/app:none", true),
+            (pull_error("team/app:busy", &keys).await, "429 Too Many Requests: slow down", false),
+            (pull_error("round/app:1", &keys).await, "too many redirects", false),
         ] {
             assert!(error.to_string().contains(words), "{error}");
-            assert_eq!(error.is_settled(), settled, "{error}");
+            assert_eq!(error.is_settled(), is_final, "{error}");
         }
     });
 
@@ -192,21 +196,21 @@ fn a_registry_that_gives_nothing_is_told_with_its_reason() {
 #[test]
 fn what_keeps_a_mirror_from_helping_is_told() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let configured = tempfile::tempdir().unwrap();
-    let folder = configured.path().join(closed.to_string());
+    let config_directory = tempfile::tempdir().unwrap();
+    let folder = config_directory.path().join(closed.to_string());
     std::fs::create_dir(&folder).unwrap();
 
     with_registry(async |port| {
         std::fs::write(folder.join("hosts.toml"), format!("[host.\"http://127.0.0.1:{port}\"]")).unwrap();
         let reference = Reference::parse(&format!("{closed}/team/app:none")).unwrap();
-        let ask = async |keys: &[Key]| {
-            let registry = Registry::new(&reference, configured.path(), keys).unwrap();
+        let pull_error = async |keys: &[Key]| {
+            let registry = Registry::new(&reference, config_directory.path(), keys).unwrap();
             registry.find(&[api::ARCHITECTURE.into()]).await.unwrap_err()
         };
 
-        let refused = ask(&[]).await;
-        let text = refused.to_string();
-        assert!(text.contains("Connection refused") && !refused.is_settled(), "{text}");
+        let error = pull_error(&[]).await;
+        let text = error.to_string();
+        assert!(text.contains("Connection refused") && !error.is_settled(), "{text}");
 
         assert!(
             text.contains(&format!(
@@ -216,7 +220,7 @@ fn what_keeps_a_mirror_from_helping_is_told() {
         );
 
         // A mirror that merely lacks the image is not mentioned in the error.
-        let text = ask(&keys(port)).await.to_string();
+        let text = pull_error(&keys(port)).await.to_string();
         assert!(text.contains("Connection refused") && !text.contains("mirror"), "{text}");
     });
 }

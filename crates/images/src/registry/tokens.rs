@@ -16,15 +16,15 @@ struct Token {
 }
 
 impl Registry {
-    /// The `Authorization` value for a challenge, or `None` if `key` cannot satisfy it.
+    /// The `Authorization` value for a challenge, or `None` if `credential` cannot satisfy it.
     pub(super) async fn authorization(
         &self,
         server: &Server,
         challenge: &Challenge,
-        key: Option<&Key>,
+        credential: Option<&Key>,
     ) -> Result<Option<String>, RegistryError> {
         let Challenge::Bearer { realm, service, scope } = challenge else {
-            return Ok(key.filter(|key| key.identity().is_none()).map(Key::basic));
+            return Ok(credential.filter(|credential| credential.identity().is_none()).map(Key::basic));
         };
         if server.place.base.starts_with("https://") && !realm.starts_with("https://") {
             return Err(self.nonsense("refusing to send credentials over plain HTTP"));
@@ -32,7 +32,7 @@ impl Registry {
 
         let scopes = self.scopes(scope.as_deref());
         let service = service.iter().map(|service| format!("service={}", escaped(service)));
-        let answer = if let Some(identity) = key.and_then(Key::identity) {
+        let response = if let Some(identity) = credential.and_then(Key::identity) {
             let form = [
                 "grant_type=refresh_token".into(),
                 "client_id=skein".into(),
@@ -47,12 +47,13 @@ impl Registry {
             let scopes = scopes.iter().map(|scope| format!("scope={}", escaped(scope)));
             let query = scopes.chain(service).collect::<Vec<_>>().join("&");
             let url = format!("{realm}{}{query}", if realm.contains('?') { '&' } else { '?' });
-            let headers = key.map(|key| (AUTHORIZATION, key.basic())).into_iter().collect();
+            let headers =
+                credential.map(|credential| (AUTHORIZATION, credential.basic())).into_iter().collect();
             server.http.send(&Method::GET, &url, headers, &Payload::Nothing).await?
         };
 
-        let answer = self.checked(server, answer, "token").await?;
-        let bytes = http::whole(answer.into_body(), realm, ANSWER_MAX).await?;
+        let response = self.checked(server, response, "token").await?;
+        let bytes = http::whole(response.into_body(), realm, ANSWER_MAX).await?;
         let token: Token = serde_json::from_slice(&bytes).unwrap_or_default();
         let token = token
             .token

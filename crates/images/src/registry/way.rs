@@ -40,11 +40,11 @@ impl Proxies {
     pub fn new(
         https: (&'static str, String),
         http: (&'static str, String),
-        no: &str,
+        no_proxy: &str,
     ) -> Result<Proxies, RegistryError> {
         for (variable, value) in [&https, &http] {
-            let all = Matcher::builder().all(value.clone()).build();
-            let proxy = all.intercept(&Uri::from_static("https://any"));
+            let matcher = Matcher::builder().all(value.clone()).build();
+            let proxy = matcher.intercept(&Uri::from_static("https://any"));
             let is_known =
                 proxy.is_some_and(|proxy| matches!(proxy.uri().scheme_str(), Some("http" | "https")));
             if !value.is_empty() && !is_known {
@@ -52,22 +52,25 @@ impl Proxies {
             }
         }
 
-        Ok(Proxies(Arc::new(Matcher::builder().https(https.1).http(http.1).no(no).build())))
+        Ok(Proxies(Arc::new(Matcher::builder().https(https.1).http(http.1).no(no_proxy).build())))
     }
 
     pub fn to(&self, server: &Uri) -> Option<Intercept> {
         let host = server.host()?.trim_matches(['[', ']']);
-        let is_here = host == "localhost"
+        let is_local = host == "localhost"
             || OWN_REGISTRY.split(':').next() == Some(host)
             || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
-        if is_here { None } else { self.0.intercept(server) }
+        if is_local { None } else { self.0.intercept(server) }
     }
 
     /// The `Proxy-Authorization` value for a plain HTTP request. For HTTPS it is sent once, when the tunnel
     /// is opened.
     pub fn authorization(&self, server: &Uri) -> Option<HeaderValue> {
-        let proxy = self.to(server).filter(|_| server.scheme_str() == Some("http"))?;
-        proxy.basic_auth().cloned()
+        if server.scheme_str() != Some("http") {
+            return None;
+        }
+
+        self.to(server)?.basic_auth().cloned()
     }
 }
 
@@ -93,12 +96,12 @@ impl Service<Uri> for Way {
 
     fn call(&mut self, server: Uri) -> Self::Future {
         let Some(proxy) = self.proxies.to(&server) else {
-            let line = self.straight.call(server);
-            return Box::pin(async { Ok(Line { stream: line.await?.into(), asks_proxy: false }) });
+            let connecting = self.straight.call(server);
+            return Box::pin(async { Ok(Line { stream: connecting.await?.into(), asks_proxy: false }) });
         };
         if server.scheme_str() == Some("http") {
-            let line = self.to_proxy.call(proxy.uri().clone());
-            return Box::pin(async { Ok(Line { stream: line.await?, asks_proxy: true }) });
+            let connecting = self.to_proxy.call(proxy.uri().clone());
+            return Box::pin(async { Ok(Line { stream: connecting.await?, asks_proxy: true }) });
         }
 
         let mut tunnel = Tunnel::new(proxy.uri().clone(), self.to_proxy.clone());
@@ -106,8 +109,8 @@ impl Service<Uri> for Way {
             tunnel = tunnel.with_auth(authorization.clone());
         }
 
-        let line = tunnel.call(server);
-        Box::pin(async { Ok(Line { stream: line.await?, asks_proxy: false }) })
+        let connecting = tunnel.call(server);
+        Box::pin(async { Ok(Line { stream: connecting.await?, asks_proxy: false }) })
     }
 }
 

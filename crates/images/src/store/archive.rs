@@ -133,14 +133,14 @@ impl ImageStore {
         load.read(decompress(reader).map_err(ArchiveError::Damaged)?)?;
 
         let mut images = load.images(architectures)?;
-        let is_one = images.iter().all(|image| image.blobs[0] == images[0].blobs[0]);
-        if let Some(name) = name.filter(|_| is_one) {
+        let is_single_image = images.iter().all(|image| image.blobs[0] == images[0].blobs[0]);
+        if is_single_image && let Some(name) = name {
             images.truncate(1);
             images[0].name = Some(name.into());
         }
 
-        if let Some(why) = images.iter().find_map(|image| refuses(image.name.as_deref())) {
-            return Err(ArchiveError::BadName(why));
+        if let Some(reason) = images.iter().find_map(|image| refuses(image.name.as_deref())) {
+            return Err(ArchiveError::BadName(reason));
         }
 
         load.publish(&images)?;
@@ -163,8 +163,8 @@ enum Entry {
 
 impl Load<'_> {
     fn read(&mut self, reader: impl Read) -> Result<(), ArchiveError> {
-        let left = Cell::new(Some(BEFORE_DATA_MAX));
-        let mut archive = tar::Archive::new(Bounded { inner: reader, left: &left });
+        let header_budget = Cell::new(Some(BEFORE_DATA_MAX));
+        let mut archive = tar::Archive::new(Bounded { inner: reader, left: &header_budget });
         let entries = archive.entries().map_err(ArchiveError::Damaged)?;
         for (count, entry) in entries.enumerate() {
             if count >= ENTRIES_MAX {
@@ -172,7 +172,7 @@ impl Load<'_> {
             }
 
             let mut entry = entry.map_err(ArchiveError::Damaged)?;
-            left.set(None);
+            header_budget.set(None);
 
             let path = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
             if path.starts_with('/') || path.split('/').any(|part| part == "..") {
@@ -190,15 +190,15 @@ impl Load<'_> {
             } else if kind.is_symlink() || kind.is_hard_link() {
                 let target = entry.link_name_bytes().unwrap_or_default();
                 let target = String::from_utf8_lossy(&target).into_owned();
-                let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
-                let from = if kind.is_symlink() { folder } else { "" };
+                let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
+                let from = if kind.is_symlink() { directory } else { "" };
                 let target = resolved(from, &target);
                 self.files.insert(path, Entry::Link(target));
             }
 
             // Drain the remaining data, so that it does not count against the next entry's header limit.
             io::copy(&mut entry, &mut io::sink()).map_err(ArchiveError::Damaged)?;
-            left.set(Some(BEFORE_DATA_MAX));
+            header_budget.set(Some(BEFORE_DATA_MAX));
         }
 
         Ok(())
@@ -209,8 +209,8 @@ impl Load<'_> {
         let staged = Staged(self.store.stage());
         let (got, size) = copy_hashed(entry, &staged.0)?;
         if size < announced {
-            let cut = io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of file");
-            return Err(ArchiveError::Damaged(cut));
+            let truncated = io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of file");
+            return Err(ArchiveError::Damaged(truncated));
         }
 
         let named = path.strip_prefix("blobs/sha256/").and_then(|hex| Digest::from_hex(hex).ok());
@@ -252,6 +252,7 @@ impl Load<'_> {
         for entry in &index.manifests {
             let Some(image) = self.variants(entry, architectures)? else { continue };
             let names = &entry.annotations;
+            // The second blob is the configuration, by which `manifest.json` identifies an image.
             let names: Vec<Option<String>> = match (names.get(FULL_NAME), tags.get(&image.blobs[1].0)) {
                 (None, Some(tags)) => tags.iter().cloned().map(Some).collect(),
                 (full, _) => vec![full.or_else(|| names.get(NAME)).cloned()],
@@ -378,9 +379,11 @@ impl Load<'_> {
 
     /// Publishes only the blobs that the images need. The other staged files are deleted on drop.
     fn publish(&self, images: &[Loaded]) -> Result<(), ArchiveError> {
-        let mut done = BTreeSet::new();
+        let mut published = BTreeSet::new();
         for (digest, _) in images.iter().flat_map(Loaded::all).flat_map(|image| image.blobs.iter().rev()) {
-            if let Some((staged, _)) = self.staged.get(digest).filter(|_| done.insert(*digest)) {
+            if let Some((staged, _)) = self.staged.get(digest)
+                && published.insert(*digest)
+            {
                 let synced = File::open(&staged.0).and_then(|file| file.sync_all());
                 synced.and_then(|()| self.store.publish(&staged.0, digest)).map_err(ArchiveError::Store)?;
             }
@@ -391,12 +394,14 @@ impl Load<'_> {
 }
 
 /// Resolves a link's target relative to the link's directory.
-fn resolved(folder: &str, target: &str) -> String {
-    let mut parts: Vec<&str> = folder.split('/').filter(|part| !part.is_empty()).collect();
+fn resolved(directory: &str, target: &str) -> String {
+    let mut parts: Vec<&str> = directory.split('/').filter(|part| !part.is_empty()).collect();
     for part in target.split('/') {
         match part {
             "" | "." => {}
-            ".." => drop(parts.pop()),
+            ".." => {
+                parts.pop();
+            }
             part => parts.push(part),
         }
     }

@@ -58,11 +58,11 @@ impl ImageStore {
     /// Rereads a blob. If it no longer matches its digest, quarantines it and returns false.
     pub fn verify(&self, digest: &Digest) -> bool {
         let read = File::open(self.blob(digest)).and_then(Digest::of_reader);
-        let damaged = is_corrupt_read(digest, read.as_ref().copied());
-        if damaged {
+        let is_corrupt = is_corrupt_read(digest, read.as_ref().copied());
+        if is_corrupt {
             self.quarantine(digest);
         }
-        !damaged
+        !is_corrupt
     }
 
     /// Quarantines a corrupted blob, so that it counts as missing. Its data is kept until a good copy

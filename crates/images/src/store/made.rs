@@ -35,12 +35,12 @@ impl ImageStore {
         let mut upload = self.upload()?;
         let mut diff = Sha256::new();
         let mut gzip = GzEncoder::new(Sink(|bytes: &[u8]| upload.write(bytes)), Compression::fast());
-        let both = Sink(|bytes: &[u8]| {
+        let hash_and_compress = Sink(|bytes: &[u8]| {
             diff.update(bytes);
             gzip.write_all(bytes)
         });
 
-        pack::write(entries, BufWriter::with_capacity(128 << 10, both))?.flush()?;
+        pack::write(entries, BufWriter::with_capacity(128 << 10, hash_and_compress))?.flush()?;
         gzip.finish()?;
 
         let blob = upload.digest();

@@ -33,12 +33,12 @@ impl ImageStore {
     /// Plans an archive of these images. All their blobs must be in the store.
     pub fn save(&self, images: &[Saved]) -> Result<Saving, ManifestError> {
         let mut index = Vec::new();
-        let mut listed = Vec::new();
+        let mut docker_manifest = Vec::new();
         let mut blobs = BTreeMap::new();
         for Saved { manifest: digest, names } in images {
             let (document, manifest) = self.with_manifest(digest)?;
             let kind = if manifest.media_type.is_empty() { OCI_MANIFEST } else { &manifest.media_type };
-            let described = |name: Option<&String>| {
+            let descriptor = |name: Option<&String>| {
                 let mut entry = json!({"mediaType": kind, "digest": digest, "size": document.len()});
                 if let Some(name) = name {
                     // podman reads the second annotation and treats it as a full name.
@@ -48,23 +48,23 @@ impl ImageStore {
             };
 
             if names.is_empty() {
-                index.push(described(None));
+                index.push(descriptor(None));
             } else {
-                index.extend(names.iter().map(|name| described(Some(name))));
+                index.extend(names.iter().map(|name| descriptor(Some(name))));
             }
 
             let layers: Vec<String> = manifest.layers.iter().map(|layer| path(&layer.digest)).collect();
-            listed
+            docker_manifest
                 .push(json!({"Config": path(&manifest.config.digest), "RepoTags": names, "Layers": layers}));
             blobs.insert(*digest, document.len() as u64);
             blobs.extend(manifest.blobs().map(|blob| (blob.digest, blob.size)));
         }
 
-        let written = |value: Value| value.to_string().into_bytes();
+        let to_bytes = |value: Value| value.to_string().into_bytes();
         let documents = vec![
-            ("oci-layout", written(json!({"imageLayoutVersion": "1.0.0"}))),
-            ("index.json", written(json!({"schemaVersion": 2, "manifests": index}))),
-            ("manifest.json", written(json!(listed))),
+            ("oci-layout", to_bytes(json!({"imageLayoutVersion": "1.0.0"}))),
+            ("index.json", to_bytes(json!({"schemaVersion": 2, "manifests": index}))),
+            ("manifest.json", to_bytes(json!(docker_manifest))),
         ];
 
         Ok(Saving { documents, blobs })

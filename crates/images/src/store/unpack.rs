@@ -78,8 +78,8 @@ impl ImageStore {
     }
 
     fn known_layer(&self, ids: &LayerIds) -> Option<PathBuf> {
-        let [alone, dependent, _] = ids.names().map(|name| self.layers.join(name));
-        [alone, dependent].into_iter().find(|directory| directory.is_dir())
+        let [independent, dependent, _] = ids.names().map(|name| self.layers.join(name));
+        [independent, dependent].into_iter().find(|directory| directory.is_dir())
     }
 
     /// Attributes an unpack error to disk corruption if the blob no longer matches its digest.
@@ -94,38 +94,43 @@ impl ImageStore {
         }
     }
 
-    /// `below` lists the lower layers' directories, lowest first.
-    fn unpack_layer(&self, blob: &Digest, ids: &LayerIds, below: &[PathBuf]) -> Result<PathBuf, UnpackError> {
+    /// `lower_layers` lists the lower layers' directories, lowest first.
+    fn unpack_layer(
+        &self,
+        blob: &Digest,
+        ids: &LayerIds,
+        lower_layers: &[PathBuf],
+    ) -> Result<PathBuf, UnpackError> {
         let blob = *blob;
         let diff_id = ids.diff;
         let lock = self.unpacking().entry(diff_id).or_default().clone();
-        let _one = lock.lock();
-        let _last = Forget { store: self, diff_id: &diff_id, lock: &lock };
+        let _guard = lock.lock();
+        let _cleanup = Forget { store: self, diff_id: &diff_id, lock: &lock };
 
         if let Some(directory) = self.known_layer(ids) {
             return Ok(directory);
         }
 
         let staged = StagedTree(self.stage());
-        let store = |source| UnpackError::Store { blob, source };
-        files::open_dir(&staged.0).map_err(store)?;
+        let store_error = |source| UnpackError::Store { blob, source };
+        files::open_dir(&staged.0).map_err(store_error)?;
 
         let file = fs::File::open(self.blob(&blob)).map_err(|_| UnpackError::MissingBlob(blob))?;
-        let damaged = |error| UnpackError::Layer { blob, source: LayerError::Damaged(error) };
-        let reader = decompress(io::BufReader::with_capacity(128 << 10, file)).map_err(damaged)?;
+        let corrupted = |error| UnpackError::Layer { blob, source: LayerError::Damaged(error) };
+        let reader = decompress(io::BufReader::with_capacity(128 << 10, file)).map_err(corrupted)?;
         let mut hashed = Hashed { reader, hasher: Sha256::new() };
-        let depends = unpack(&mut hashed, &staged.0, below);
+        let depends = unpack(&mut hashed, &staged.0, lower_layers);
         let depends = depends.map_err(|source| UnpackError::Layer { blob, source })?;
 
         // The digest also covers any data after the archive's end marker.
-        io::copy(&mut hashed, &mut io::sink()).map_err(damaged)?;
+        io::copy(&mut hashed, &mut io::sink()).map_err(corrupted)?;
 
         let got = Digest::from_bytes(hashed.hasher.finalize().into());
         if got != diff_id {
             return Err(UnpackError::WrongDiffId { blob, diff_id, got });
         }
 
-        self.settle(&staged, ids, depends).map_err(store)
+        self.settle(&staged, ids, depends).map_err(store_error)
     }
 
     fn unpacking(&self) -> MutexGuard<'_, BTreeMap<Digest, Arc<Mutex<()>>>> {
@@ -133,14 +138,14 @@ impl ImageStore {
     }
 
     fn settle(&self, staged: &StagedTree, ids: &LayerIds, depends: bool) -> io::Result<PathBuf> {
-        let [alone, dependent, old] = ids.names().map(|name| self.layers.join(name));
-        let directory = if depends { dependent } else { alone };
+        let [independent, dependent, legacy] = ids.names().map(|name| self.layers.join(name));
+        let directory = if depends { dependent } else { independent };
         let layers = fs::File::open(&self.layers)?;
 
         // A directory with the legacy name may be in use by a running container. Its contents are the same,
         // so rename it instead of storing the layer twice.
-        if !depends && old.is_dir() {
-            fs::rename(&old, &directory)?;
+        if !depends && legacy.is_dir() {
+            fs::rename(&legacy, &directory)?;
         } else {
             nix::unistd::syncfs(&layers)?;
             fs::rename(&staged.0, &directory)?;
@@ -187,10 +192,10 @@ struct Forget<'a> {
 
 impl Drop for Forget<'_> {
     fn drop(&mut self) {
-        let mut all = self.store.unpacking();
+        let mut locks = self.store.unpacking();
         // One reference is this holder's, and one is the map's.
         if Arc::strong_count(self.lock) <= 2 {
-            all.remove(self.diff_id);
+            locks.remove(self.diff_id);
         }
     }
 }

@@ -41,8 +41,8 @@ fn store_image(store: &ImageStore, layers: &[Vec<u8>]) -> Digest {
 struct Mounted(PathBuf);
 
 impl Mounted {
-    fn new(place: &Path, layers: &[PathBuf]) -> Mounted {
-        let [root, top] = ["root", "top"].map(|name| place.join(name));
+    fn new(scratch: &Path, layers: &[PathBuf]) -> Mounted {
+        let [root, top] = ["root", "top"].map(|name| scratch.join(name));
         for directory in [&root, &top] {
             std::fs::create_dir_all(directory).unwrap();
         }
@@ -68,28 +68,28 @@ fn in_own_mounts() -> tempfile::TempDir {
 }
 
 /// What a container would see of an image.
-fn seen(place: &Path, store: &ImageStore, layers: &[Vec<u8>]) -> Seen {
+fn seen(scratch: &Path, store: &ImageStore, layers: &[Vec<u8>]) -> Seen {
     let (directories, _) = store.unpacked(&store_image(store, layers)).unwrap();
-    model::seen(&Mounted::new(place, &directories).0)
+    model::seen(&Mounted::new(scratch, &directories).0)
 }
 
 #[test]
 fn layers_show_what_the_same_archives_do_in_order() {
-    let place = in_own_mounts();
-    let store = ImageStore::open(&place.path().join("data")).unwrap();
+    let scratch = in_own_mounts();
+    let store = ImageStore::open(&scratch.path().join("data")).unwrap();
     for seed in 0..60 {
         let mut model = Model::new();
         let mut random = model::Random(seed);
         let layers: Vec<Vec<u8>> = (0..4).map(|_| model.random_layer(&mut random)).collect();
-        let found = seen(place.path(), &store, &layers);
+        let found = seen(scratch.path(), &store, &layers);
         model::compare(&found, &model.seen(), &format!("seed {seed}"));
     }
 }
 
 #[test]
 fn what_an_archive_leaves_to_the_layers_below_is_theirs() {
-    let place = in_own_mounts();
-    let store = ImageStore::open(&place.path().join("data")).unwrap();
+    let scratch = in_own_mounts();
+    let store = ImageStore::open(&scratch.path().join("data")).unwrap();
 
     let capability = b"\x01\0\0\x02\0\x20\0\0\0\0\0\0\0\0\0\0\0\0\0\0".as_slice();
     let base = vec![
@@ -109,7 +109,7 @@ fn what_an_archive_leaves_to_the_layers_below_is_theirs() {
 
     let mut model = Model::new();
     let layers = [model.layer(&base), model.layer(&upper)];
-    let found = seen(place.path(), &store, &layers);
+    let found = seen(scratch.path(), &store, &layers);
     model::compare(&found, &model.seen(), "the image");
 
     // Explicit checks, so that the test does not rely on the model alone.
@@ -128,9 +128,9 @@ fn what_an_archive_leaves_to_the_layers_below_is_theirs() {
 /// Uses GNU tar's archives of a large sparse file, and of attribute values that contain newlines.
 #[test]
 fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
-    let place = in_own_mounts();
-    let store = ImageStore::open(&place.path().join("data")).unwrap();
-    let from = place.path().join("from");
+    let scratch = in_own_mounts();
+    let store = ImageStore::open(&scratch.path().join("data")).unwrap();
+    let from = scratch.path().join("from");
     std::fs::create_dir(&from).unwrap();
 
     let long = "n".repeat(120);
@@ -148,13 +148,13 @@ fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
         ("security.capability", b"\x01\0\0\x02\n\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0"),
     ];
 
-    for (name, value) in values.iter() {
+    for (name, value) in values {
         xattr::set(&odd, name, value).unwrap();
     }
 
-    for (format, more) in [("gnu", None), ("posix", Some("--xattrs-include=*"))] {
+    for (format, xattr_flag) in [("gnu", None), ("posix", Some("--xattrs-include=*"))] {
         let mut tar = std::process::Command::new("tar");
-        tar.args(["--sparse", &format!("--format={format}"), "-c", "."]).args(more);
+        tar.args(["--sparse", &format!("--format={format}"), "-c", "."]).args(xattr_flag);
         let archive = tar.current_dir(&from).output().unwrap();
         assert!(archive.status.success(), "{}", String::from_utf8_lossy(&archive.stderr));
         assert!(archive.stdout.len() < 1 << 20);
@@ -164,11 +164,11 @@ fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
         assert!(std::fs::read(&unpacked).unwrap() == std::fs::read(&sparse).unwrap(), "{format}");
 
         let found = unpacked.metadata().unwrap();
-        let wanted = sparse.metadata().unwrap();
+        let expected = sparse.metadata().unwrap();
         assert!(found.blocks() * 512 < 1 << 20, "{format}: {} blocks", found.blocks());
 
-        if more.is_some() {
-            assert_eq!(found.modified().unwrap(), wanted.modified().unwrap());
+        if xattr_flag.is_some() {
+            assert_eq!(found.modified().unwrap(), expected.modified().unwrap());
             for (name, value) in values {
                 assert_eq!(xattr::get(directories[0].join("odd"), name).unwrap().as_deref(), Some(value));
             }
@@ -178,42 +178,43 @@ fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
 
 #[test]
 fn only_images_with_the_same_below_share_what_depends_on_it() {
-    let place = in_own_mounts();
-    let data = place.path().join("data");
+    let scratch = in_own_mounts();
+    let data = scratch.path().join("data");
     let store = ImageStore::open(&data).unwrap();
 
     let base = |mode: u32| Model::new().layer(&[entry("tmp", What::Directory).mode(mode)]);
-    let named = Model::new().layer(&[entry("etc", What::Directory), entry("etc/a", What::File("a".into()))]);
-    let unnamed = Model::new().layer(&[entry("tmp/a", What::File("a".into()))]);
+    let independent =
+        Model::new().layer(&[entry("etc", What::Directory), entry("etc/a", What::File("a".into()))]);
+    let dependent = Model::new().layer(&[entry("tmp/a", What::File("a".into()))]);
     let images = [
-        vec![base(0o1777), named.clone(), unnamed.clone()],
-        vec![base(0o700), named.clone(), unnamed.clone()],
+        vec![base(0o1777), independent.clone(), dependent.clone()],
+        vec![base(0o700), independent.clone(), dependent.clone()],
         // As the lowest layer, its contents depend on there being no lower layers.
-        vec![unnamed.clone(), named.clone()],
+        vec![dependent.clone(), independent.clone()],
         // The kernel rejects duplicate directories.
-        vec![named.clone(), base(0o1777), named.clone(), unnamed.clone()],
+        vec![independent.clone(), base(0o1777), independent.clone(), dependent.clone()],
     ];
 
-    let modes = images.each_ref().map(|layers| seen(place.path(), &store, layers)["tmp"].mode);
+    let modes = images.each_ref().map(|layers| seen(scratch.path(), &store, layers)["tmp"].mode);
     assert_eq!(modes, [0o1777, 0o700, 0o755, 0o1777]);
 
     let layers = || std::fs::read_dir(data.join("layers")).unwrap().count();
-    assert_eq!(layers(), 7, "two bases, the one named, and the other over each of four");
+    assert_eq!(layers(), 7, "two bases, the independent layer, and the dependent one for each image");
 
     let live = BTreeSet::from([store_image(&store, &images[1])]);
-    let far = i64::MAX;
-    store.collect_garbage(&live, Duration::ZERO, far).unwrap();
+    let far_future = i64::MAX;
+    store.collect_garbage(&live, Duration::ZERO, far_future).unwrap();
     assert_eq!(layers(), 3);
-    assert_eq!(seen(place.path(), &store, &images[1])["tmp"].mode, 0o700);
+    assert_eq!(seen(scratch.path(), &store, &images[1])["tmp"].mode, 0o700);
 
-    store.collect_garbage(&BTreeSet::new(), Duration::ZERO, far).unwrap();
+    store.collect_garbage(&BTreeSet::new(), Duration::ZERO, far_future).unwrap();
     assert_eq!(layers(), 0);
 }
 
 #[test]
 fn layers_of_the_first_release_are_taken_over_under_the_containers_that_use_them() {
-    let place = in_own_mounts();
-    let data = place.path().join("data");
+    let scratch = in_own_mounts();
+    let data = scratch.path().join("data");
     let store = ImageStore::open(&data).unwrap();
     let layers = [
         Model::new().layer(&[entry("tmp", What::Directory).mode(0o1777), entry("a", What::File("a".into()))]),
@@ -228,8 +229,8 @@ fn layers_of_the_first_release_are_taken_over_under_the_containers_that_use_them
     std::fs::create_dir_all(old[1].join("tmp")).unwrap();
     std::fs::write(old[1].join("tmp/b"), "b").unwrap();
 
-    let running = Mounted::new(&place.path().join("old"), &old);
-    let found = seen(place.path(), &store, &layers);
+    let running = Mounted::new(&scratch.path().join("old"), &old);
+    let found = seen(scratch.path(), &store, &layers);
     assert_eq!((found["tmp"].mode, found.contains_key("tmp/b")), (0o1777, true));
     assert!(!old[0].exists(), "it has the new name");
 
@@ -237,6 +238,9 @@ fn layers_of_the_first_release_are_taken_over_under_the_containers_that_use_them
     store.collect_garbage(&live, Duration::ZERO, i64::MAX).unwrap();
 
     for file in ["a", "tmp/b"] {
-        assert!(std::fs::read(running.0.join(file)).is_ok(), "{file} is still there for who runs");
+        assert!(
+            std::fs::read(running.0.join(file)).is_ok(),
+            "{file} is still readable in the running container"
+        );
     }
 }

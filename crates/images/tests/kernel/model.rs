@@ -30,9 +30,9 @@ pub struct Entry {
     xattrs: BTreeMap<String, Vec<u8>>,
 }
 
-pub fn entry(path: &str, what: What) -> Entry {
-    let mode = if what == What::Directory { 0o755 } else { 0o644 };
-    Entry { path: path.into(), what, mode, owner: 0, time: 1000, xattrs: BTreeMap::new() }
+pub fn entry(path: &str, kind: What) -> Entry {
+    let mode = if kind == What::Directory { 0o755 } else { 0o644 };
+    Entry { path: path.into(), what: kind, mode, owner: 0, time: 1000, xattrs: BTreeMap::new() }
 }
 
 impl Entry {
@@ -70,15 +70,15 @@ pub type Seen = BTreeMap<String, Node>;
 pub fn seen(root: &Path) -> Seen {
     let mut found = Seen::new();
     let mut names = BTreeMap::new();
-    let mut rest = vec![root.to_path_buf()];
-    while let Some(directory) = rest.pop() {
+    let mut pending = vec![root.to_path_buf()];
+    while let Some(directory) = pending.pop() {
         for entry in std::fs::read_dir(directory).unwrap().flatten() {
             let path = entry.path();
             let data = path.symlink_metadata().unwrap_or_else(|error| panic!("{path:?}: {error}"));
             let name = path.strip_prefix(root).unwrap().to_str().unwrap().to_owned();
 
-            let what = if data.is_dir() {
-                rest.push(path.clone());
+            let kind = if data.is_dir() {
+                pending.push(path.clone());
                 What::Directory
             } else if data.is_symlink() {
                 What::Symlink(std::fs::read_link(&path).unwrap().to_str().unwrap().into())
@@ -96,7 +96,7 @@ pub fn seen(root: &Path) -> Seen {
             let time = u64::try_from(data.mtime()).unwrap();
             let time = if time > 1_000_000 { 0 } else { time };
             let first_name = data.ino().to_string();
-            let node = Node { what, mode, owner: data.uid(), time, xattrs, first_name };
+            let node = Node { what: kind, mode, owner: data.uid(), time, xattrs, first_name };
             assert_eq!(data.uid(), data.gid());
 
             found.insert(name, node);
@@ -111,10 +111,10 @@ pub fn seen(root: &Path) -> Seen {
 }
 
 /// Fails on the first difference.
-pub fn compare(found: &Seen, wanted: &Seen, what: &str) {
-    let paths: BTreeSet<&String> = found.keys().chain(wanted.keys()).collect();
+pub fn compare(found: &Seen, expected: &Seen, kind: &str) {
+    let paths: BTreeSet<&String> = found.keys().chain(expected.keys()).collect();
     for path in paths {
-        assert_eq!(found.get(path), wanted.get(path), "{what}: {path}");
+        assert_eq!(found.get(path), expected.get(path), "{kind}: {path}");
     }
 }
 
@@ -152,20 +152,20 @@ impl Model {
         self.own.clear();
         let mut entries: Vec<Entry> = Vec::new();
         for _ in 0..random.below(3) {
-            let what = if random.below(3) == 0 { What::Opaque } else { What::Whiteout };
-            entries.push(entry(&random.path(), what));
+            let kind = if random.below(3) == 0 { What::Opaque } else { What::Whiteout };
+            entries.push(entry(&random.path(), kind));
         }
 
         for _ in 0..random.below(8) {
             let text = random.below(1000).to_string();
-            let what = match random.below(8) {
+            let kind = match random.below(8) {
                 0..3 => What::Directory,
                 3..5 => What::File(text.clone()),
                 5 => What::Symlink(["", "/", "../"][random.below(3)].to_owned() + &random.path()),
                 _ => What::Link(random.path()),
             };
 
-            let next = entry(&random.path(), what).mode([0o755, 0o1777, 0o640][random.below(3)]);
+            let next = entry(&random.path(), kind).mode([0o755, 0o1777, 0o640][random.below(3)]);
             let next = Entry { time: random.below(1000) as u64, ..next.owner([0, 7][random.below(2)]) };
             entries.push(if matches!(next.what, What::File(_) | What::Directory) && random.below(2) == 0 {
                 next.xattr("user.text", text.as_bytes())
@@ -180,16 +180,19 @@ impl Model {
                 Path::new(known).starts_with(&entry.path) || Path::new(&entry.path).starts_with(known)
             };
             let fits = !paths.iter().any(clashes) || matches!(entry.what, What::Whiteout | What::Opaque);
-            let before = (self.names.clone(), self.files.len(), self.own.clone());
-            let applied = fits && self.apply(entry);
+            let names_before = self.names.clone();
+            let file_count_before = self.files.len();
+            let written_before = self.own.clone();
 
+            let applied = fits && self.apply(entry);
             if !applied {
-                self.names = before.0;
-                self.own = before.2;
-                self.files.truncate(before.1);
+                self.names = names_before;
+                self.own = written_before;
+                self.files.truncate(file_count_before);
+            } else if entry.what != What::Directory {
+                paths.push(entry.path.clone());
             }
 
-            paths.extend(Some(entry.path.clone()).filter(|_| applied && entry.what != What::Directory));
             applied
         });
 
@@ -209,9 +212,9 @@ impl Model {
             return true;
         }
 
-        let node = |what: What| Node {
-            mode: if matches!(what, What::Symlink(_)) { 0 } else { entry.mode },
-            what,
+        let node = |kind: What| Node {
+            mode: if matches!(kind, What::Symlink(_)) { 0 } else { entry.mode },
+            what: kind,
             owner: entry.owner,
             time: entry.time,
             xattrs: entry.xattrs.clone(),
@@ -229,8 +232,8 @@ impl Model {
                 self.remove(&path, false);
             }
             What::Directory => {
-                let is_there = self.at(&path).is_some_and(|known| known.what == What::Directory);
-                if !is_there {
+                let exists = self.at(&path).is_some_and(|known| known.what == What::Directory);
+                if !exists {
                     self.remove(&path, true);
                 }
                 self.insert(&path, node(What::Directory));
@@ -283,45 +286,48 @@ impl Model {
 
     /// Resolves the symlinks in a directory path, creating missing directories.
     fn resolve(&mut self, path: &str) -> Option<String> {
-        let mut real = String::new();
+        let mut resolved = String::new();
         let mut links = 0;
-        let mut rest: Vec<String> = path.split('/').rev().map(String::from).collect();
-        while let Some(name) = rest.pop() {
+        let mut pending: Vec<String> = path.split('/').rev().map(String::from).collect();
+        while let Some(name) = pending.pop() {
             if name.is_empty() {
                 continue;
             }
 
             if name == ".." {
-                real = real.rsplit_once('/').map_or(String::new(), |(parent, _)| parent.into());
+                resolved = resolved.rsplit_once('/').map_or(String::new(), |(parent, _)| parent.into());
                 continue;
             }
 
-            let here = join(&real, &name);
-            match self.at(&here).map(|node| node.what.clone()) {
-                Some(What::Directory) => real = here,
+            let current = join(&resolved, &name);
+            match self.at(&current).map(|node| node.what.clone()) {
+                Some(What::Directory) => resolved = current,
                 Some(What::Symlink(target)) => {
                     links += 1;
                     if links > 40 {
                         return None;
                     }
                     if target.starts_with('/') {
-                        real.clear();
+                        resolved.clear();
                     }
 
-                    rest.extend(target.split('/').rev().map(String::from));
+                    pending.extend(target.split('/').rev().map(String::from));
                 }
-                Some(_) if self.own.contains(&here) => return None,
+                Some(_) if self.own.contains(&current) => return None,
                 _ => {
-                    let what = What::Directory;
+                    let kind = What::Directory;
                     let xattrs = BTreeMap::new();
                     let first_name = String::new();
-                    self.insert(&here, Node { what, mode: 0o755, owner: 0, time: 0, xattrs, first_name });
-                    real = here;
+                    self.insert(
+                        &current,
+                        Node { what: kind, mode: 0o755, owner: 0, time: 0, xattrs, first_name },
+                    );
+                    resolved = current;
                 }
             }
         }
 
-        Some(real)
+        Some(resolved)
     }
 }
 

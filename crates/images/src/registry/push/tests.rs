@@ -50,19 +50,19 @@ async fn read(stream: &mut BufReader<TcpStream>) -> Option<Asked> {
 }
 
 async fn respond(
-    asked: &Asked,
+    request: &Asked,
     stream: &mut BufReader<TcpStream>,
     port: u16,
-    shelf: &Mutex<Shelf>,
+    fake: &Mutex<Shelf>,
 ) -> Option<Vec<u8>> {
-    let Asked { method, path, headers } = asked;
+    let Asked { method, path, headers } = request;
     let header = |name: &str| headers.get(name).map(String::as_str);
     let query = path.split_once('?').map_or("", |(_, query)| query);
 
     if path.starts_with("/token") {
         assert_eq!(
             query, "scope=repository:team/app:pull,push&scope=repository:team/base:pull&service=s",
-            "writing is asked for from the beginning"
+            "the first token request already includes push"
         );
 
         return Some(if header("authorization") == Some("Basic dXNlcjpzZWNyZXQ=") {
@@ -73,53 +73,53 @@ async fn respond(
     }
 
     if header("authorization") != Some("Bearer T") {
-        let asks = format!(
+        let challenge = format!(
             "Bearer realm=\"http://127.0.0.1:{port}/token\",service=\"s\",scope=\"repository:team/app:pull\""
         );
-        return Some(answer(&format!("401 Unauthorized\r\nWWW-Authenticate: {asks}"), b""));
+        return Some(answer(&format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}"), b""));
     }
 
-    shelf.lock().asked.push(format!("{method} {path}"));
-    let there = |what: &str| shelf.lock().kept.contains_key(what);
+    fake.lock().asked.push(format!("{method} {path}"));
+    let has = |what: &str| fake.lock().kept.contains_key(what);
     match method.as_str() {
-        "HEAD" if there(path) => Some(answer("200 OK", b"")),
+        "HEAD" if has(path) => Some(answer("200 OK", b"")),
         "POST" if query.contains("&from=team/base") => Some(answer("201 Created", b"")),
         "POST" => Some(answer("202 Accepted\r\nLocation: /v2/up/1?_state=x%3D", b"")),
         "PUT" => {
             let mut body = vec![0; header("content-length")?.parse().ok()?];
-            if path.starts_with("/v2/up/") && !std::mem::replace(&mut shelf.lock().broke, true) {
+            if path.starts_with("/v2/up/") && !std::mem::replace(&mut fake.lock().broke, true) {
                 body.truncate(SIZE / 2);
                 stream.read_exact(&mut body).await.ok()?;
                 return None;
             }
 
             stream.read_exact(&mut body).await.ok()?;
-            shelf.lock().kept.insert(path.clone(), body);
+            fake.lock().kept.insert(path.clone(), body);
             Some(answer("201 Created", b""))
         }
         _ => Some(answer("404 Not Found", b"")),
     }
 }
 
-async fn serve(listener: TcpListener, shelf: &Mutex<Shelf>) {
+async fn serve(listener: TcpListener, fake: &Mutex<Shelf>) {
     let port = listener.local_addr().unwrap().port();
     loop {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
-        let Some(asked) = read(&mut stream).await else { continue };
-        if let Some(answer) = respond(&asked, &mut stream, port, shelf).await {
+        let Some(request) = read(&mut stream).await else { continue };
+        if let Some(answer) = respond(&request, &mut stream, port, fake).await {
             let _ = stream.write_all(&answer).await;
         }
     }
 }
 
-fn with_registry<T>(shelf: &Mutex<Shelf>, act: impl AsyncFnOnce(u16) -> T) -> T {
+fn with_registry<T>(fake: &Mutex<Shelf>, act: impl AsyncFnOnce(u16) -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::select! {
             done = act(port) => done,
-            () = serve(listener, shelf) => unreachable!(),
+            () = serve(listener, fake) => unreachable!(),
         }
     })
 }
@@ -138,13 +138,18 @@ fn a_registry_is_sent_what_it_lacks_again_where_the_line_broke() {
     let open = || File::open(folder.path().join("blob"));
     let sent = AtomicU64::new(0);
     let [new, old, other] = [&bytes[..], b"old", b"other"].map(Digest::of);
-    let shelf = Mutex::new(Shelf::default());
-    shelf.lock().kept.insert(format!("/v2/team/app/blobs/{old}"), Vec::new());
+    let fake = Mutex::new(Shelf::default());
+    fake.lock().kept.insert(format!("/v2/team/app/blobs/{old}"), Vec::new());
 
-    with_registry(&shelf, async |port| {
+    with_registry(&fake, async |port| {
         let registry = registry(port, &keys(port));
-        let blob =
-            |digest, perhaps_of| Blob { digest, size: SIZE as u64, perhaps_of, open: &open, sent: &sent };
+        let blob = |digest, mount_from| Blob {
+            digest,
+            size: SIZE as u64,
+            perhaps_of: mount_from,
+            open: &open,
+            sent: &sent,
+        };
         assert_eq!(registry.push_blob(&blob(old, None)).await.unwrap(), Sent::WasThere);
         assert_eq!(
             registry.push_blob(&blob(other, Some("team/base"))).await.unwrap(),
@@ -159,25 +164,27 @@ fn a_registry_is_sent_what_it_lacks_again_where_the_line_broke() {
         registry.push_manifest(b"{}", OCI_MANIFEST, Some(&new)).await.unwrap();
     });
 
-    let shelf = shelf.into_inner();
-    assert_eq!(shelf.kept[&format!("/v2/up/1?_state=x%3D&digest={new}")], bytes);
-    assert_eq!(shelf.kept["/v2/team/app/manifests/1"], b"{}");
-    assert!(shelf.kept.contains_key(&format!("/v2/team/app/manifests/{new}")));
-    assert!(shelf.broke && shelf.asked.iter().filter(|asked| asked.starts_with("PUT /v2/up/")).count() == 2);
+    let fake = fake.into_inner();
+    assert_eq!(fake.kept[&format!("/v2/up/1?_state=x%3D&digest={new}")], bytes);
+    assert_eq!(fake.kept["/v2/team/app/manifests/1"], b"{}");
+    assert!(fake.kept.contains_key(&format!("/v2/team/app/manifests/{new}")));
+    assert!(
+        fake.broke && fake.asked.iter().filter(|request| request.starts_with("PUT /v2/up/")).count() == 2
+    );
 }
 
 #[test]
 fn who_may_not_push_is_told_what_to_do() {
-    let shelf = Mutex::new(Shelf::default());
-    with_registry(&shelf, async |port| {
+    let fake = Mutex::new(Shelf::default());
+    with_registry(&fake, async |port| {
         let push = async |keys: &[Key]| {
             registry(port, keys).push_manifest(b"{}", OCI_MANIFEST, None).await.unwrap_err().to_string()
         };
-        let said = push(&[]).await;
-        assert!(said.contains(&format!("'skein login 127.0.0.1:{port}' first")), "{said}");
+        let message = push(&[]).await;
+        assert!(message.contains(&format!("'skein login 127.0.0.1:{port}' first")), "{message}");
 
-        let said = push(&keys(port)[..1]).await;
-        assert!(said.contains("does not allow the logged-in user"), "{said}");
+        let message = push(&keys(port)[..1]).await;
+        assert!(message.contains("does not allow the logged-in user"), "{message}");
     });
 }
 
@@ -191,14 +198,19 @@ fn a_user_is_known_or_not() {
         let serve = async {
             loop {
                 let mut stream = BufReader::new(listener.accept().await.unwrap().0);
-                let Some(asked) = read(&mut stream).await else { continue };
+                let Some(request) = read(&mut stream).await else { continue };
 
-                assert_eq!(asked.path, "/v2/");
-                let knows =
-                    asked.headers.get("authorization").is_some_and(|value| value == "Basic dXNlcjpzZWNyZXQ=");
-                let said =
-                    if knows { "200 OK" } else { "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"x\"" };
-                let _ = stream.write_all(&answer(said, b"{}")).await;
+                assert_eq!(request.path, "/v2/");
+                let is_authorized = request
+                    .headers
+                    .get("authorization")
+                    .is_some_and(|value| value == "Basic dXNlcjpzZWNyZXQ=");
+                let status = if is_authorized {
+                    "200 OK"
+                } else {
+                    "401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"x\""
+                };
+                let _ = stream.write_all(&answer(status, b"{}")).await;
             }
         };
 
@@ -210,8 +222,8 @@ fn a_user_is_known_or_not() {
 
         let checks = async {
             check("secret").await.unwrap();
-            let said = check("wrong").await.unwrap_err().to_string();
-            assert!(said.contains("rejected the username and password"), "{said}");
+            let message = check("wrong").await.unwrap_err().to_string();
+            assert!(message.contains("rejected the username and password"), "{message}");
         };
 
         tokio::select! {

@@ -53,30 +53,30 @@ async fn pull(registry: &Registry) -> String {
     };
     let (digest, size) = found.blobs[1];
 
-    let (sender, mut pieces) = mpsc::channel(1);
-    let so_far = AtomicU64::new(0);
-    let came = async {
-        let came = registry.blob(&digest, size, &sender, &so_far).await;
+    let (sender, mut chunks) = mpsc::channel(1);
+    let progress = AtomicU64::new(0);
+    let download = async {
+        let download = registry.blob(&digest, size, &sender, &progress).await;
         drop(sender);
-        came
+        download
     };
 
-    let kept = async {
+    let ingestion = async {
         let mut ingest = store.ingest(&digest, size)?;
-        while let Some(piece) = pieces.recv().await {
-            ingest.write(&piece)?;
+        while let Some(chunk) = chunks.recv().await {
+            ingest.write(&chunk)?;
         }
 
-        drop(pieces);
+        drop(chunks);
         ingest.finish()
     };
 
-    let (came, kept): (_, Result<(), PutError>) = tokio::join!(came, kept);
+    let (download, ingestion): (_, Result<(), PutError>) = tokio::join!(download, ingestion);
     for directory in ["staging", "blobs/sha256"] {
         assert_eq!(std::fs::read_dir(place.path().join(directory)).unwrap().count(), 0);
     }
 
-    came.map_or_else(|error| error.to_string(), |()| kept.unwrap_err().to_string())
+    download.map_or_else(|error| error.to_string(), |()| ingestion.unwrap_err().to_string())
 }
 
 /// Returns the pull error from a registry whose correct responses are overridden by `respond`.
@@ -85,20 +85,20 @@ fn lie(name: &str, respond: impl Fn(&str, u16) -> Option<(Vec<u8>, Then)>) -> St
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let truth = |path: &str| match path {
+        let correct_response = |path: &str| match path {
             "/v2/a/manifests/1" => answer("200 OK", &manifest()),
             _ if path.contains("/blobs/") => answer("200 OK", LAYER),
             _ => answer("404 Not Found", b""),
         };
 
         let registry = image(port, name, &keys(port));
-        let said = tokio::select! {
-            said = pull(&registry) => said,
-            () = serve(listener, |path| respond(path, port).unwrap_or_else(|| (truth(path), Then::Close))) => unreachable!(),
+        let message = tokio::select! {
+            message = pull(&registry) => message,
+            () = serve(listener, |path| respond(path, port).unwrap_or_else(|| (correct_response(path), Then::Close))) => unreachable!(),
         };
-        assert!(said.contains(&format!("127.0.0.1:{port}")) || said.starts_with("blob"), "{said}");
+        assert!(message.contains(&format!("127.0.0.1:{port}")) || message.starts_with("blob"), "{message}");
 
-        said
+        message
     })
 }
 
@@ -115,7 +115,7 @@ fn a_lying_registry_is_found_out_and_leaves_nothing() {
     let trickle = || Then::Repeat(b"1\r\nx\r\n", Duration::from_millis(20));
     let long = head("Content-Length: 100000000\r\n");
     let chunked = head("Transfer-Encoding: chunked\r\n");
-    for (said, words) in [
+    for (message, words) in [
         (blob(answer("200 OK", &other), close), "the received data has the digest"),
         (blob(answer("200 OK", &LAYER[1..]), close), "a blob is truncated"),
         (blob(answer("200 OK", &[LAYER, b"more"].concat()), close), "is larger than the 33 bytes"),
@@ -123,7 +123,7 @@ fn a_lying_registry_is_found_out_and_leaves_nothing() {
         (blob(long, endless), "is larger than the 33 bytes"),
         (blob(chunked, trickle), "received less than 65536 bytes"),
     ] {
-        assert!(said.contains(words), "{said}");
+        assert!(message.contains(words), "{message}");
     }
 
     assert_eq!(LEAST, 65536);
@@ -137,7 +137,7 @@ fn manifests_that_lie_are_refused() {
         })
     };
 
-    let itself = {
+    let cyclic_index = {
         // An index that is served for every digest, including the one that it lists.
         let platform = json!({"os": "linux", "architecture": api::ARCHITECTURE});
         let entry = json!({"mediaType": manifest::OCI_INDEX, "digest": Digest::of(b"me"), "size": 1, "platform": platform});
@@ -150,13 +150,13 @@ fn manifests_that_lie_are_refused() {
         Some((head, Then::Repeat(&[b' '; 65536], Duration::ZERO)))
     });
 
-    for (said, words) in [
-        (manifest_is("a:1", itself), "does not match the digest in the index"),
+    for (message, words) in [
+        (manifest_is("a:1", cyclic_index), "does not match the digest in the index"),
         (manifest_is(&other, manifest()), "does not match the requested digest"),
         (manifest_is("a:1", b"<html>".to_vec()), "an unusable manifest"),
         (endless, "larger than 4194304 bytes"),
     ] {
-        assert!(said.contains(words), "{said}");
+        assert!(message.contains(words), "{message}");
     }
 }
 
@@ -164,17 +164,18 @@ fn manifests_that_lie_are_refused() {
 fn whoever_gives_tokens_may_talk_nonsense() {
     let token_is = |bytes: &'static [u8]| {
         lie("a:1", move |path, port| {
-            let asks = format!(
+            let challenge = format!(
                 "401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://127.0.0.1:{port}/token\""
             );
-            let said = if path.starts_with("/token") { answer("200 OK", bytes) } else { answer(&asks, b"") };
-            Some((said, Then::Close))
+            let response =
+                if path.starts_with("/token") { answer("200 OK", bytes) } else { answer(&challenge, b"") };
+            Some((response, Then::Close))
         })
     };
 
     for bytes in [b"<html>".as_slice(), b"[]", br#"{"token": 7}"#, br#"{"token": "a\r\nHost: b"}"#] {
-        let said = token_is(bytes);
-        assert!(said.contains("/token returned no token"), "{said}");
+        let response = token_is(bytes);
+        assert!(response.contains("/token returned no token"), "{response}");
     }
 }
 
@@ -185,9 +186,9 @@ fn a_tag_that_moves_in_mid_pull_gives_one_image_or_the_other() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
 
-        let asked = AtomicU64::new(0);
+        let requests = AtomicU64::new(0);
         let respond = |path: &str| {
-            let of_tag = match asked.fetch_add(1, Ordering::Relaxed) {
+            let of_tag = match requests.fetch_add(1, Ordering::Relaxed) {
                 0 => index(),
                 _ => b"{}".to_vec(),
             };

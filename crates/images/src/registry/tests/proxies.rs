@@ -17,10 +17,10 @@ use crate::registry::http::{Http, Payload, whole};
 use crate::registry::way::Proxies;
 
 /// Serves one request and returns its head.
-async fn proxy(listener: &TcpListener, says: &[u8]) -> String {
+async fn proxy(listener: &TcpListener, response: &[u8]) -> String {
     let (mut stream, _) = listener.accept().await.unwrap();
     let request = read_head(&mut stream).await;
-    stream.write_all(says).await.unwrap();
+    stream.write_all(response).await.unwrap();
     request
 }
 
@@ -32,8 +32,8 @@ async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> String {
     String::from_utf8(request).unwrap().to_lowercase()
 }
 
-fn proxies(https: &str, http: &str, no: &str) -> Result<Proxies, RegistryError> {
-    Proxies::new(("HTTPS_PROXY", https.into()), ("HTTP_PROXY", http.into()), no)
+fn proxies(https: &str, http: &str, no_proxy: &str) -> Result<Proxies, RegistryError> {
+    Proxies::new(("HTTPS_PROXY", https.into()), ("HTTP_PROXY", http.into()), no_proxy)
 }
 
 #[test]
@@ -43,41 +43,41 @@ fn a_registry_is_asked_through_the_proxy_of_its_scheme() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://user:word@{}", listener.local_addr().unwrap());
         let http = Http::by(proxies(&address, &address, "").unwrap(), &Default::default()).unwrap();
-        let ask = async |url: &str| http.send(&Method::GET, url, Vec::new(), &Payload::Nothing).await;
+        let get = async |url: &str| http.send(&Method::GET, url, Vec::new(), &Payload::Nothing).await;
 
         let yes = answer("200 OK", b"yes");
-        let (said, request) = tokio::join!(ask("http://r.test:5000/v2/a"), proxy(&listener, &yes));
-        assert_eq!(whole(said.unwrap().into_body(), "r.test", 9).await.unwrap(), b"yes");
+        let (response, request) = tokio::join!(get("http://r.test:5000/v2/a"), proxy(&listener, &yes));
+        assert_eq!(whole(response.unwrap().into_body(), "r.test", 9).await.unwrap(), b"yes");
         assert!(request.starts_with("get http://r.test:5000/v2/a http/1.1\r\n"), "{request}");
         assert!(request.contains("proxy-authorization: basic dxnlcjp3b3jk\r\n"), "{request}");
 
         let refusal = answer("403 Forbidden", b"");
-        let (said, request) = tokio::join!(ask("https://r.test/v2/a"), proxy(&listener, &refusal));
+        let (response, request) = tokio::join!(get("https://r.test/v2/a"), proxy(&listener, &refusal));
         assert!(request.starts_with("connect r.test:443 http/1.1\r\n"), "{request}");
         assert!(request.contains("proxy-authorization: basic dxnlcjp3b3jk\r\n"), "{request}");
-        let said = said.unwrap_err().to_string();
+        let response = response.unwrap_err().to_string();
         let words = format!(
             "https://r.test is unreachable: through the proxy http://{}: ",
             listener.local_addr().unwrap()
         );
-        assert!(said.contains(&words) && !said.contains("word@"), "{said}");
+        assert!(response.contains(&words) && !response.contains("word@"), "{response}");
     });
 }
 
 #[test]
 fn tls_goes_through_the_proxy_to_the_registry_itself() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let own = rcgen::generate_simple_self_signed(vec!["r.test".into()]).unwrap();
-    let place = tempfile::tempdir().unwrap();
-    let authority = place.path().join("r.crt");
-    std::fs::write(&authority, own.cert.pem()).unwrap();
+    let certified = rcgen::generate_simple_self_signed(vec!["r.test".into()]).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let authority = directory.path().join("r.crt");
+    std::fs::write(&authority, certified.cert.pem()).unwrap();
 
-    let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
+    let key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![own.cert.der().clone()], key)
+        .with_single_cert(vec![certified.cert.der().clone()], key)
         .unwrap();
 
     runtime.block_on(async {
@@ -103,9 +103,9 @@ fn tls_goes_through_the_proxy_to_the_registry_itself() {
         };
 
         let headers = vec![(AUTHORIZATION, "secret".into())];
-        let asked = http.send(&Method::GET, "https://r.test/v2/a", headers, &Payload::Nothing);
-        let (said, request) = tokio::join!(asked, registry);
-        assert_eq!(whole(said.unwrap().into_body(), "r.test", 9).await.unwrap(), b"yes");
+        let sending = http.send(&Method::GET, "https://r.test/v2/a", headers, &Payload::Nothing);
+        let (response, request) = tokio::join!(sending, registry);
+        assert_eq!(whole(response.unwrap().into_body(), "r.test", 9).await.unwrap(), b"yes");
         assert!(request.starts_with("get /v2/a http/1.1\r\n") && request.contains("secret"), "{request}");
     });
 }
@@ -129,8 +129,8 @@ fn what_no_proxy_names_and_this_machine_itself_are_asked_straight() {
     }
 
     assert!(proxies("", "", "").unwrap().to(&"https://r.io/".parse().unwrap()).is_none());
-    for wrong in ["socks5://proxy.test", "http://", "a b"] {
-        let said = proxies(wrong, "", "").err().unwrap().to_string();
-        assert!(said.starts_with("HTTPS_PROXY in the agent's environment"), "{said}");
+    for invalid in ["socks5://proxy.test", "http://", "a b"] {
+        let message = proxies(invalid, "", "").err().unwrap().to_string();
+        assert!(message.starts_with("HTTPS_PROXY in the agent's environment"), "{message}");
     }
 }

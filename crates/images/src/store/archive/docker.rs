@@ -70,14 +70,14 @@ fn manifest(
     layers: &[Digest],
     tags: &[String],
 ) -> Result<Vec<Descriptor>, ArchiveError> {
-    let described = |kind: &str, digest: &Digest| {
+    let descriptor = |kind: &str, digest: &Digest| {
         let size = load.staged.get(digest).map_or(0, |(_, size)| *size);
         json!({"mediaType": kind, "digest": digest, "size": size})
     };
     let layers =
-        layers.iter().map(|digest| Ok(described(&format!("{LAYER}{}", load.packing(digest)?), digest)));
+        layers.iter().map(|digest| Ok(descriptor(&format!("{LAYER}{}", load.packing(digest)?), digest)));
     let document = json!({
-        "schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": described(CONFIG, &config),
+        "schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": descriptor(CONFIG, &config),
         "layers": layers.collect::<Result<Vec<_>, ArchiveError>>()?,
     });
     let (digest, size) = load.add(document.to_string().as_bytes())?;

@@ -100,12 +100,12 @@ fn loaded(bytes: &[u8], name: Option<&str>) -> Result<(Place, Vec<Loaded>), Arch
     let directory = tempfile::tempdir().unwrap();
     let store = ImageStore::open(directory.path()).unwrap();
     let loaded = store.load_archive(bytes, name);
-    let left = std::fs::read_dir(directory.path().join("staging")).unwrap().count();
-    assert_eq!(left, 0, "nothing is left half done");
+    let staged = std::fs::read_dir(directory.path().join("staging")).unwrap().count();
+    assert_eq!(staged, 0, "no staging file remains");
 
     let images = loaded?;
     for image in &images {
-        let (layers, _) = store.unpacked(&image.manifest).expect("what is loaded can run");
+        let (layers, _) = store.unpacked(&image.manifest).expect("a loaded image unpacks");
         assert_eq!(layers.len(), image.blobs.len() - 2);
     }
 
@@ -122,8 +122,8 @@ fn an_archive_of_old_docker_gives_all_its_images_with_all_their_names() {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&plain).unwrap();
 
-    let packed = [gzip.finish().unwrap(), zstd::encode_all(plain.as_slice(), 1).unwrap(), plain];
-    let ids = packed.map(|bytes| {
+    let variants = [gzip.finish().unwrap(), zstd::encode_all(plain.as_slice(), 1).unwrap(), plain];
+    let ids = variants.map(|bytes| {
         let (store, images) = loaded(&bytes, None).unwrap();
         assert_eq!(names(&images), ["base:1", "localhost:5000/team/base:latest", "app:1"]);
         assert_eq!(images[0].manifest, images[1].manifest);
@@ -139,9 +139,9 @@ fn an_archive_of_old_docker_gives_all_its_images_with_all_their_names() {
 
 #[test]
 fn who_packs_an_archive_otherwise_is_told_how_to_unpack_it() {
-    for (start, with) in [(&b"\xfd7zXZ\0"[..], "xz"), (b"BZh91AY", "bzip2")] {
+    for (start, program) in [(&b"\xfd7zXZ\0"[..], "xz"), (b"BZh91AY", "bzip2")] {
         let error = loaded(start, None).err().unwrap().to_string();
-        assert!(error.contains(&format!("'{with} -dc FILE | skein load'")), "{error}");
+        assert!(error.contains(&format!("'{program} -dc FILE | skein load'")), "{error}");
     }
 }
 
@@ -166,8 +166,8 @@ fn an_archive_of_the_oldest_docker_is_read_by_its_chain_of_parents() {
     );
 
     let endless = archive.json("b/json", &json!({"parent": "t"}));
-    let said = loaded(&endless.bytes(), None).unwrap_err().to_string();
-    assert!(said.contains("at most"), "{said}");
+    let message = loaded(&endless.bytes(), None).unwrap_err().to_string();
+    assert!(message.contains("at most"), "{message}");
 }
 
 #[test]
@@ -175,14 +175,14 @@ fn a_layout_without_full_names_has_those_of_its_manifest_json() {
     let layer = layer("x");
     let config = config(&[&layer]).to_string();
     let blob = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::of(bytes).hex());
-    let described = |bytes: &[u8], kind: &str| json!({"mediaType": kind, "digest": Digest::of(bytes), "size": bytes.len()});
+    let descriptor = |bytes: &[u8], kind: &str| json!({"mediaType": kind, "digest": Digest::of(bytes), "size": bytes.len()});
     let manifest = json!({
-        "schemaVersion": 2, "config": described(config.as_bytes(), "application/vnd.oci.image.config.v1+json"),
-        "layers": [described(&layer, "application/vnd.oci.image.layer.v1.tar")],
+        "schemaVersion": 2, "config": descriptor(config.as_bytes(), "application/vnd.oci.image.config.v1+json"),
+        "layers": [descriptor(&layer, "application/vnd.oci.image.layer.v1.tar")],
     })
     .to_string();
 
-    let mut entry = described(manifest.as_bytes(), "application/vnd.oci.image.manifest.v1+json");
+    let mut entry = descriptor(manifest.as_bytes(), "application/vnd.oci.image.manifest.v1+json");
     entry["annotations"] = json!({NAME: "1"});
 
     let mut again = entry.clone();
@@ -217,8 +217,8 @@ fn an_archive_that_lacks_something_is_refused_for_it() {
         (docker().without("3/layer.tar").link("3/layer.tar", "layer.tar"), "is incomplete: the file"),
         (docker().without("b.json").json("b.json", &config(&[])), "configuration lists 0"),
     ] {
-        let said = loaded(&archive.bytes(), None).map(|(_, images)| images).unwrap_err().to_string();
-        assert!(said.contains(words), "{said}");
+        let message = loaded(&archive.bytes(), None).map(|(_, images)| images).unwrap_err().to_string();
+        assert!(message.contains(words), "{message}");
     }
 }
 

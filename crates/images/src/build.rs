@@ -93,20 +93,11 @@ pub fn build(
 
     let context = Node::root(&[options.context.as_str().into()], ignore).map_err(without_line)?;
     let empty = store.scratch().map_err(without_line)?;
-    let mut build = Build {
-        wish: options,
-        recipe,
-        store,
-        sums: digests,
-        machine: host,
-        context,
-        empty,
-        built: BTreeMap::new(),
-    };
+    let mut build = Build { options, recipe, store, digests, host, context, empty, built: BTreeMap::new() };
 
     let mut draft = Draft::default();
     for index in &recipe.order {
-        draft = build.stage(*index)?;
+        draft = build.build_stage(*index)?;
         build.built.insert(*index, draft.clone());
     }
 
@@ -124,11 +115,11 @@ pub fn build(
 }
 
 struct Build<'a> {
-    wish: &'a BuildOptions,
+    options: &'a BuildOptions,
     recipe: &'a Recipe,
     store: &'a ImageStore,
-    sums: &'a Sums,
-    machine: &'a dyn Machine,
+    digests: &'a Sums,
+    host: &'a dyn Machine,
     context: Node,
     /// The empty filesystem of `scratch`.
     empty: StagedTree,
@@ -136,7 +127,7 @@ struct Build<'a> {
 }
 
 impl Build<'_> {
-    fn stage(&self, index: usize) -> Result<Draft, LineError> {
+    fn build_stage(&self, index: usize) -> Result<Draft, LineError> {
         let stage = &self.recipe.stages[index];
         let report_step = |number: usize, step: &Instruction| {
             let words: Vec<&str> = step.text.split_whitespace().collect();
@@ -144,29 +135,29 @@ impl Build<'_> {
             let total = stage.steps.len() + 1;
             let title = format!("[{prefix}{number}/{total}] {}", words.join(" "));
 
-            self.machine.tell(BuildEvent::Step(title)).map_err(|error| step.wrong(error))
+            self.host.tell(BuildEvent::Step(title)).map_err(|error| step.wrong(error))
         };
 
         report_step(1, &stage.from)?;
-        let mut draft = self.draft(&stage.base).map_err(|error| stage.from.wrong(error))?;
+        let mut draft = self.draft_of(&stage.base).map_err(|error| stage.from.wrong(error))?;
 
-        for trigger in draft.begin() {
+        for trigger in draft.begin_stage() {
             let failed = |message: String| stage.from.wrong(format!("ONBUILD {trigger}: {message}"));
             for step in dockerfile::parse(&trigger).map_err(|error| failed(error.why))? {
                 report_step(1, &Instruction { text: format!("ONBUILD {}", step.text), ..step.clone() })?;
-                self.step(&mut draft, &step).map_err(|error| failed(error.to_string()))?;
+                self.apply_step(&mut draft, &step).map_err(|error| failed(error.to_string()))?;
             }
         }
 
         for (number, step) in (2..).zip(&stage.steps) {
             report_step(number, step)?;
-            self.step(&mut draft, step).map_err(|error| step.wrong(error))?;
+            self.apply_step(&mut draft, step).map_err(|error| step.wrong(error))?;
         }
 
         Ok(draft)
     }
 
-    fn step(&self, draft: &mut Draft, step: &Instruction) -> Result<(), StepError> {
+    fn apply_step(&self, draft: &mut Draft, step: &Instruction) -> Result<(), StepError> {
         step.check_supported()?;
         let scope = draft.scope(step.escape);
 
@@ -174,7 +165,7 @@ impl Build<'_> {
             "RUN" => Some(self.run(draft, step, &scope)?),
             "COPY" | "ADD" => Some(self.copy(draft, step, &scope)?),
             "ARG" => {
-                let declared = stages::declare(step, &scope, &self.wish.args, &self.recipe.globals)?;
+                let declared = stages::declare(step, &scope, &self.options.args, &self.recipe.globals)?;
                 draft.args.extend(declared);
                 None
             }
@@ -187,10 +178,10 @@ impl Build<'_> {
         Ok(draft.push(json!({"created_by": step.text}), result)?)
     }
 
-    fn draft(&self, base: &Base) -> Result<Draft, StepError> {
+    fn draft_of(&self, base: &Base) -> Result<Draft, StepError> {
         match base {
             Base::Scratch => Ok(Draft::default()),
-            Base::Image(name) => Draft::of(self.store, &self.machine.image(name)?),
+            Base::Image(name) => Draft::of(self.store, &self.host.image(name)?),
             Base::Directory(path) => self.draft_of_directory(path),
             Base::Stage(index) => {
                 Ok(self.built.get(index).ok_or("that stage has not been built yet".to_string())?.clone())
@@ -211,16 +202,16 @@ impl Build<'_> {
 
     /// The files that `--from` refers to, or the build context without it.
     fn files_from(&self, from: Option<&str>) -> Result<Node, StepError> {
-        match from.map(|from| self.recipe.named(from)) {
+        match from.map(|from| self.recipe.resolve(from)) {
             None => Ok(self.context.clone()),
             Some(Base::Directory(path)) => contexts::root(&path),
-            Some(base) => self.files(&self.draft(&base)?),
+            Some(base) => self.files(&self.draft_of(&base)?),
         }
     }
 
     /// Files from an image or a stage keep their owners, and those from a context become root's.
     fn keeps_owners(&self, from: Option<&str>) -> bool {
-        from.is_some_and(|from| !matches!(self.recipe.named(from), Base::Directory(_)))
+        from.is_some_and(|from| !matches!(self.recipe.resolve(from), Base::Directory(_)))
     }
 
     /// Runs a step or takes its result from the cache. The key covers the layers so far and `inputs`, which
@@ -232,15 +223,15 @@ impl Build<'_> {
         make: impl FnOnce() -> Result<Option<Layer>, StepError>,
     ) -> Result<Made, StepError> {
         let key = Digest::of(json!([draft.diff_ids(), inputs]).to_string().as_bytes());
-        if !self.wish.no_cache
-            && let Some(result) = self.machine.recall(&key)
+        if !self.options.no_cache
+            && let Some(result) = self.host.recall(&key)
         {
-            self.machine.tell(BuildEvent::Cached(true))?;
+            self.host.tell(BuildEvent::Cached(true))?;
             return Ok(result);
         }
 
-        let result = Made { layer: make()?, created: self.machine.now() };
-        self.machine.remember(&key, &result);
+        let result = Made { layer: make()?, created: self.host.now() };
+        self.host.remember(&key, &result);
         Ok(result)
     }
 }

@@ -139,7 +139,7 @@ impl Instruction {
 
         let mut heredocs = Vec::new();
         if matches!(keyword, "RUN" | "COPY" | "ADD" | "ONBUILD") {
-            for delimiter in words::split(rest, escape).into_iter().filter_map(opener) {
+            for delimiter in words::split(rest, escape).into_iter().filter_map(heredoc_delimiter) {
                 heredocs.push(Heredoc::read(delimiter, following_lines)?);
             }
         }
@@ -172,7 +172,7 @@ impl Instruction {
 }
 
 /// What follows `<<` in a word that opens a heredoc.
-pub(crate) fn opener(word: &str) -> Option<&str> {
+pub(crate) fn heredoc_delimiter(word: &str) -> Option<&str> {
     let name = word.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix("<<")?;
     (!name.is_empty() && !name.contains(['<', ')'])).then_some(name)
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-const RECORD_MAX: u64 = 4 << 20;
+const MAX_RECORD_BYTES: u64 = 4 << 20;
 
 /// Replaces `path` by rename, so that readers see the old or the new bytes. It syncs nothing: see [`crate::durable`].
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
@@ -44,7 +44,7 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    Ok(Some(serde_json::from_slice(&read_bounded(file, RECORD_MAX)?)?))
+    Ok(Some(serde_json::from_slice(&read_bounded(file, MAX_RECORD_BYTES)?)?))
 }
 
 /// Everything up to `max` bytes; more is an error.

@@ -115,10 +115,10 @@ pub(crate) fn archives() -> Vec<Vec<u8>> {
         vec![layer, ("l/json", config().to_string()), ("repositories", json!({"a": {"1": "l"}}).to_string())],
     ];
 
-    all.iter().filter_map(|files| packed(files)).collect()
+    all.iter().filter_map(|files| tar_archive(files)).collect()
 }
 
-fn packed(files: &[(&str, String)]) -> Option<Vec<u8>> {
+fn tar_archive(files: &[(&str, String)]) -> Option<Vec<u8>> {
     let mut archive = tar::Builder::new(Vec::new());
     for (path, text) in files {
         let mut header = tar::Header::new_gnu();

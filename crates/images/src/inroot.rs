@@ -26,7 +26,7 @@ pub fn open_in_root(root: impl AsFd, path: &Path, flags: OFlag) -> io::Result<Ow
 
 /// Opens a path without following symlinks. The last component may be one; an earlier one is an error
 /// (ELOOP).
-pub(crate) fn open_real(root: impl AsFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
+pub(crate) fn open_no_follow(root: impl AsFd, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS;
     let flags = flags | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     Ok(openat2(root.as_fd(), relative(path), OpenHow::new().flags(flags).resolve(resolve))?)

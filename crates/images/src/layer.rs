@@ -31,16 +31,16 @@ use nix::unistd::linkat;
 use tar::EntryType;
 
 use meta::Meta;
-use pax::{Heads, Records};
+use pax::{HeaderRecorder, Records};
 use tree::Tree;
 
 /// Limits against resource exhaustion by malicious archives, far above what real layers need.
-const ENTRIES_MAX: u64 = 2_000_000;
-const BYTES_MAX: u64 = 64 << 30;
-const PATH_MAX: usize = 4096;
-const DEPTH_MAX: usize = 256;
+const MAX_ENTRIES: u64 = 2_000_000;
+const MAX_LAYER_BYTES: u64 = 64 << 30;
+const MAX_PATH_BYTES: usize = 4096;
+const MAX_DEPTH: usize = 256;
 /// The size limit for an entry's header, long names and PAX attributes together, which are read into memory.
-pub(crate) const BEFORE_DATA_MAX: u64 = 1 << 20;
+pub(crate) const MAX_HEADER_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LayerError {
@@ -50,10 +50,10 @@ pub enum LayerError {
     Refused { path: PathBuf, what: &'static str },
     #[error("cannot write layer entry {path:?}: {source}")]
     Write { path: PathBuf, source: io::Error },
-    #[error("the layer is larger than {BYTES_MAX} bytes or has more than {ENTRIES_MAX} entries")]
+    #[error("the layer is larger than {MAX_LAYER_BYTES} bytes or has more than {MAX_ENTRIES} entries")]
     TooLarge,
     #[error(
-        "layer entry {entry} (after {after:?}) has a name or attributes larger than {BEFORE_DATA_MAX} bytes"
+        "layer entry {entry} (after {after:?}) has a name or attributes larger than {MAX_HEADER_BYTES} bytes"
     )]
     LongName { entry: u64, after: PathBuf },
 }
@@ -69,13 +69,13 @@ pub(crate) fn decompress<'a>(mut reader: impl BufRead + 'a) -> io::Result<Box<dy
 }
 
 /// A reader with an adjustable limit, beyond which reads fail.
-pub(crate) struct Bounded<'a, R> {
+pub(crate) struct LimitedReader<'a, R> {
     pub inner: R,
     /// The bytes that may still be read; `None` for no limit.
     pub left: &'a Cell<Option<u64>>,
 }
 
-impl<R: Read> Read for Bounded<'_, R> {
+impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let limit =
             self.left.get().map_or(usize::MAX, |remaining| usize::try_from(remaining).unwrap_or(usize::MAX));
@@ -93,7 +93,7 @@ impl<R: Read> Read for Bounded<'_, R> {
 
 /// `lower_layers` lists the lower layers' directories, lowest first. Returns whether the result depends on them.
 pub(crate) fn unpack(tar: impl Read, root: &Path, lower_layers: &[PathBuf]) -> Result<bool, LayerError> {
-    unpack_at_most(tar, root, lower_layers, BYTES_MAX)
+    unpack_at_most(tar, root, lower_layers, MAX_LAYER_BYTES)
 }
 
 pub(crate) fn unpack_at_most(
@@ -104,12 +104,12 @@ pub(crate) fn unpack_at_most(
 ) -> Result<bool, LayerError> {
     let tree = Tree::new(root, lower_layers);
     let tree = tree.map_err(|source| LayerError::Write { path: PathBuf::from("/"), source })?;
-    let mut unpacker = Unpack { tree, left: max_bytes, devices: Default::default() };
+    let mut unpacker = Unpacker { tree, remaining_bytes: max_bytes, devices: Default::default() };
 
     let mut count = 0;
-    each_entry(tar, &mut |path, records, header, target, mut data| {
+    for_each_entry(tar, &mut |path, records, header, target, mut data| {
         count += 1;
-        if count > ENTRIES_MAX {
+        if count > MAX_ENTRIES {
             return Err(LayerError::TooLarge);
         }
         unpacker.entry(path, records, header, target, &mut data)
@@ -123,17 +123,18 @@ type Visit<'a> =
     dyn FnMut(&Path, &Records<'_>, &tar::Header, Option<&[u8]>, &mut dyn Read) -> Result<(), LayerError> + 'a;
 
 /// Reads an archive, with a limit on the size of each entry's names and attributes.
-fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
+fn for_each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
     let header_budget = Cell::new(None);
     let headers = RefCell::new(Vec::new());
 
-    let tar = Bounded { inner: padding::Padded::new(tar, &header_budget), left: &header_budget };
-    let mut archive = tar::Archive::new(Heads { inner: tar, wanted: &header_budget, heads: &headers });
+    let tar = LimitedReader { inner: padding::Padded::new(tar, &header_budget), left: &header_budget };
+    let mut archive =
+        tar::Archive::new(HeaderRecorder { inner: tar, wanted: &header_budget, headers: &headers });
     let mut entries = archive.entries().map_err(LayerError::Damaged)?;
     let mut entry_path = PathBuf::new();
     for count in 1.. {
         // The previous entry's data is consumed, so this limit covers the next header, names and attributes.
-        header_budget.set(Some(BEFORE_DATA_MAX));
+        header_budget.set(Some(MAX_HEADER_BYTES));
         headers.borrow_mut().clear();
 
         let Some(entry) = entries.next() else { break };
@@ -148,7 +149,7 @@ fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
 
         header_budget.set(None);
         let headers = headers.borrow();
-        let records = Records::of_heads(&headers).map_err(LayerError::Damaged)?;
+        let records = Records::from_headers(&headers).map_err(LayerError::Damaged)?;
         let path = records.get("GNU.sparse.name").or(records.get("path"));
         let path = path.map_or_else(|| entry.path_bytes().into_owned(), <[u8]>::to_vec);
         entry_path = PathBuf::from(OsString::from_vec(path));
@@ -156,27 +157,27 @@ fn each_entry(tar: impl Read, visit: &mut Visit<'_>) -> Result<(), LayerError> {
         let header = entry.header().clone();
         let target = entry.link_name_bytes().map(|name| name.into_owned());
         visit(&entry_path, &records, &header, target.as_deref(), &mut entry)?;
-        io::copy(&mut entry.take(BYTES_MAX), &mut io::sink()).map_err(LayerError::Damaged)?;
+        io::copy(&mut entry.take(MAX_LAYER_BYTES), &mut io::sink()).map_err(LayerError::Damaged)?;
     }
 
     Ok(())
 }
 
 /// The oldest form of tar marks directories only by a trailing slash.
-fn kind(header: &tar::Header, path: &Path) -> EntryType {
+fn entry_type(header: &tar::Header, path: &Path) -> EntryType {
     let is_old = header.as_old().linkflag == [0] && path.as_os_str().as_bytes().ends_with(b"/");
     if is_old { EntryType::Directory } else { header.entry_type() }
 }
 
-struct Unpack<'a> {
+struct Unpacker<'a> {
     tree: Tree<'a>,
     /// Bytes that may still be written.
-    left: u64,
+    remaining_bytes: u64,
     /// The device nodes that were skipped. Hard links to them are skipped too.
     devices: std::collections::BTreeSet<PathBuf>,
 }
 
-impl Unpack<'_> {
+impl Unpacker<'_> {
     fn entry(
         &mut self,
         path: &Path,
@@ -185,17 +186,17 @@ impl Unpack<'_> {
         target: Option<&[u8]>,
         entry: &mut impl Read,
     ) -> Result<(), LayerError> {
-        let kind = kind(header, path);
+        let kind = entry_type(header, path);
         if matches!(kind, EntryType::XGlobalHeader) {
             return Ok(());
         }
 
-        let relative = normalise(path)?;
-        if relative.iter().next().is_some_and(is_of_aufs) {
+        let relative = normalize(path)?;
+        if relative.iter().next().is_some_and(is_aufs_metadata) {
             return Ok(());
         }
 
-        let meta = Meta::of_entry(header, records).map_err(LayerError::Damaged)?;
+        let meta = Meta::from_entry(header, records).map_err(LayerError::Damaged)?;
         let Some(name) = relative.file_name() else { return self.root_entry(kind, meta) };
 
         let write_error = |source: io::Error| LayerError::Write { path: path.to_owned(), source };
@@ -218,14 +219,15 @@ impl Unpack<'_> {
             }
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
                 let written = match sparse::size(records) {
-                    None => make::file(parent, name, &meta, entry, self.left),
+                    None => make::file(parent, name, &meta, entry, self.remaining_bytes),
                     Some(None) => return Err(refused("is a sparse file in an unsupported format")),
-                    Some(Some(size)) => sparse::Expanded::new(entry, size)
-                        .and_then(|mut expanded| make::file(parent, name, &meta, &mut expanded, self.left)),
+                    Some(Some(size)) => sparse::Expanded::new(entry, size).and_then(|mut expanded| {
+                        make::file(parent, name, &meta, &mut expanded, self.remaining_bytes)
+                    }),
                 };
-                self.left -= written.map_err(write_error)?;
+                self.remaining_bytes -= written.map_err(write_error)?;
 
-                if self.left == 0 {
+                if self.remaining_bytes == 0 {
                     return Err(LayerError::TooLarge);
                 }
             }
@@ -238,7 +240,7 @@ impl Unpack<'_> {
                 let target =
                     link_target(target, records).ok_or_else(|| refused("is a link without a target"))?;
 
-                let target = normalise(Path::new(&target))?;
+                let target = normalize(Path::new(&target))?;
                 if self.devices.contains(&target) {
                     self.devices.insert(relative);
                     return Ok(());
@@ -276,7 +278,7 @@ impl Unpack<'_> {
 
     fn hard_link(&mut self, parent: &OwnedFd, name: &OsStr, target: &Path) -> io::Result<()> {
         let (from, target) = self.tree.linked(target)?;
-        make::room(parent, name)?;
+        make::remove_existing(parent, name)?;
         Ok(linkat(&from, target, parent, name, AtFlags::empty())?)
     }
 
@@ -294,21 +296,21 @@ impl Unpack<'_> {
 }
 
 /// Whether this is AUFS metadata, which old Docker versions left in a layer's root. Other runtimes skip it too.
-fn is_of_aufs(name: &OsStr) -> bool {
+fn is_aufs_metadata(name: &OsStr) -> bool {
     name.as_bytes().starts_with(b".wh..wh.") && name != ".wh..wh..opq"
 }
 
 /// Converts an entry's path to a relative path of plain names. `..` is rejected, not resolved.
-fn normalise(path: &Path) -> Result<PathBuf, LayerError> {
+fn normalize(path: &Path) -> Result<PathBuf, LayerError> {
     let refused = |what| LayerError::Refused { path: path.to_owned(), what };
-    if path.as_os_str().len() > PATH_MAX || path.as_os_str().as_bytes().contains(&0) {
+    if path.as_os_str().len() > MAX_PATH_BYTES || path.as_os_str().as_bytes().contains(&0) {
         return Err(refused("has an invalid file name"));
     }
 
     let mut relative = PathBuf::new();
     for (depth, component) in path.components().enumerate() {
         match component {
-            _ if depth > DEPTH_MAX => return Err(refused("is nested too deeply")),
+            _ if depth > MAX_DEPTH => return Err(refused("is nested too deeply")),
             Component::Normal(name) => relative.push(name),
             Component::CurDir | Component::RootDir => {}
             Component::ParentDir | Component::Prefix(_) => return Err(refused("points outside the layer")),

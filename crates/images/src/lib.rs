@@ -28,6 +28,6 @@ pub use layer::extract::{Confinement, extract};
 pub use layer::fill::fill_volume;
 pub use manifest::{Manifest, ManifestError};
 pub use store::{
-    ArchiveError, Collected, ImageStore, Ingest, Layer, Loaded, PutError, Saved, Saving, StoreError,
+    ArchiveError, Collected, ImageStore, Ingest, Layer, Loaded, PlannedArchive, PutError, Saved, StoreError,
     UnpackError, Upload,
 };

@@ -9,8 +9,8 @@ use crate::Digest;
 use crate::platform::Platform;
 
 /// The size limit for manifests, indexes and configs. The specification requires at least 4 MiB, which is enough.
-pub(crate) const DOCUMENT_MAX: u64 = 4 << 20;
-pub(crate) const LAYERS_MAX: usize = 200;
+pub(crate) const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
+pub(crate) const MAX_LAYERS: usize = 200;
 
 pub(crate) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
@@ -27,7 +27,7 @@ pub enum ManifestError {
     Malformed { digest: Digest, source: serde_json::Error },
     #[error("{digest} is a {media_type:?}, not an image manifest")]
     NotAManifest { digest: Digest, media_type: String },
-    #[error("{digest} has {count} layers; at most {LAYERS_MAX} are supported")]
+    #[error("{digest} has {count} layers; at most {MAX_LAYERS} are supported")]
     TooManyLayers { digest: Digest, count: usize },
     #[error("layer {layer} of {digest} has unsupported media type {media_type:?}")]
     UnsupportedLayer { digest: Digest, layer: Digest, media_type: String },
@@ -74,7 +74,7 @@ impl Manifest {
         if !matches!(media_type.as_str(), "" | OCI_MANIFEST | DOCKER_MANIFEST) {
             return Err(ManifestError::NotAManifest { digest, media_type });
         }
-        if manifest.layers.len() > LAYERS_MAX {
+        if manifest.layers.len() > MAX_LAYERS {
             return Err(ManifestError::TooManyLayers { digest, count: manifest.layers.len() });
         }
 

@@ -32,19 +32,19 @@ use crate::{Digest, Manifest, ManifestError, platform};
 pub use http::download;
 use http::{Http, Payload, Tokens};
 pub use keys::Key;
+pub use places::{HostsConfigError, mirrors};
 use places::{Place, places};
-pub use places::{PlacesError, mirrors};
 pub use push::{Blob, Sent};
 
 /// The directory of this node's per-registry configuration.
 pub const PLACES: &str = "/etc/skein/certs.d";
 
-const ANSWER_MAX: u64 = 1 << 20;
-const INDEX_DEPTH_MAX: usize = 4;
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
+const MAX_INDEX_DEPTH: usize = 4;
 /// Consecutive connection failures after which a blob transfer fails.
-const BREAKS: u32 = 5;
+const MAX_FAILURES: u32 = 5;
 /// The base retry delay, which doubles with each failure.
-const AGAIN_MS: u64 = if cfg!(test) { 1 } else { 200 };
+const RETRY_DELAY_MS: u64 = if cfg!(test) { 1 } else { 200 };
 
 /// Why a registry request failed.
 #[derive(Debug, thiserror::Error)]
@@ -65,11 +65,11 @@ pub enum RegistryError {
     #[error(
         "registry {registry} requires authentication to push {path} (unauthorized): run 'skein login {registry}' first"
     )]
-    NoPusher { registry: String, path: String },
+    AnonymousPush { registry: String, path: String },
     #[error(
         "registry {registry} does not allow the logged-in user to push {path} (denied): check the image name"
     )]
-    NotYours { registry: String, path: String },
+    PushDenied { registry: String, path: String },
     #[error("registry {registry} rejected the username and password (unauthorized)")]
     NoSuchUser { registry: String },
     #[error(
@@ -78,7 +78,7 @@ pub enum RegistryError {
     )]
     RedirectDenied { registry: String, to: String },
     #[error("cannot push to registry {registry}: no server in its hosts.toml has the capability \"push\"")]
-    NothingPushed { registry: String },
+    NoPushServer { registry: String },
     #[error("cannot resolve registry host {host}: {why}")]
     Unresolved { host: String, why: String },
     #[error("registry {at} is unreachable: {why}")]
@@ -100,7 +100,7 @@ pub enum RegistryError {
     #[error("cannot load the registry certificates: {why}")]
     Authority { why: String },
     #[error(transparent)]
-    Places(#[from] PlacesError),
+    Places(#[from] HostsConfigError),
     #[error("registry {registry} returned an unusable manifest: {source}")]
     Manifest { registry: String, source: ManifestError },
     #[error("{last}; its mirror was tried first: {mirror}")]
@@ -111,12 +111,12 @@ impl RegistryError {
     /// Whether any other node would get the same error.
     pub fn is_settled(&self) -> bool {
         matches!(
-            self.last(),
+            self.last_error(),
             Self::NotFound { .. }
                 | Self::Anonymous { .. }
                 | Self::Unauthorized { .. }
-                | Self::NoPusher { .. }
-                | Self::NotYours { .. }
+                | Self::AnonymousPush { .. }
+                | Self::PushDenied { .. }
                 | Self::NoSuchUser { .. }
                 | Self::RedirectDenied { .. }
                 | Self::WrongPlatform { .. }
@@ -127,35 +127,35 @@ impl RegistryError {
 
     /// The registry's `Retry-After` delay, if any.
     pub fn pause(&self) -> Option<Duration> {
-        if let Self::Refused { pause, .. } = self.last() { *pause } else { None }
+        if let Self::Refused { pause, .. } = self.last_error() { *pause } else { None }
     }
 
     /// The underlying error from the last server, without mirror errors or explanations.
-    fn last(&self) -> &RegistryError {
+    fn last_error(&self) -> &RegistryError {
         if let Self::Mirrored { last, .. } | Self::Explained { denial: last, .. } = self {
-            last.last()
+            last.last_error()
         } else {
             self
         }
     }
 
     /// Whether the error may be temporary, so that a blob download should be retried.
-    fn is_passing(&self) -> bool {
-        matches!(self.last(), Self::Unreachable { .. } | Self::Refused { pause: None, .. })
+    fn is_retryable(&self) -> bool {
+        matches!(self.last_error(), Self::Unreachable { .. } | Self::Refused { pause: None, .. })
     }
 
     /// Whether the status is that of an overloaded or restarting server.
     fn is_transient(&self) -> bool {
-        matches!(self.last(), Self::Refused { status, pause: None, .. } if matches!(status.as_u16(), 408 | 429 | 500 | 502..=504))
+        matches!(self.last_error(), Self::Refused { status, pause: None, .. } if matches!(status.as_u16(), 408 | 429 | 500 | 502..=504))
     }
 
     fn is_denial(&self) -> bool {
         matches!(
-            self.last(),
+            self.last_error(),
             Self::Anonymous { .. }
                 | Self::Unauthorized { .. }
-                | Self::NoPusher { .. }
-                | Self::NotYours { .. }
+                | Self::AnonymousPush { .. }
+                | Self::PushDenied { .. }
         )
     }
 }
@@ -178,31 +178,31 @@ pub struct Registry {
     name: String,
     path: String,
     /// Tag or digest.
-    wanted: String,
+    tag_or_digest: String,
     digest: Option<String>,
     servers: Vec<Server>,
     /// Whether this client is used for pushing.
-    pushes: bool,
+    is_for_push: bool,
     /// Other repositories in the registry that blobs may be mounted from.
-    neighbours: BTreeSet<String>,
+    mount_sources: BTreeSet<String>,
 }
 
 /// A request that can be repeated with different credentials.
-struct Question<'a> {
+struct RegistryCall<'a> {
     method: &'a Method,
     /// The part of the URL path after the repository.
-    what: &'a str,
+    subpath: &'a str,
     headers: &'a [(HeaderName, String)],
     payload: Payload<'a>,
 }
 
 struct Server {
-    place: Place,
+    host: Place,
     http: Http,
     /// The credentials for this server. They are tried in order, followed by anonymous access.
-    keys: Vec<Key>,
+    credentials: Vec<Key>,
     /// The last `Authorization` value that the server accepted.
-    taken: Mutex<Option<String>>,
+    accepted_authorization: Mutex<Option<String>>,
     /// The tokens of the servers that this one has redirected to.
     anonymous_tokens: Mutex<Tokens>,
 }
@@ -221,10 +221,14 @@ impl Registry {
         config_directory: &Path,
         credentials: &[Key],
     ) -> Result<Registry, RegistryError> {
-        Registry::of(reference, places(config_directory, reference.registry())?, credentials)
+        Registry::with_hosts(reference, places(config_directory, reference.registry())?, credentials)
     }
 
-    fn of(reference: &Reference, hosts: Vec<Place>, credentials: &[Key]) -> Result<Registry, RegistryError> {
+    fn with_hosts(
+        reference: &Reference,
+        hosts: Vec<Place>,
+        credentials: &[Key],
+    ) -> Result<Registry, RegistryError> {
         let name = reference.registry().to_string();
         let path = reference.path().to_string();
 
@@ -235,10 +239,10 @@ impl Registry {
             let credentials =
                 credentials.iter().filter(|credential| credential.fits(authority, &path)).cloned().collect();
             servers.push(Server {
-                place: host,
+                host,
                 http,
-                keys: credentials,
-                taken: Mutex::default(),
+                credentials,
+                accepted_authorization: Mutex::default(),
                 anonymous_tokens: Mutex::default(),
             });
         }
@@ -248,11 +252,11 @@ impl Registry {
         Ok(Registry {
             name,
             path,
-            wanted: tag_or_digest,
+            tag_or_digest,
             digest,
             servers,
-            pushes: false,
-            neighbours: BTreeSet::new(),
+            is_for_push: false,
+            mount_sources: BTreeSet::new(),
         })
     }
 
@@ -262,13 +266,13 @@ impl Registry {
 
     /// Whether any of the credentials are for this image.
     pub fn has_credentials(&self) -> bool {
-        self.servers.iter().any(|server| !server.keys.is_empty())
+        self.servers.iter().any(|server| !server.credentials.is_empty())
     }
 
     /// The digest of the manifest or index that the reference currently resolves to.
     pub async fn digest(&self) -> Result<Digest, RegistryError> {
-        let manifest = format!("manifests/{}", self.wanted);
-        let declared = match self.ask(&Method::HEAD, &manifest, &accepted(), true).await {
+        let manifest = format!("manifests/{}", self.tag_or_digest);
+        let declared = match self.request(&Method::HEAD, &manifest, &accept_header(), true).await {
             Ok(response) => response.headers().get("docker-content-digest").cloned(),
             // Only the response to a GET has a body with the reason.
             Err(error) if error.is_denial() => None,
@@ -277,20 +281,20 @@ impl Registry {
 
         match declared.and_then(|digest| digest.to_str().ok()?.parse().ok()) {
             Some(digest) => Ok(digest),
-            None => Ok(self.document(&self.wanted).await?.digest),
+            None => Ok(self.document(&self.tag_or_digest).await?.digest),
         }
     }
 
     /// The manifests for those of the architectures that the image's index offers, or its only manifest. Never empty.
     pub async fn find(&self, architectures: &[String]) -> Result<Vec<Found>, RegistryError> {
-        let root = self.document(&self.wanted).await?;
+        let root = self.document(&self.tag_or_digest).await?;
         if self.digest.as_ref().is_some_and(|digest| *digest != root.digest.to_string()) {
-            return Err(self.nonsense("the manifest does not match the requested digest"));
+            return Err(self.invalid_response("the manifest does not match the requested digest"));
         }
 
         let mut images = Vec::new();
         for architecture in architectures {
-            match self.follow(root.clone(), architecture).await? {
+            match self.follow_indexes(root.clone(), architecture).await? {
                 Some(found) if found.index.is_none() => return Ok(vec![found]),
                 found => images.extend(found),
             }
@@ -310,14 +314,14 @@ impl Registry {
     }
 
     /// Follows indexes to the manifest for an architecture.
-    async fn follow(
+    async fn follow_indexes(
         &self,
         mut document: Document,
         architecture: &str,
     ) -> Result<Option<Found>, RegistryError> {
         let mut index = None;
         let unusable = |source| RegistryError::Manifest { registry: self.name.clone(), source };
-        for _ in 0..INDEX_DEPTH_MAX {
+        for _ in 0..MAX_INDEX_DEPTH {
             let Some(Index { manifests }) = as_index(&document).map_err(unusable)? else {
                 let manifest = Manifest::parse(&document.digest, &document.bytes).map_err(unusable)?;
                 let blobs = manifest.blobs().map(|blob| (blob.digest, blob.size)).collect();
@@ -331,11 +335,11 @@ impl Registry {
             document = self.document(&next.digest.to_string()).await?;
 
             if document.digest != next.digest {
-                return Err(self.nonsense("the manifest does not match the digest in the index"));
+                return Err(self.invalid_response("the manifest does not match the digest in the index"));
             }
         }
 
-        Err(self.nonsense("the indexes are nested too deeply"))
+        Err(self.invalid_response("the indexes are nested too deeply"))
     }
 
     /// Streams a blob to `to`, resuming after connection failures. Stops early if the receiver is dropped.
@@ -350,20 +354,20 @@ impl Registry {
         let mut failures = 0;
         while received < size && !to.is_closed() {
             let before = received;
-            let failure = self.blob_from((digest, size), &mut received, to, progress).await.err();
+            let failure = self.download_blob_from((digest, size), &mut received, to, progress).await.err();
 
             // A transfer that still makes progress starts the count again.
-            failures = if received - before >= http::LEAST { 0 } else { failures + 1 };
+            failures = if received - before >= http::MIN_WINDOW_BYTES { 0 } else { failures + 1 };
 
             match failure {
-                Some(error) if error.is_passing() => {
-                    if failures >= BREAKS {
+                Some(error) if error.is_retryable() => {
+                    if failures >= MAX_FAILURES {
                         return Err(error);
                     }
-                    tokio::time::sleep(Duration::from_millis(AGAIN_MS << failures)).await;
+                    tokio::time::sleep(Duration::from_millis(RETRY_DELAY_MS << failures)).await;
                 }
                 Some(error) => return Err(error),
-                None if failures >= BREAKS => return Err(self.nonsense("a blob is truncated")),
+                None if failures >= MAX_FAILURES => return Err(self.invalid_response("a blob is truncated")),
                 None => {}
             }
         }
@@ -371,7 +375,7 @@ impl Registry {
         Ok(())
     }
 
-    async fn blob_from(
+    async fn download_blob_from(
         &self,
         (digest, size): (&Digest, u64),
         received: &mut u64,
@@ -379,11 +383,12 @@ impl Registry {
         progress: &AtomicU64,
     ) -> Result<(), RegistryError> {
         let range = (*received > 0).then(|| (RANGE, format!("bytes={received}-")));
-        let response = self.ask(&Method::GET, &format!("blobs/{digest}"), range.as_slice(), false).await?;
+        let response =
+            self.request(&Method::GET, &format!("blobs/{digest}"), range.as_slice(), false).await?;
 
         // A server without range support restarts from the beginning, so skip the bytes already received.
         let mut to_skip = if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { *received };
-        let mut body = http::Paced::new(response.into_body(), &self.name);
+        let mut body = http::RateCheckedBody::new(response.into_body(), &self.name);
         while let Some(mut bytes) = body.piece().await? {
             let skipped = to_skip.min(bytes.len() as u64);
             to_skip -= skipped;
@@ -392,7 +397,7 @@ impl Registry {
             *received += bytes.len() as u64;
 
             if *received > size {
-                return Err(self.nonsense(&format!(
+                return Err(self.invalid_response(&format!(
                     "{digest} is larger than the {size} bytes declared in the manifest"
                 )));
             }
@@ -408,37 +413,37 @@ impl Registry {
 
     async fn document(&self, tag_or_digest: &str) -> Result<Document, RegistryError> {
         let response =
-            self.ask(&Method::GET, &format!("manifests/{tag_or_digest}"), &accepted(), true).await?;
+            self.request(&Method::GET, &format!("manifests/{tag_or_digest}"), &accept_header(), true).await?;
         let media_type = response.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
         let media_type = media_type.unwrap_or_default().to_string();
-        let bytes = http::whole(response.into_body(), &self.name, manifest::DOCUMENT_MAX).await?;
+        let bytes = http::whole(response.into_body(), &self.name, manifest::MAX_DOCUMENT_BYTES).await?;
         Ok(Document { digest: Digest::of(&bytes), bytes, media_type })
     }
 
     /// Retries after a short `Retry-After`, and a manifest request also after a transient error. Blob downloads have their own retries.
-    async fn ask(
+    async fn request(
         &self,
         method: &Method,
         subpath: &str,
         headers: &[(HeaderName, String)],
         is_resolving: bool,
     ) -> Result<Response<Incoming>, RegistryError> {
-        for attempt in 1..=pause::SAT_OUT {
-            let response = self.ask_each(method, subpath, headers, is_resolving).await;
+        for attempt in 1..=pause::MAX_WAITS {
+            let response = self.request_from_any_server(method, subpath, headers, is_resolving).await;
             match response.as_ref().err().and_then(RegistryError::pause) {
                 Some(pause) if pause <= pause::SHORT => tokio::time::sleep(pause).await,
                 _ if is_resolving && response.as_ref().is_err_and(RegistryError::is_transient) => {
-                    tokio::time::sleep(Duration::from_millis(AGAIN_MS << attempt)).await;
+                    tokio::time::sleep(Duration::from_millis(RETRY_DELAY_MS << attempt)).await;
                 }
                 _ => return response,
             }
         }
 
-        self.ask_each(method, subpath, headers, is_resolving).await
+        self.request_from_any_server(method, subpath, headers, is_resolving).await
     }
 
     /// Tries each server in order. If all fail, returns the last error together with the mirrors' errors.
-    async fn ask_each(
+    async fn request_from_any_server(
         &self,
         method: &Method,
         subpath: &str,
@@ -446,9 +451,9 @@ impl Registry {
         is_resolving: bool,
     ) -> Result<Response<Incoming>, RegistryError> {
         let mut last = None;
-        let is_capable = |server: &&Server| server.place.pulls && (server.place.resolves || !is_resolving);
+        let is_capable = |server: &&Server| server.host.pulls && (server.host.resolves || !is_resolving);
         for server in self.servers.iter().filter(is_capable) {
-            match self.ask_one(server, method, subpath, headers).await {
+            match self.request_from(server, method, subpath, headers).await {
                 Ok(response) => return Ok(response),
                 // A mirror need not have every image, so its "not found" is not reported.
                 Err(error) => match last.filter(|before| !matches!(before, RegistryError::NotFound { .. })) {
@@ -460,45 +465,45 @@ impl Registry {
             }
         }
 
-        Err(last.unwrap_or_else(|| self.nonsense("its hosts.toml lists no server to pull from")))
+        Err(last.unwrap_or_else(|| self.invalid_response("its hosts.toml lists no server to pull from")))
     }
 
-    async fn ask_one(
+    async fn request_from(
         &self,
         server: &Server,
         method: &Method,
         subpath: &str,
         headers: &[(HeaderName, String)],
     ) -> Result<Response<Incoming>, RegistryError> {
-        let url = format!("{}/{}/{subpath}{}", server.place.base, self.path, self.whose(server));
-        let call = Question { method, what: subpath, headers, payload: Payload::Nothing };
-        self.ask_at(server, &url, &call).await
+        let url = format!("{}/{}/{subpath}{}", server.host.base, self.path, self.namespace_query(server));
+        let call = RegistryCall { method, subpath, headers, payload: Payload::Nothing };
+        self.request_with_auth(server, &url, &call).await
     }
 
     /// The `ns` query parameter that tells a mirror which upstream registry is meant.
-    fn whose(&self, server: &Server) -> String {
-        if server.place.is_mirror { format!("?ns={}", self.name) } else { String::new() }
+    fn namespace_query(&self, server: &Server) -> String {
+        if server.host.is_mirror { format!("?ns={}", self.name) } else { String::new() }
     }
 
-    async fn ask_at(
+    async fn request_with_auth(
         &self,
         server: &Server,
         url: &str,
-        call: &Question<'_>,
+        call: &RegistryCall<'_>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let accepted = server.taken.lock().clone();
+        let accepted = server.accepted_authorization.lock().clone();
         let response = self.send(server, url, call, accepted).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
-            return self.checked(server, response, call.what).await;
+            return self.error_for_status(server, response, call.subpath).await;
         }
 
         let Some(challenge) = challenge::of(response.headers()) else {
-            return Err(self.refusal(server, response, call.what).await);
+            return Err(self.error_from_response(server, response, call.subpath).await);
         };
 
         // A user may have several credentials for one registry. The first denial is the most specific.
         let mut denial = None;
-        for credential in server.keys.iter().map(Some).chain([None]) {
+        for credential in server.credentials.iter().map(Some).chain([None]) {
             let attempt = async {
                 let Some(authorization) = self.authorization(server, &challenge, credential).await? else {
                     return Ok(None);
@@ -506,10 +511,10 @@ impl Registry {
 
                 let response = self.send(server, url, call, Some(authorization.clone())).await?;
                 if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
-                    *server.taken.lock() = Some(authorization);
+                    *server.accepted_authorization.lock() = Some(authorization);
                 }
 
-                self.checked(server, response, call.what).await.map(Some)
+                self.error_for_status(server, response, call.subpath).await.map(Some)
             };
 
             match attempt.await {
@@ -526,7 +531,7 @@ impl Registry {
     }
 
     /// Turns an unsuccessful response into an error.
-    async fn checked(
+    async fn error_for_status(
         &self,
         server: &Server,
         response: Response<Incoming>,
@@ -535,16 +540,16 @@ impl Registry {
         if response.status().is_success() {
             Ok(response)
         } else {
-            Err(self.refusal(server, response, subpath).await)
+            Err(self.error_from_response(server, response, subpath).await)
         }
     }
 
-    fn nonsense(&self, reason: &str) -> RegistryError {
+    fn invalid_response(&self, reason: &str) -> RegistryError {
         RegistryError::Nonsense { at: self.name.clone(), why: reason.into() }
     }
 }
 
-fn accepted() -> Vec<(HeaderName, String)> {
+fn accept_header() -> Vec<(HeaderName, String)> {
     let kinds =
         [manifest::OCI_INDEX, manifest::DOCKER_INDEX, manifest::OCI_MANIFEST, manifest::DOCKER_MANIFEST];
     vec![(ACCEPT, kinds.join(", "))]
@@ -577,7 +582,7 @@ fn origin(url: &str) -> &str {
 }
 
 /// Percent-encodes the value of a query parameter.
-fn escaped(text: &str) -> String {
+fn encode_query_value(text: &str) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
         .remove(b'.')

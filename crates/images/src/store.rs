@@ -25,7 +25,7 @@ use crate::{Digest, ImageConfig, Manifest, files, manifest};
 pub use archive::{ArchiveError, Loaded};
 pub use blob::{Ingest, PutError};
 pub use made::Layer;
-pub use save::{Saved, Saving};
+pub use save::{PlannedArchive, Saved};
 pub(crate) use unpack::StagedTree;
 pub use unpack::UnpackError;
 pub use upload::Upload;
@@ -52,7 +52,7 @@ pub struct ImageStore {
     blobs: PathBuf,
     layers: PathBuf,
     staging: PathBuf,
-    next: AtomicU64,
+    next_staging_id: AtomicU64,
     /// One lock per layer, so that concurrent requests for a layer unpack it once and do not block other
     /// layers.
     unpacking: Mutex<BTreeMap<Digest, Arc<Mutex<()>>>>,
@@ -66,13 +66,13 @@ impl ImageStore {
             blobs: data.join("blobs/sha256"),
             layers: data.join("layers"),
             staging: data.join("staging"),
-            next: AtomicU64::new(0),
+            next_staging_id: AtomicU64::new(0),
             unpacking: Mutex::default(),
         };
 
-        files::remove_tree(&store.staging).map_err(at("clear", &store.staging))?;
+        files::remove_tree(&store.staging).map_err(store_error("clear", &store.staging))?;
         for directory in [&data.join("blobs"), &store.blobs, &store.layers, &store.staging] {
-            crate::durable::create_directory(directory, 0o700).map_err(at("make", directory))?;
+            crate::durable::create_directory(directory, 0o700).map_err(store_error("make", directory))?;
         }
 
         Ok(store)
@@ -84,37 +84,37 @@ impl ImageStore {
 
     /// Returns whether the blob exists, and resets its age for [`Self::collect_garbage`].
     pub fn renew(&self, digest: &Digest) -> bool {
-        let path = self.blob(digest);
+        let path = self.blob_path(digest);
         // Setting any attribute updates the file's ctime.
         fs::metadata(&path).and_then(|file| fs::set_permissions(&path, file.permissions())).is_ok()
     }
 
     pub fn size(&self, digest: &Digest) -> Option<u64> {
-        fs::metadata(self.blob(digest)).ok().map(|metadata| metadata.len())
+        fs::metadata(self.blob_path(digest)).ok().map(|metadata| metadata.len())
     }
 
     /// Opens a blob for reading.
     pub fn read(&self, digest: &Digest) -> Result<File, StoreError> {
-        let path = self.blob(digest);
-        File::open(&path).map_err(at("open blob", &path))
+        let path = self.blob_path(digest);
+        File::open(&path).map_err(store_error("open blob", &path))
     }
 
     /// Hard-links a blob to a path on the same file system. The link survives the blob's removal.
     pub fn link(&self, digest: &Digest, to: &Path) -> io::Result<()> {
-        fs::hard_link(self.blob(digest), to)
+        fs::hard_link(self.blob_path(digest), to)
     }
 
     /// Lists all blobs with their sizes.
     pub fn list(&self) -> Result<Vec<(Digest, u64)>, StoreError> {
-        let names = files::names(&self.blobs).map_err(at("list", &self.blobs))?;
+        let names = files::names(&self.blobs).map_err(store_error("list", &self.blobs))?;
         let digests = names.iter().filter_map(|name| Digest::from_hex(name).ok());
         Ok(digests.filter_map(|digest| Some((digest, self.size(&digest)?))).collect())
     }
 
     /// Removes a blob, if it exists. Running containers are not affected.
     pub fn remove(&self, digest: &Digest) -> Result<(), StoreError> {
-        let path = self.blob(digest);
-        files::remove_file(&path).map_err(at("remove", &path))
+        let path = self.blob_path(digest);
+        files::remove_file(&path).map_err(store_error("remove", &path))
     }
 
     /// The digests of all blobs that an image needs: its manifest, configuration and layers.
@@ -146,7 +146,7 @@ impl ImageStore {
 
     /// The bytes of a manifest, an index or a configuration.
     pub fn document(&self, digest: &Digest) -> Result<Vec<u8>, ManifestError> {
-        let read = || files::read_bounded(File::open(self.blob(digest))?, manifest::DOCUMENT_MAX);
+        let read = || files::read_bounded(File::open(self.blob_path(digest))?, manifest::MAX_DOCUMENT_BYTES);
         let bytes = read();
         if blob::is_corrupt_read(digest, bytes.as_deref().map(Digest::of)) {
             self.quarantine(digest);
@@ -164,25 +164,26 @@ impl ImageStore {
         min_age: Duration,
         now: i64,
     ) -> Result<Collected, StoreError> {
-        let (blobs, layers) = self.needed(live);
+        let (blobs, layers) = self.live_blobs_and_layers(live);
         let mut collected = Collected::default();
         for (digest, size) in self.list()? {
-            if !blobs.contains(&digest) && is_older(&self.blob(&digest), min_age, now) {
+            if !blobs.contains(&digest) && is_older(&self.blob_path(&digest), min_age, now) {
                 self.remove(&digest)?;
                 collected.blobs.push(digest);
                 collected.bytes += size;
             }
         }
 
-        for name in files::names(&self.blobs).map_err(at("list", &self.blobs))? {
-            let quarantined = name.strip_suffix(blob::DAMAGED).and_then(|hex| Digest::from_hex(hex).ok());
+        for name in files::names(&self.blobs).map_err(store_error("list", &self.blobs))? {
+            let quarantined =
+                name.strip_suffix(blob::QUARANTINE_SUFFIX).and_then(|hex| Digest::from_hex(hex).ok());
             if quarantined.is_some_and(|digest| !blobs.contains(&digest)) {
                 let path = self.blobs.join(name);
-                files::remove_file(&path).map_err(at("remove", &path))?;
+                files::remove_file(&path).map_err(store_error("remove", &path))?;
             }
         }
 
-        for name in files::names(&self.layers).map_err(at("list", &self.layers))? {
+        for name in files::names(&self.layers).map_err(store_error("list", &self.layers))? {
             let layer = self.layers.join(&name);
             if !layers.contains(&name) && is_older(&layer, min_age, now) {
                 self.remove_layer(&layer)?;
@@ -194,7 +195,7 @@ impl ImageStore {
     }
 
     /// An unreadable manifest protects only itself. The error is reported when the image is used.
-    fn needed(&self, live: &BTreeSet<Digest>) -> (BTreeSet<Digest>, BTreeSet<String>) {
+    fn live_blobs_and_layers(&self, live: &BTreeSet<Digest>) -> (BTreeSet<Digest>, BTreeSet<String>) {
         let mut blobs = live.clone();
         let mut layers = BTreeSet::new();
         for digest in live {
@@ -210,23 +211,23 @@ impl ImageStore {
 
     /// Renames the layer before deleting it, so that a crash cannot leave a partial layer under its name.
     fn remove_layer(&self, layer: &Path) -> Result<(), StoreError> {
-        let staging = self.stage();
-        fs::rename(layer, &staging).map_err(at("remove layer", layer))?;
-        crate::durable::sync_parent(layer).map_err(at("remove layer", layer))?;
-        files::remove_tree(&staging).map_err(at("remove", &staging))
+        let staging = self.staging_path();
+        fs::rename(layer, &staging).map_err(store_error("remove layer", layer))?;
+        crate::durable::sync_parent(layer).map_err(store_error("remove layer", layer))?;
+        files::remove_tree(&staging).map_err(store_error("remove", &staging))
     }
 
-    fn blob(&self, digest: &Digest) -> PathBuf {
+    fn blob_path(&self, digest: &Digest) -> PathBuf {
         self.blobs.join(digest.hex())
     }
 
     /// A new, unique path in the staging directory.
-    fn stage(&self) -> PathBuf {
-        self.staging.join(self.next.fetch_add(1, Ordering::Relaxed).to_string())
+    fn staging_path(&self) -> PathBuf {
+        self.staging.join(self.next_staging_id.fetch_add(1, Ordering::Relaxed).to_string())
     }
 }
 
-fn at(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
+fn store_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
     let path = path.to_owned();
     move |source| StoreError { action, path, source }
 }

@@ -15,7 +15,7 @@ use crate::layer::view::Node;
 
 /// Unpacks a tar archive, compressed or not, into an empty directory. Returns `false` if the file is not an archive.
 pub fn unpack_context(file: File, directory: &Path) -> io::Result<bool> {
-    let Some(archive) = copy::archive(file) else { return Ok(false) };
+    let Some(archive) = copy::open_archive(file) else { return Ok(false) };
     let unpacked = layer::unpack(archive, directory, &[]);
     unpacked.map(|_| true).map_err(|error| io::Error::other(error.to_string().replace("layer", "archive")))
 }
@@ -37,7 +37,7 @@ impl Build<'_> {
     pub(super) fn draft_of_directory(&self, path: &str) -> Result<Draft, StepError> {
         let mut draft = Draft::default();
         let tree = sources::tree(root(path)?, &Ignore::default())?;
-        let result = self.cached(&draft, json!(["CONTEXT", self.sum(&tree, false)?]), || {
+        let result = self.cached(&draft, json!(["CONTEXT", self.digest_of_tree(&tree, false)?]), || {
             let entry = |node: Node| Entry::Copy { mode: node.stat.mode() & 0o7777, owner: (0, 0), node };
             let entries = tree.into_iter().skip(1).map(|(path, node)| (path, entry(node))).collect();
             Ok(self.store.put_layer(&entries)?)

@@ -16,7 +16,7 @@ use super::sources::{self, Tree};
 use super::{Build, Draft, Made, StepError, flag, node_in};
 use crate::dockerfile::ignore::{Ignore, clean};
 use crate::dockerfile::words::Scope;
-use crate::dockerfile::{Instruction, opener};
+use crate::dockerfile::{Instruction, heredoc_delimiter};
 use crate::layer::pack::{Entries, Entry};
 use crate::layer::view::Node;
 use crate::store::StagedTree;
@@ -24,7 +24,7 @@ use crate::{Digest, files, layer};
 
 /// One source of a COPY or ADD.
 #[derive(Serialize)]
-struct Item {
+struct CopySource {
     /// Its path relative to the destination directory.
     name: PathBuf,
     keeps_owners: bool,
@@ -43,7 +43,7 @@ impl Build<'_> {
         };
 
         let scratch = self.store.scratch()?;
-        let items = self.items(step, scope, sources, &scratch)?;
+        let items = self.copy_sources(step, scope, sources, &scratch)?;
 
         let is_directory =
             to == "." || to.ends_with('/') || to.ends_with("/.") || flag(step, scope, "parents")?.is_some();
@@ -52,7 +52,7 @@ impl Build<'_> {
         let chmod = flag(step, scope, "chmod")?;
 
         self.cached(draft, json!(["COPY", items, to, is_directory, chown, chmod]), || {
-            let mut builder = self.placing(draft, chown.as_deref(), chmod.as_deref())?;
+            let mut builder = self.layer_builder(draft, chown.as_deref(), chmod.as_deref())?;
             let is_directory =
                 is_directory || builder.root.resolve(&to)?.1.is_some_and(|node| node.stat.is_dir());
 
@@ -61,18 +61,18 @@ impl Build<'_> {
             for item in &items {
                 let top = &item.tree[0].1;
                 if item.unpacks
-                    && let Some(archive) = top.open().ok().and_then(archive)
+                    && let Some(archive) = top.open().ok().and_then(open_archive)
                 {
                     let directory = self.store.scratch()?;
                     layer::unpack(archive, &directory.0, &[])
                         .map_err(|error| format!("{}: {error}", item.name.display()))?;
                     let tree = sources::tree(node_in(&directory, "")?, &Ignore::default())?;
-                    builder.place(&tree, &to, true)?;
+                    builder.add_tree(&tree, &to, true)?;
                     unpacked.push(directory);
                 } else if is_directory || top.stat.is_dir() {
-                    builder.place(&item.tree, &to.join(&item.name), item.keeps_owners)?;
+                    builder.add_tree(&item.tree, &to.join(&item.name), item.keeps_owners)?;
                 } else if items.len() == 1 {
-                    builder.place(&item.tree, &to, item.keeps_owners)?;
+                    builder.add_tree(&item.tree, &to, item.keeps_owners)?;
                 } else {
                     return Err(format!(
                         "with multiple source files, the destination must be a directory: use {}/",
@@ -91,20 +91,20 @@ impl Build<'_> {
         let path = draft.path("");
         let user = draft.text("User");
         self.cached(draft, json!(["WORKDIR", path, user]), || {
-            let mut builder = self.placing(draft, Some(user), None)?;
-            builder.directory(&path)?;
+            let mut builder = self.layer_builder(draft, Some(user), None)?;
+            builder.ensure_directory(&path)?;
             Ok(self.store.put_layer(&builder.entries)?)
         })
     }
 
     /// Heredocs and downloads become files in `scratch`.
-    fn items(
+    fn copy_sources(
         &self,
         step: &Instruction,
         scope: &Scope,
         sources: &[String],
         scratch: &StagedTree,
-    ) -> Result<Vec<Item>, StepError> {
+    ) -> Result<Vec<CopySource>, StepError> {
         let from = flag(step, scope, "from")?;
         let is_add = step.keyword == "ADD";
         let is_set = |name| flag(step, scope, name).map(|value| value.map(|value| value != "false"));
@@ -115,10 +115,16 @@ impl Build<'_> {
             step.flag("exclude").map(|pattern| scope.word(pattern)).collect::<Result<Vec<_>, _>>()?;
         let excluded = Ignore::parse(&excluded.join("\n"))?;
 
-        let item = |name: &Path, node, unpacks| -> io::Result<Item> {
+        let item = |name: &Path, node, unpacks| -> io::Result<CopySource> {
             let tree = sources::tree(node, &excluded)?;
             let keeps_owners = self.keeps_owners(from.as_deref());
-            Ok(Item { name: clean(name), keeps_owners, unpacks, sum: self.sum(&tree, keeps_owners)?, tree })
+            Ok(CopySource {
+                name: clean(name),
+                keeps_owners,
+                unpacks,
+                sum: self.digest_of_tree(&tree, keeps_owners)?,
+                tree,
+            })
         };
 
         let root = self.files_from(from.as_deref())?;
@@ -126,8 +132,9 @@ impl Build<'_> {
         let mut items = Vec::new();
         for (number, source) in sources.iter().enumerate() {
             let scratch_name = number.to_string();
-            if let Some(heredoc) = opener(source).and_then(|_| heredocs.next()) {
-                let text = if heredoc.expands { scope.heredoc(&heredoc.body)? } else { heredoc.body.clone() };
+            if let Some(heredoc) = heredoc_delimiter(source).and_then(|_| heredocs.next()) {
+                let text =
+                    if heredoc.expands { scope.expand_heredoc(&heredoc.body)? } else { heredoc.body.clone() };
                 files::replace(&scratch.0.join(&scratch_name), text.as_bytes(), 0o644)?;
                 items.push(item(heredoc.name.as_ref(), node_in(scratch, &scratch_name)?, false)?);
             } else if is_add && (source.contains("://") || source.starts_with("git@")) {
@@ -147,7 +154,7 @@ impl Build<'_> {
                         path.file_name().unwrap_or_default().into()
                     };
 
-                    if !excluded.hides(&name) {
+                    if !excluded.excludes(&name) {
                         items.push(item(&name, node, is_add && unpacks != Some(false))?);
                     }
                 }
@@ -166,7 +173,7 @@ impl Build<'_> {
         }
 
         files::replace(to, b"", 0o600)?;
-        self.machine.download(url, &mut File::create(to)?).map_err(|error| format!("{url}: {error}"))?;
+        self.host.download(url, &mut File::create(to)?).map_err(|error| format!("{url}: {error}"))?;
 
         if let Some(expected) = checksum
             && let got = Digest::of_reader(File::open(to)?)?.to_string()
@@ -178,53 +185,53 @@ impl Build<'_> {
         Ok(path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("download"))
     }
 
-    fn placing<'a>(
+    fn layer_builder<'a>(
         &self,
         draft: &Draft,
         chown: Option<&str>,
         chmod: Option<&'a str>,
-    ) -> Result<Placing<'a>, StepError> {
+    ) -> Result<LayerBuilder<'a>, StepError> {
         let root = self.files(draft)?;
         let owner =
             chown.filter(|owner| !owner.is_empty()).map(|owner| rights::owner(&root, owner)).transpose()?;
-        Ok(Placing {
+        Ok(LayerBuilder {
             root,
             owner,
             chmod,
-            seconds: self.machine.now().as_second().cast_unsigned(),
+            mtime: self.host.now().as_second().cast_unsigned(),
             entries: Entries::new(),
         })
     }
 }
 
 /// A new layer being assembled on top of an image's files.
-struct Placing<'a> {
+struct LayerBuilder<'a> {
     root: Node,
     owner: Option<(u32, u32)>,
     chmod: Option<&'a str>,
-    seconds: u64,
+    mtime: u64,
     entries: Entries,
 }
 
-impl Placing<'_> {
+impl LayerBuilder<'_> {
     /// Resolves a directory path, creating missing directories.
-    fn directory(&mut self, path: &Path) -> Result<PathBuf, StepError> {
+    fn ensure_directory(&mut self, path: &Path) -> Result<PathBuf, StepError> {
         let (resolved, found) = self.root.resolve(path)?;
         if !found.is_some_and(|node| node.stat.is_dir()) {
-            self.enter(&resolved)?;
+            self.add_ancestors(&resolved)?;
         }
         Ok(resolved)
     }
 
     /// Adds a directory and its ancestors to the layer. Those that exist in the image keep their metadata.
-    fn enter(&mut self, resolved: &Path) -> Result<(), StepError> {
+    fn add_ancestors(&mut self, resolved: &Path) -> Result<(), StepError> {
         for path in resolved.ancestors().filter(|path| path.parent().is_some()) {
             if self.entries.contains_key(path) {
                 break;
             }
 
             let entry = match self.root.resolve(path)?.1 {
-                None => Entry::Directory { owner: self.owner.unwrap_or_default(), seconds: self.seconds },
+                None => Entry::Directory { owner: self.owner.unwrap_or_default(), seconds: self.mtime },
                 Some(node) if node.stat.is_dir() => Entry::of(node),
                 Some(_) => {
                     return Err(format!("/{} is a file in the image, not a directory", path.display()).into());
@@ -238,17 +245,17 @@ impl Placing<'_> {
     }
 
     /// Copies a file to `to`, or a directory's contents into `to`.
-    fn place(&mut self, tree: &Tree, to: &Path, keeps_owners: bool) -> Result<(), StepError> {
+    fn add_tree(&mut self, tree: &Tree, to: &Path, keeps_owners: bool) -> Result<(), StepError> {
         let top = &tree[0].1;
         let top_path = Path::new("");
 
         if !top.stat.is_dir() {
             let (resolved, existing) = self.root.resolve(to)?;
-            return self.put(top, resolved, existing.as_ref(), keeps_owners);
+            return self.add_node(top, resolved, existing.as_ref(), keeps_owners);
         }
 
         // Maps each source directory to its resolved path in the image and the existing entry at that path.
-        let resolved = self.directory(to)?;
+        let resolved = self.ensure_directory(to)?;
         let mut destinations = BTreeMap::from([(top_path, self.root.resolve(&resolved)?)]);
         for (path, node) in &tree[1..] {
             let (parent, parent_node) = &destinations[path.parent().unwrap_or(top_path)];
@@ -264,13 +271,13 @@ impl Placing<'_> {
                 destinations.insert(path, destination.clone());
             }
 
-            self.put(node, destination.0, destination.1.as_ref(), keeps_owners)?;
+            self.add_node(node, destination.0, destination.1.as_ref(), keeps_owners)?;
         }
 
         Ok(())
     }
 
-    fn put(
+    fn add_node(
         &mut self,
         node: &Node,
         resolved: PathBuf,
@@ -287,7 +294,7 @@ impl Placing<'_> {
         }
 
         let Some(parent) = resolved.parent() else { return Ok(()) };
-        self.enter(parent)?;
+        self.add_ancestors(parent)?;
 
         let mode = match self.chmod {
             Some(text) if !stat.is_symlink() => rights::mode(text, stat.mode())
@@ -302,7 +309,7 @@ impl Placing<'_> {
 }
 
 /// Returns the decompressed stream if the file is a tar archive. Detection uses the contents, not the name.
-pub(super) fn archive(file: File) -> Option<impl Read> {
+pub(super) fn open_archive(file: File) -> Option<impl Read> {
     let mut file = BufReader::new(file);
     let mut plain: Box<dyn Read> = match file.fill_buf().ok()? {
         [b'B', b'Z', b'h', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::{Made, StepError};
 use crate::dockerfile::ignore::clean;
 use crate::dockerfile::words::{Scope, Variables};
-use crate::manifest::{LAYERS_MAX, OCI_MANIFEST};
+use crate::manifest::{MAX_LAYERS, OCI_MANIFEST};
 use crate::{Digest, ImageStore, Loaded};
 
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
@@ -86,7 +86,7 @@ impl Draft {
     }
 
     /// Starts a stage on this image. Removes and returns its `ONBUILD` triggers.
-    pub(super) fn begin(&mut self) -> Vec<String> {
+    pub(super) fn begin_stage(&mut self) -> Vec<String> {
         self.has_own_command = false;
         if !self.list("Env").iter().any(|line| line.starts_with("PATH=")) {
             self.set_variable("PATH", PATH);
@@ -103,8 +103,8 @@ impl Draft {
         history_entry["created"] = self.created();
 
         match result.and_then(|result| result.layer) {
-            Some(_) if self.layers.len() == LAYERS_MAX => {
-                return Err(format!("an image can have at most {LAYERS_MAX} layers: combine some steps"));
+            Some(_) if self.layers.len() == MAX_LAYERS => {
+                return Err(format!("an image can have at most {MAX_LAYERS} layers: combine some steps"));
             }
             Some(layer) => {
                 self.layers.push(Blob {

@@ -76,8 +76,8 @@ impl Build<'_> {
         let scratch = self.store.scratch()?;
         let mut mounts = Mounts::default();
         for (number, text) in step.flag("mount").enumerate() {
-            let options = Options::parse(&scope.word(text)?)?;
-            self.mount(draft, &options, scratch.0.join(number.to_string()), &mut mounts)?;
+            let options = MountOptions::parse(&scope.word(text)?)?;
+            self.add_mount(draft, &options, scratch.0.join(number.to_string()), &mut mounts)?;
         }
 
         let has_network = match flag(step, scope, "network")?.as_deref() {
@@ -118,19 +118,19 @@ impl Build<'_> {
                 copy(tree, &to, keeps_owners)?;
             }
 
-            let proxies = self.wish.args.clone().into_iter().filter(|(name, _)| stages::is_proxy(name));
+            let proxies = self.options.args.clone().into_iter().filter(|(name, _)| stages::is_proxy(name));
             let env = proxies.chain(scope.variables.clone()).chain(mounts.env).collect();
             let image = draft.seal(self.store)?.manifest;
 
-            Ok(self.machine.run(Run { image, command, env, mounts: mounts.all, has_network })?)
+            Ok(self.host.run(Run { image, command, env, mounts: mounts.all, has_network })?)
         })
     }
 
     /// Adds one `--mount` to `mounts`. `scratch_path` is unused and reserved for this mount.
-    fn mount(
+    fn add_mount(
         &self,
         draft: &Draft,
-        options: &Options,
+        options: &MountOptions,
         scratch_path: PathBuf,
         mounts: &mut Mounts,
     ) -> Result<(), StepError> {
@@ -149,7 +149,7 @@ impl Build<'_> {
                 let tree = sources::tree(node, &Ignore::default())?;
                 let keeps_owners = self.keeps_owners(from);
 
-                mounts.inputs.push(json!(self.sum(&tree, keeps_owners)?));
+                mounts.inputs.push(json!(self.digest_of_tree(&tree, keeps_owners)?));
                 mounts.copies.push(BindCopy { tree, to: scratch_path.clone(), keeps_owners });
                 Source::Path(scratch_path)
             }
@@ -166,7 +166,9 @@ impl Build<'_> {
             "tmpfs" => Source::Memory {
                 size: options
                     .get("size")
-                    .map(|text| size(text).ok_or(format!("invalid size={text}: use a size such as 64m")))
+                    .map(|text| {
+                        parse_size(text).ok_or(format!("invalid size={text}: use a size such as 64m"))
+                    })
                     .transpose()?,
             },
             "secret" => {
@@ -176,9 +178,9 @@ impl Build<'_> {
                     .or(options.get("target").and_then(|path| path.rsplit('/').next()));
                 let id = named.ok_or("a secret mount requires id=NAME".to_string())?;
 
-                let bytes = match self.wish.secrets.get(id) {
+                let bytes = match self.options.secrets.get(id) {
                     Some(bytes) => bytes.clone(),
-                    None if options.is("required") => {
+                    None if options.is_set("required") => {
                         return Err(format!(
                             "the secret {id} is required: pass it with --secret id={id},src=FILE"
                         )
@@ -205,9 +207,9 @@ impl Build<'_> {
             }
         };
 
-        let read_only = options.is("ro")
+        let read_only = options.is_set("ro")
             || kind == "secret"
-            || kind == "bind" && !options.is("rw") && options.get("ro").is_none();
+            || kind == "bind" && !options.is_set("rw") && options.get("ro").is_none();
         mounts.all.push(Mount {
             source,
             target: target.ok_or("a mount requires target=PATH".to_string())?,
@@ -219,10 +221,10 @@ impl Build<'_> {
 }
 
 /// `type=cache,target=/x,ro`
-struct Options(Variables);
+struct MountOptions(Variables);
 
-impl Options {
-    fn parse(text: &str) -> Result<Options, String> {
+impl MountOptions {
+    fn parse(text: &str) -> Result<MountOptions, String> {
         let mut options = Variables::new();
         for part in text.split(',') {
             let (name, value) = part.split_once('=').unwrap_or((part, "true"));
@@ -238,14 +240,14 @@ impl Options {
             options.insert(name.into(), value.into());
         }
 
-        Ok(Options(options))
+        Ok(MountOptions(options))
     }
 
     fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
-    fn is(&self, name: &str) -> bool {
+    fn is_set(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| value != "false")
     }
 
@@ -256,7 +258,7 @@ impl Options {
     }
 }
 
-fn size(text: &str) -> Option<u64> {
+fn parse_size(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let power = "bkmg".find(unit.chars().next().unwrap_or('b').to_ascii_lowercase())?;
     number.parse::<u64>().ok()?.checked_mul(1 << (10 * power))

@@ -34,7 +34,7 @@ impl Draft {
             }
             "EXPOSE" => {
                 for word in scope.word(rest)?.split_whitespace() {
-                    let ports = ports(word)
+                    let ports = expand_ports(word)
                         .ok_or(format!("invalid port {word}: use a form such as 80, 53/udp or 8000-8010"))?;
                     for port in &ports {
                         self.insert("ExposedPorts", port, json!({}));
@@ -106,7 +106,7 @@ impl Draft {
     }
 }
 
-fn ports(word: &str) -> Option<Vec<String>> {
+fn expand_ports(word: &str) -> Option<Vec<String>> {
     // In `8080:80`, the host port is ignored.
     let word = word.rsplit(':').next()?.to_lowercase();
     let (range, protocol) = word.split_once('/').unwrap_or((&word, "tcp"));

@@ -15,19 +15,19 @@ use crate::dockerfile::ignore::{Ignore, clean, pattern};
 use crate::layer::pack::xattrs;
 use crate::layer::view::Node;
 
-const SUMS_MAX: usize = 200_000;
+const MAX_CACHED_DIGESTS: usize = 200_000;
 /// A file modified within this many seconds may change again with the same ctime, so its digest is not cached.
 const SETTLED_SECONDS: i64 = 2;
 
 /// Device, inode, size and ctime (seconds, nanoseconds).
-type Identity = (u64, u64, u64, i64, i64);
+type FileIdentity = (u64, u64, u64, i64, i64);
 
 /// A cache of file digests, shared across builds.
 #[derive(Default)]
-pub struct Sums(Mutex<BTreeMap<Identity, Digest>>);
+pub struct Sums(Mutex<BTreeMap<FileIdentity, Digest>>);
 
 impl Sums {
-    fn of(&self, node: &Node, now_seconds: i64) -> io::Result<Digest> {
+    fn digest_of(&self, node: &Node, now_seconds: i64) -> io::Result<Digest> {
         let stat = &node.stat;
         let identity = (stat.dev(), stat.ino(), stat.len(), stat.ctime(), stat.ctime_nsec());
 
@@ -39,7 +39,7 @@ impl Sums {
         let digest = Digest::of(format!("{content} {:?}", xattrs(node)?).as_bytes());
 
         let mut cache = self.0.lock();
-        if cache.len() >= SUMS_MAX {
+        if cache.len() >= MAX_CACHED_DIGESTS {
             cache.clear();
         }
         if stat.ctime() + SETTLED_SECONDS < now_seconds {
@@ -58,7 +58,7 @@ pub fn tree(top: Node, excluded: &Ignore) -> io::Result<Tree> {
     let mut next = 0;
     while let Some((path, node)) = entries.get(next) {
         let children = node.children()?.into_iter().map(|child| (path.join(child.name()), child));
-        entries.extend(children.filter(|(path, _)| !excluded.hides(path)).collect::<Vec<_>>());
+        entries.extend(children.filter(|(path, _)| !excluded.excludes(path)).collect::<Vec<_>>());
         next += 1;
     }
 
@@ -104,14 +104,14 @@ pub fn find(root: &Node, text: &str, from: Option<&str>) -> Result<Vec<(PathBuf,
 }
 
 impl Build<'_> {
-    pub(super) fn sum(&self, tree: &Tree, with_owners: bool) -> io::Result<Digest> {
+    pub(super) fn digest_of_tree(&self, tree: &Tree, with_owners: bool) -> io::Result<Digest> {
         let mut hasher = Sha256::new();
-        let now = self.machine.now().as_second();
+        let now = self.host.now().as_second();
 
         // Only a directory's contents are copied, so its own metadata is not hashed.
         for (path, node) in tree.iter().skip(usize::from(tree[0].1.stat.is_dir())) {
             let stat = &node.stat;
-            let content = stat.is_file().then(|| self.sums.of(node, now)).transpose()?;
+            let content = stat.is_file().then(|| self.digests.digest_of(node, now)).transpose()?;
             let target = stat.is_symlink().then(|| node.target()).transpose()?;
             let owner = with_owners.then(|| (stat.uid(), stat.gid()));
             hasher.update(format!("{:?}", (path, stat.mode(), owner, content, target)));

@@ -7,7 +7,7 @@ use api::skein_v1::BuildOptions;
 use crate::dockerfile::words::{self, Scope, Variables};
 use crate::dockerfile::{self, Instruction, LineError};
 
-const STAGES_MAX: usize = 500;
+const MAX_STAGES: usize = 500;
 
 #[derive(Debug, Clone)]
 pub(super) enum Base {
@@ -42,7 +42,7 @@ pub struct Recipe {
 impl Recipe {
     pub fn of(options: &BuildOptions) -> Result<Recipe, LineError> {
         let mut plan =
-            Recipe { globals: platform(), contexts: options.contexts.clone(), ..Recipe::default() };
+            Recipe { globals: platform_variables(), contexts: options.contexts.clone(), ..Recipe::default() };
         plan.unused = options
             .args
             .keys()
@@ -51,14 +51,14 @@ impl Recipe {
             .collect();
 
         for step in dockerfile::parse(&options.dockerfile)? {
-            plan.take(&step, options).map_err(|why| step.wrong(why))?;
+            plan.add_instruction(&step, options).map_err(|why| step.wrong(why))?;
         }
 
         let names: Vec<&str> = plan.stages.iter().filter_map(|stage| stage.name.as_deref()).collect();
         let target = match &options.target {
             Some(name) => {
                 let others = if names.is_empty() { "none".into() } else { names.join(", ") };
-                plan.find(name).ok_or(format!("stage {name} not found; named stages: {others}"))
+                plan.stage_index(name).ok_or(format!("stage {name} not found; named stages: {others}"))
             }
             None => plan.stages.len().checked_sub(1).ok_or("the Dockerfile has no FROM instruction".into()),
         };
@@ -67,7 +67,7 @@ impl Recipe {
         Ok(plan)
     }
 
-    fn take(&mut self, step: &Instruction, options: &BuildOptions) -> Result<(), String> {
+    fn add_instruction(&mut self, step: &Instruction, options: &BuildOptions) -> Result<(), String> {
         let scope = Scope { variables: self.globals.clone(), escape: step.escape };
         match (step.keyword, self.stages.last_mut()) {
             ("FROM", _) => {
@@ -79,16 +79,16 @@ impl Recipe {
                     _ => return Err("expected FROM IMAGE or FROM IMAGE AS NAME".into()),
                 };
 
-                if let Some(name) = name.as_ref().filter(|name| self.find(name).is_some()) {
+                if let Some(name) = name.as_ref().filter(|name| self.stage_index(name).is_some()) {
                     return Err(format!("duplicate stage name {name}"));
                 }
-                if self.stages.len() == STAGES_MAX {
-                    return Err(format!("a Dockerfile can have at most {STAGES_MAX} stages"));
+                if self.stages.len() == MAX_STAGES {
+                    return Err(format!("a Dockerfile can have at most {MAX_STAGES} stages"));
                 }
 
                 self.stages.push(Stage {
                     name,
-                    base: self.named(&base),
+                    base: self.resolve(&base),
                     from: step.clone(),
                     steps: Vec::new(),
                 });
@@ -101,14 +101,14 @@ impl Recipe {
         Ok(())
     }
 
-    fn find(&self, name: &str) -> Option<usize> {
+    fn stage_index(&self, name: &str) -> Option<usize> {
         self.stages.iter().position(|stage| {
             stage.name.as_ref().is_some_and(|stage_name| stage_name.eq_ignore_ascii_case(name))
         })
     }
 
     /// Resolves a name to a named context, to a stage by name or number, or else to an image.
-    pub(super) fn named(&self, name: &str) -> Base {
+    pub(super) fn resolve(&self, name: &str) -> Base {
         let short = |name: &str| {
             name.trim_start_matches("docker.io/")
                 .trim_start_matches("library/")
@@ -122,7 +122,7 @@ impl Recipe {
                 .map_or(Base::Directory(source.clone()), |image| Base::Image(image.into()));
         }
 
-        match self.find(name).or(name.parse().ok().filter(|index| *index < self.stages.len())) {
+        match self.stage_index(name).or(name.parse().ok().filter(|index| *index < self.stages.len())) {
             Some(index) => Base::Stage(index),
             None if name == "scratch" => Base::Scratch,
             None => Base::Image(name.into()),
@@ -146,7 +146,7 @@ impl Recipe {
     ) -> Result<(), LineError> {
         visited.insert(index);
 
-        for (line, base) in self.needs(&self.stages[index], options)? {
+        for (line, base) in self.dependencies(&self.stages[index], options)? {
             match base {
                 Base::Stage(other) if self.order.contains(&other) => {}
                 Base::Stage(other) if visited.contains(&other) => {
@@ -164,7 +164,7 @@ impl Recipe {
         Ok(())
     }
 
-    fn needs(&self, stage: &Stage, options: &BuildOptions) -> Result<Vec<(usize, Base)>, LineError> {
+    fn dependencies(&self, stage: &Stage, options: &BuildOptions) -> Result<Vec<(usize, Base)>, LineError> {
         let mut scope = Scope { variables: self.globals.clone(), escape: stage.from.escape };
         let native = format!("linux/{}", api::ARCHITECTURE);
         let requested = super::flag(&stage.from, &scope, "platform").map_err(|why| stage.from.wrong(why))?;
@@ -190,7 +190,7 @@ impl Recipe {
                 .flat_map(|mount| mount.split(','))
                 .filter_map(|part| part.strip_prefix("from="));
             let names = step.flag("from").chain(mounted).filter_map(|name| scope.word(name).ok());
-            dependencies.extend(names.map(|name| (step.line, self.named(&name))));
+            dependencies.extend(names.map(|name| (step.line, self.resolve(&name))));
         }
 
         Ok(dependencies)
@@ -225,7 +225,7 @@ pub(super) fn is_proxy(name: &str) -> bool {
         .contains(&name.to_lowercase().as_str())
 }
 
-fn platform() -> Variables {
+fn platform_variables() -> Variables {
     let platform = format!("linux/{}", api::ARCHITECTURE);
     let parts =
         [("PLATFORM", platform.as_str()), ("OS", "linux"), ("ARCH", api::ARCHITECTURE), ("VARIANT", "")];

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_is_one_thing_and_says_the_same_as_its_header() {
+    fn media_type_must_match_the_content_and_header() {
         let mut manifest = json!({"schemaVersion": 2, "config": descriptor("c"), "layers": [descriptor("l"), descriptor("l.foreign")]});
         assert_eq!(parsed(&manifest, "").unwrap().media_type, OCI_MANIFEST);
         assert_eq!(parsed(&manifest, DOCKER_MANIFEST).unwrap().media_type, DOCKER_MANIFEST);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_referrer_is_listed_by_its_own_type_or_its_configuration_s() {
+    fn referrer_type_falls_back_to_the_config_type() {
         let mut manifest = json!({"schemaVersion": 2, "config": descriptor("application/x"), "layers": [], "annotations": {"a": "b"}});
         let listed = |manifest: &Value, wanted| referrer(manifest.to_string().as_bytes(), wanted);
         let found = listed(&manifest, Some("application/x")).unwrap();

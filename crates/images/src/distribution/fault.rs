@@ -39,7 +39,7 @@ pub enum Fault {
     #[error("invalid range: the blob has only {0} bytes")]
     Range(u64),
     #[error("{0}")]
-    Parameter(String),
+    InvalidParameter(String),
     #[error("{0}")]
     Unsupported(String),
     #[error("{0}")]
@@ -63,7 +63,7 @@ impl Fault {
             | Fault::ManifestBlob(..)
             | Fault::Digest(_)
             | Fault::OtherDigest { .. }
-            | Fault::Parameter(_)
+            | Fault::InvalidParameter(_)
             | Fault::Size => StatusCode::BAD_REQUEST,
         }
     }
@@ -82,7 +82,7 @@ impl Fault {
             Fault::NoUpload => "BLOB_UPLOAD_UNKNOWN",
             Fault::Gap(_) | Fault::Range(_) => "BLOB_UPLOAD_INVALID",
             Fault::Size => "SIZE_INVALID",
-            Fault::Parameter(_) | Fault::Unsupported(_) => "UNSUPPORTED",
+            Fault::InvalidParameter(_) | Fault::Unsupported(_) => "UNSUPPORTED",
             Fault::Unavailable(_) => "UNAVAILABLE",
         }
     }

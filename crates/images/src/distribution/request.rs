@@ -68,7 +68,7 @@ impl Call {
         let unsupported = || Fault::Unsupported(format!("{method} {path} is not a registry API operation"));
         let page = || -> Result<Page, Fault> {
             let invalid =
-                |_| Fault::Parameter("the parameter n must be the number of results to return".into());
+                |_| Fault::InvalidParameter("the parameter n must be the number of results to return".into());
             let count = query("n").map(|count| count.parse().map_err(invalid)).transpose()?;
             Ok(Page { count, last: query("last").map(String::from) })
         };
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_is_read_from_its_end() {
+    fn repository_names_may_contain_route_words() {
         let digest = Digest::of(b"");
         let repository = "blobs/tags/list/manifests".to_string();
         let last = Some("b".to_string());
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_its_code() {
+    fn invalid_requests_get_the_specified_error_code() {
         let digest = Digest::of(b"");
         for (method, target, code) in [
             (Method::GET, "/v2/A/manifests/1", "NAME_INVALID"),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_those_of_http() {
+    fn byte_ranges_follow_http() {
         for (header, range) in [
             ("bytes=0-0", Some((0, 0))),
             ("bytes=3-", Some((3, 9))),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_begins_where_the_upload_stands_and_is_as_long_as_it_says() {
+    fn chunk_must_match_the_offset_and_length() {
         for (range, expected) in [
             ("4-5", Ok(())),
             ("bytes 4-5/9", Ok(())),

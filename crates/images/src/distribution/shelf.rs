@@ -101,13 +101,13 @@ impl<K: Ord + Clone> Shelf<K> {
     /// A page of the repository names that the caller may read, and whether more follow.
     pub fn repositories(&self, page: &Page, may_read: impl Fn(&str) -> bool) -> (Vec<String>, bool) {
         let names = self.repositories.keys().filter(|name| may_read(name)).cloned();
-        cut(names.collect(), page)
+        paginate(names.collect(), page)
     }
 
     pub fn tags(&self, repository: &str, page: &Page) -> (Vec<String>, bool) {
         let tags: BTreeSet<String> =
             self.entries(repository).filter_map(|(_, entry)| entry.tag.clone()).collect();
-        cut(tags, page)
+        paginate(tags, page)
     }
 
     /// Finds a manifest by tag or digest. Returns the record's key and the manifest's digest.
@@ -174,7 +174,7 @@ impl<K: Ord + Clone> Shelf<K> {
     }
 }
 
-fn cut(names: BTreeSet<String>, page: &Page) -> (Vec<String>, bool) {
+fn paginate(names: BTreeSet<String>, page: &Page) -> (Vec<String>, bool) {
     let mut names: Vec<String> =
         names.into_iter().filter(|name| page.last.as_ref().is_none_or(|last| name > last)).collect();
 
@@ -197,7 +197,7 @@ mod tests {
         Object(json!({"spec": {"reference": reference, "digest": Digest::of(manifest), "blobs": blobs}}))
     }
 
-    fn shelf(images: &[Object]) -> Shelf<usize> {
+    fn index_of(images: &[Object]) -> Shelf<usize> {
         let mut index = Shelf::default();
         for (key, image) in images.iter().enumerate() {
             index.change(&key, None, Entry::of(image).as_ref());
@@ -206,8 +206,8 @@ mod tests {
     }
 
     #[test]
-    fn a_repository_gives_out_what_its_own_images_need() {
-        let index = shelf(&[
+    fn repository_serves_only_its_own_blobs() {
+        let index = index_of(&[
             image("registry.skein:5000/jane/app:1", b"m1", &[b"layer"]),
             image("registry.skein:5000/eve/app:1", b"m2", &[]),
             image("docker.io/library/nginx:1", b"m3", &[]),
@@ -225,9 +225,9 @@ mod tests {
     }
 
     #[test]
-    fn pages_go_on_behind_the_last_name() {
+    fn pages_continue_after_the_last_name() {
         let images = ["c", "a", "b"].map(|tag| image(&format!("registry.skein:5000/x:{tag}"), b"m", &[]));
-        let index = shelf(&images);
+        let index = index_of(&images);
         let page = |count, last: Option<&str>| Page { count, last: last.map(String::from) };
         assert_eq!(index.tags("x", &page(Some(2), None)), (vec!["a".into(), "b".into()], true));
         assert_eq!(index.tags("x", &page(Some(2), Some("b"))), (vec!["c".into()], false));
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_went_is_found_no_more() {
+    fn repository_disappears_with_its_last_image() {
         let before = Entry::of(&image("registry.skein:5000/x:1", b"m", &[])).unwrap();
         let mut index = Shelf::default();
         index.change(&0, None, Some(&before));

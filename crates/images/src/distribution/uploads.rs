@@ -10,11 +10,11 @@ use super::Fault;
 use crate::{Digest, ImageStore, Upload};
 
 /// Idle time after which an upload is cancelled and a blob without a manifest is forgotten.
-const IDLE_MS: u64 = 3_600_000;
+const IDLE_TIMEOUT_MS: u64 = 3_600_000;
 /// The limit on concurrent uploads. Each holds a file open.
-const AT_ONCE: usize = 512;
+const MAX_UPLOADS: usize = 512;
 /// The limit on concurrent uploads per user.
-const PER_USER: usize = 128;
+const MAX_UPLOADS_PER_USER: usize = 128;
 
 /// All uploads on this node.
 #[derive(Debug)]
@@ -26,9 +26,9 @@ pub struct Uploads {
 #[derive(Debug, Default)]
 struct State {
     /// Uploads in progress, by ID.
-    open: BTreeMap<String, Open>,
+    open: BTreeMap<String, Session>,
     /// Uploaded blobs by repository and digest.
-    brought: BTreeMap<(String, Digest), LinkedBlob>,
+    linked: BTreeMap<(String, Digest), LinkedBlob>,
 }
 
 #[derive(Debug)]
@@ -38,12 +38,12 @@ struct LinkedBlob {
 }
 
 #[derive(Debug)]
-struct Open {
+struct Session {
     user: Option<String>,
     repository: String,
     /// None while a request writes to it.
     upload: Option<Upload>,
-    heard_ms: u64,
+    last_active_ms: u64,
 }
 
 /// An upload that one request holds exclusively. Dropping it discards the data; `put_back` keeps it for the
@@ -65,11 +65,11 @@ impl Uploads {
 
     /// Expires idle uploads, and the uploaded blobs of repositories with no recent upload activity.
     pub fn give_up(&self, now_ms: u64) {
-        let State { open, brought: linked } = &mut *self.state();
-        let is_fresh = |last_active_ms: u64| now_ms.saturating_sub(last_active_ms) < IDLE_MS;
+        let State { open, linked } = &mut *self.state();
+        let is_fresh = |last_active_ms: u64| now_ms.saturating_sub(last_active_ms) < IDLE_TIMEOUT_MS;
 
         // An upload does not expire while a request is writing to it.
-        open.retain(|_, open| open.upload.is_none() || is_fresh(open.heard_ms));
+        open.retain(|_, open| open.upload.is_none() || is_fresh(open.last_active_ms));
 
         let busy: BTreeSet<&String> = open.values().map(|open| &open.repository).collect();
         linked.retain(|(repository, _), blob| {
@@ -84,25 +84,25 @@ impl Uploads {
     pub fn begin(&self, id: String, repository: &str, user: Option<&str>, now_ms: u64) -> Result<(), Fault> {
         let mut state = self.state();
         if let Some(name) = user
-            && state.open.values().filter(|open| open.user.as_deref() == user).count() >= PER_USER
+            && state.open.values().filter(|open| open.user.as_deref() == user).count() >= MAX_UPLOADS_PER_USER
         {
             return Err(Fault::Unavailable(format!(
-                "{name} already has {PER_USER} uploads in progress on this node: finish or cancel some, or try again later"
+                "{name} already has {MAX_UPLOADS_PER_USER} uploads in progress on this node: finish or cancel some, or try again later"
             )));
         }
 
-        if state.open.len() >= AT_ONCE {
+        if state.open.len() >= MAX_UPLOADS {
             return Err(Fault::Unavailable(format!(
-                "{AT_ONCE} uploads are already in progress on this node: try again later"
+                "{MAX_UPLOADS} uploads are already in progress on this node: try again later"
             )));
         }
 
         let upload = self.store.upload().map_err(|error| Fault::Unavailable(no_room(&error)))?;
-        let open = Open {
+        let open = Session {
             user: user.map(String::from),
             repository: repository.into(),
             upload: Some(upload),
-            heard_ms: now_ms,
+            last_active_ms: now_ms,
         };
 
         state.open.insert(id, open);
@@ -126,7 +126,7 @@ impl Uploads {
     pub fn put_back(&self, uploading: Uploading, now_ms: u64) {
         if let Some(open) = self.state().open.get_mut(&uploading.id) {
             open.upload = Some(uploading.upload);
-            open.heard_ms = now_ms;
+            open.last_active_ms = now_ms;
         }
     }
 
@@ -136,13 +136,13 @@ impl Uploads {
 
     /// Records an uploaded blob, so that a manifest in this repository may reference it.
     pub fn bring(&self, repository: &str, digest: Digest, size: u64, now_ms: u64) {
-        self.state().brought.insert((repository.into(), digest), LinkedBlob { size, last_used_ms: now_ms });
+        self.state().linked.insert((repository.into(), digest), LinkedBlob { size, last_used_ms: now_ms });
     }
 
     /// The size of a blob that was uploaded to this repository. Resets its idle timer.
     pub fn brought(&self, repository: &str, digest: &Digest, now_ms: u64) -> Option<u64> {
         let mut state = self.state();
-        let blob = state.brought.get_mut(&(repository.into(), *digest))?;
+        let blob = state.linked.get_mut(&(repository.into(), *digest))?;
         blob.last_used_ms = now_ms;
         Some(blob.size)
     }
@@ -150,18 +150,18 @@ impl Uploads {
     /// The size of a blob, if it was uploaded to any repository that the caller may read.
     pub fn brought_anywhere(&self, digest: &Digest, may_read: impl Fn(&str) -> bool) -> Option<u64> {
         let state = self.state();
-        let mut links = state.brought.iter().filter(|((_, linked), _)| linked == digest);
+        let mut links = state.linked.iter().filter(|((_, linked), _)| linked == digest);
         links.find_map(|((repository, _), blob)| may_read(repository).then_some(blob.size))
     }
 
     /// Forgets an uploaded blob, so that manifests can no longer reference it. Returns `false` if it was unknown.
     pub fn take_away(&self, repository: &str, digest: &Digest) -> bool {
-        self.state().brought.remove(&(repository.into(), *digest)).is_some()
+        self.state().linked.remove(&(repository.into(), *digest)).is_some()
     }
 
     /// Blobs that must be kept although no image references them yet.
     pub fn needed(&self) -> Vec<Digest> {
-        self.state().brought.keys().map(|(_, digest)| *digest).collect()
+        self.state().linked.keys().map(|(_, digest)| *digest).collect()
     }
 }
 
@@ -183,12 +183,12 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let uploads = Uploads::new(Arc::new(ImageStore::open(data.path()).unwrap()));
         let begin = |id: usize, user| uploads.begin(id.to_string(), "a", Some(user), 0).is_ok();
-        assert_eq!((0..AT_ONCE).filter(|id| begin(*id, "ann")).count(), PER_USER);
-        assert!(begin(AT_ONCE, "bob"));
+        assert_eq!((0..MAX_UPLOADS).filter(|id| begin(*id, "ann")).count(), MAX_UPLOADS_PER_USER);
+        assert!(begin(MAX_UPLOADS, "bob"));
     }
 
     #[test]
-    fn an_upload_belongs_to_its_repository_and_ends_when_nobody_goes_on() {
+    fn upload_is_scoped_to_its_repository_and_expires() {
         let data = tempfile::tempdir().unwrap();
         let uploads = Uploads::new(Arc::new(ImageStore::open(data.path()).unwrap()));
         uploads.begin("1".into(), "a", None, 0).unwrap();
@@ -202,24 +202,24 @@ mod tests {
         assert_eq!(uploads.size("a", "1"), Ok(4));
 
         uploads.bring("a", Digest::of(b"before"), 6, 0);
-        uploads.give_up(IDLE_MS);
+        uploads.give_up(IDLE_TIMEOUT_MS);
 
         let uploading = uploads.take("a", "1").unwrap();
-        uploads.give_up(2 * IDLE_MS);
-        uploads.put_back(uploading, 2 * IDLE_MS);
+        uploads.give_up(2 * IDLE_TIMEOUT_MS);
+        uploads.put_back(uploading, 2 * IDLE_TIMEOUT_MS);
         assert_eq!(uploads.size("a", "1"), Ok(4), "an upload does not expire during a write");
         assert_eq!(uploads.needed(), [Digest::of(b"before")], "its manifest is still to come");
 
-        uploads.give_up(3 * IDLE_MS);
+        uploads.give_up(3 * IDLE_TIMEOUT_MS);
         assert_eq!(uploads.size("a", "1"), Err(Fault::NoUpload));
 
-        uploads.give_up(4 * IDLE_MS);
+        uploads.give_up(4 * IDLE_TIMEOUT_MS);
         assert_eq!(uploads.needed(), []);
         assert_eq!(std::fs::read_dir(data.path().join("staging")).unwrap().count(), 0);
     }
 
     #[test]
-    fn a_blob_may_be_named_where_it_was_brought() {
+    fn blob_is_linked_only_to_its_repository() {
         let data = tempfile::tempdir().unwrap();
         let uploads = Uploads::new(Arc::new(ImageStore::open(data.path()).unwrap()));
         let digest = Digest::of(b"text");

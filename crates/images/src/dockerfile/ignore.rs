@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use glob::{MatchOptions, Pattern};
 
-const BY_NAMES: MatchOptions = MatchOptions {
+const MATCH_OPTIONS: MatchOptions = MatchOptions {
     case_sensitive: true,
     require_literal_separator: true,
     require_literal_leading_dot: false,
@@ -15,7 +15,7 @@ const BY_NAMES: MatchOptions = MatchOptions {
 pub struct Ignore(Vec<Rule>);
 
 struct Rule {
-    pattern: Pattern,
+    parse_pattern: Pattern,
     /// Whether the line starts with `!`, and so includes files again.
     is_exception: bool,
 }
@@ -31,7 +31,7 @@ impl Ignore {
             let line = line.trim();
             let path = clean(Path::new(line.strip_prefix('!').unwrap_or(line).trim()));
             rules.push(Rule {
-                pattern: pattern(&path.to_string_lossy())?,
+                parse_pattern: pattern(&path.to_string_lossy())?,
                 is_exception: line.starts_with('!'),
             });
         }
@@ -39,21 +39,23 @@ impl Ignore {
         Ok(Ignore(rules))
     }
 
-    pub fn hides(&self, path: &Path) -> bool {
+    pub fn excludes(&self, path: &Path) -> bool {
         let ancestors = || path.ancestors().filter(|path| !path.as_os_str().is_empty());
         let matches = |pattern: &Pattern| {
-            ancestors().any(|path| pattern.matches_with(&path.to_string_lossy(), BY_NAMES))
+            ancestors().any(|path| pattern.matches_with(&path.to_string_lossy(), MATCH_OPTIONS))
         };
-        self.0.iter().rfind(|rule| matches(&rule.pattern)).is_some_and(|rule| !rule.is_exception)
+        self.0.iter().rfind(|rule| matches(&rule.parse_pattern)).is_some_and(|rule| !rule.is_exception)
     }
 
     /// Whether a `!` pattern could re-include something in an excluded directory.
-    pub fn may_spare(&self, directory: &Path) -> bool {
+    pub fn may_include_below(&self, directory: &Path) -> bool {
         let fits = |(part, name): (&str, &std::ffi::OsStr)| part.contains(['*', '?', '[']) || name == part;
-        self.0.iter().filter(|rule| rule.is_exception).map(|rule| rule.pattern.as_str()).any(|pattern| {
-            let is_deeper = pattern.split('/').count() > directory.iter().count();
-            pattern.contains("**") || is_deeper && pattern.split('/').zip(directory).all(fits)
-        })
+        self.0.iter().filter(|rule| rule.is_exception).map(|rule| rule.parse_pattern.as_str()).any(
+            |pattern| {
+                let is_deeper = pattern.split('/').count() > directory.iter().count();
+                pattern.contains("**") || is_deeper && pattern.split('/').zip(directory).all(fits)
+            },
+        )
     }
 }
 

@@ -7,7 +7,7 @@ use super::parse;
 use super::words::Scope;
 
 #[test]
-fn lines_are_joined_over_comments_however_the_file_was_saved() {
+fn continuations_skip_comments_with_any_line_ending() {
     for text in ["\n\nrun a \\ \n # c\n\n b\n", "\u{feff}# syntax=x\r\n#escape = `\r\nRUN a `\r\n b"] {
         let [run] = &parse(text).unwrap()[..] else { panic!("{text}") };
         assert_eq!((run.line, run.keyword, run.rest.as_str()), (3, "RUN", "a  b"));
@@ -15,7 +15,7 @@ fn lines_are_joined_over_comments_however_the_file_was_saved() {
 }
 
 #[test]
-fn heredocs_stand_anywhere_in_a_line_but_within_quotes() {
+fn heredocs_open_anywhere_except_in_quotes() {
     let instructions =
         parse("RUN cat <<A >a && cat <<-'B' '<<C' $((1 <<2))\n# kept \\\nA\n\tb\n\tB\nUSER x").unwrap();
     let found: Vec<_> =
@@ -24,7 +24,7 @@ fn heredocs_stand_anywhere_in_a_line_but_within_quotes() {
 }
 
 #[test]
-fn mistakes_have_their_lines() {
+fn syntax_errors_name_their_line() {
     for (text, message) in [
         ("apt-get x", "unknown instruction"),
         ("COPY --form=a b c", "--from"),
@@ -37,7 +37,7 @@ fn mistakes_have_their_lines() {
 }
 
 #[test]
-fn variables_are_put_in_once() {
+fn variables_are_expanded_once() {
     let variables =
         [("V", "1.2.3"), ("E", ""), ("Q", "'$V")].map(|(name, value)| (name.into(), value.into()));
     let scope = Scope { variables: variables.into(), escape: '\\' };
@@ -57,18 +57,18 @@ fn variables_are_put_in_once() {
 }
 
 #[test]
-fn the_last_line_that_matches_says_what_is_ignored() {
+fn last_matching_ignore_rule_wins() {
     let ignore =
         Ignore::parse("# c\r\n/target/\r\n*.md\n!README.md\n**/*.log\n**.tmp\ndocs\n!docs/keep\n\\#*")
             .unwrap();
 
     for path in ["target/a/b", "A.md", "a.log", "a/b/c.log", "a/b.tmp", "docs/x", "#a"] {
-        assert!(ignore.hides(Path::new(path)), "{path}");
+        assert!(ignore.excludes(Path::new(path)), "{path}");
     }
 
     for path in ["src/target", "README.md", "src/A.md", "docs/keep/x"] {
-        assert!(!ignore.hides(Path::new(path)), "{path}");
+        assert!(!ignore.excludes(Path::new(path)), "{path}");
     }
 
-    assert!(ignore.may_spare(Path::new("docs")) && !ignore.may_spare(Path::new("target")));
+    assert!(ignore.may_include_below(Path::new("docs")) && !ignore.may_include_below(Path::new("target")));
 }

@@ -6,9 +6,9 @@ use std::iter::Peekable;
 use std::str::Chars;
 
 /// The nesting limit for expansions such as `${A:-${B:-…}}`.
-const DEPTH_MAX: usize = 32;
+const MAX_DEPTH: usize = 32;
 /// The limit on expanded text, which stops variables from growing exponentially.
-const LENGTH_MAX: usize = 1 << 20;
+const MAX_EXPANDED_BYTES: usize = 1 << 20;
 
 pub type Variables = BTreeMap<String, String>;
 
@@ -48,7 +48,7 @@ pub struct Scope {
 
 /// The quoting context of the text being read.
 #[derive(Clone, Copy, PartialEq)]
-enum Within {
+enum Quoting {
     Word,
     Quotes,
     Braces,
@@ -59,18 +59,18 @@ type Text<'a> = Peekable<Chars<'a>>;
 
 impl Scope {
     pub fn word(&self, text: &str) -> Result<String, String> {
-        self.read(&mut text.chars().peekable(), Within::Word, 0)
+        self.read(&mut text.chars().peekable(), Quoting::Word, 0)
     }
 
     /// Expands variables in a heredoc body, where quotes are literal.
-    pub fn heredoc(&self, text: &str) -> Result<String, String> {
-        self.read(&mut text.chars().peekable(), Within::Heredoc, 0)
+    pub fn expand_heredoc(&self, text: &str) -> Result<String, String> {
+        self.read(&mut text.chars().peekable(), Quoting::Heredoc, 0)
     }
 
     /// Expands whitespace-separated words or a JSON list.
     pub fn list(&self, text: &str) -> Result<Vec<String>, String> {
         match json(text) {
-            Some(words) => words.iter().map(|word| self.heredoc(word)).collect(),
+            Some(words) => words.iter().map(|word| self.expand_heredoc(word)).collect(),
             None => split(text, self.escape).into_iter().map(|word| self.word(word)).collect(),
         }
     }
@@ -90,24 +90,24 @@ impl Scope {
         pairs.collect()
     }
 
-    fn read(&self, text: &mut Text<'_>, quoting: Within, depth: usize) -> Result<String, String> {
+    fn read(&self, text: &mut Text<'_>, quoting: Quoting, depth: usize) -> Result<String, String> {
         let mut out = String::new();
-        let is_bare = matches!(quoting, Within::Word | Within::Braces);
+        let is_bare = matches!(quoting, Quoting::Word | Quoting::Braces);
         while let Some(c) = text.next() {
             match (c, quoting) {
-                _ if depth > DEPTH_MAX || out.len() > LENGTH_MAX => {
+                _ if depth > MAX_DEPTH || out.len() > MAX_EXPANDED_BYTES => {
                     return Err("the text is too long after variable expansion".into());
                 }
-                ('"', Within::Quotes) | ('}', Within::Braces) => return Ok(out),
+                ('"', Quoting::Quotes) | ('}', Quoting::Braces) => return Ok(out),
                 ('$', _) => out += &self.variable(text, depth + 1)?,
-                ('"', _) if is_bare => out += &self.read(text, Within::Quotes, depth + 1)?,
+                ('"', _) if is_bare => out += &self.read(text, Quoting::Quotes, depth + 1)?,
                 ('\'', _) if is_bare && !text.clone().any(|c| c == '\'') => {
                     return Err("unterminated single quote".into());
                 }
                 ('\'', _) if is_bare => out.extend(text.by_ref().take_while(|c| *c != '\'')),
                 _ if c == self.escape => {
                     let is_special = |next: &char| {
-                        is_bare || [c, '$'].contains(next) || (*next, quoting) == ('"', Within::Quotes)
+                        is_bare || [c, '$'].contains(next) || (*next, quoting) == ('"', Quoting::Quotes)
                     };
                     out.push(text.next_if(is_special).unwrap_or(c));
                 }
@@ -116,9 +116,9 @@ impl Scope {
         }
 
         match quoting {
-            Within::Quotes => Err("unterminated double quote".into()),
-            Within::Braces => Err("unterminated ${".into()),
-            Within::Word | Within::Heredoc => Ok(out),
+            Quoting::Quotes => Err("unterminated double quote".into()),
+            Quoting::Braces => Err("unterminated ${".into()),
+            Quoting::Word | Quoting::Heredoc => Ok(out),
         }
     }
 
@@ -137,16 +137,16 @@ impl Scope {
         let is_set = if text.next_if_eq(&':').is_some() { !value.is_empty() } else { defined.is_some() };
         let operator = text.next().unwrap_or('}');
         let is_double = "#%/".contains(operator) && text.next_if_eq(&operator).is_some();
-        let word = self.read(text, Within::Braces, depth)?;
+        let word = self.read(text, Quoting::Braces, depth)?;
         Ok(match (operator, is_set) {
             ('-' | '?', true) => value,
             ('-', false) | ('+', true) => word,
             ('+', false) => String::new(),
             ('?', false) => return Err(format!("{name} is not set: {word}")),
-            ('#' | '%', _) => trimmed(&value, &word, operator == '#', is_double).into(),
+            ('#' | '%', _) => trim_pattern(&value, &word, operator == '#', is_double).into(),
             ('/', _) => {
                 let (old, new) = word.split_once('/').unwrap_or((&word, ""));
-                replaced(&value, old, new, is_double)
+                replace_pattern(&value, old, new, is_double)
             }
             _ => return Err(format!("unsupported modifier in ${{{name}…}}: use :- :+ :? # % or /")),
         })
@@ -154,7 +154,7 @@ impl Scope {
 }
 
 /// Removes the prefix or suffix that matches a pattern.
-fn trimmed<'a>(value: &'a str, pattern: &str, at_front: bool, longest: bool) -> &'a str {
+fn trim_pattern<'a>(value: &'a str, pattern: &str, at_front: bool, longest: bool) -> &'a str {
     let Ok(pattern) = glob::Pattern::new(pattern) else { return value };
     let splits = (0..=value.len()).filter_map(|at| value.split_at_checked(at));
     let splits = splits.map(|(front, back)| if at_front { (front, back) } else { (back, front) });
@@ -163,10 +163,10 @@ fn trimmed<'a>(value: &'a str, pattern: &str, at_front: bool, longest: bool) -> 
     rest.unwrap_or(value)
 }
 
-fn replaced(mut value: &str, pattern: &str, new: &str, all: bool) -> String {
+fn replace_pattern(mut value: &str, pattern: &str, new: &str, all: bool) -> String {
     let mut out = String::new();
     while let Some(c) = value.chars().next() {
-        let rest = trimmed(value, pattern, true, true);
+        let rest = trim_pattern(value, pattern, true, true);
         if rest.len() == value.len() {
             out.push(c);
             value = &value[c.len_utf8()..];

@@ -15,17 +15,17 @@ use xattr::FileExt;
 pub(super) const OPAQUE: &str = "trusted.overlay.opaque";
 
 /// Directories of layers, lowest first.
-pub(super) struct Below<'a>(pub &'a [PathBuf]);
+pub(super) struct LowerLayers<'a>(pub &'a [PathBuf]);
 
 /// An entry found in the lower layers.
-pub(super) enum Lower {
+pub(super) enum LowerEntry {
     Directory(File),
     /// A non-directory, opened with `O_PATH`.
     Other(OwnedFd, FileStat),
 }
 
-impl Below<'_> {
-    pub fn find(&self, path: &Path) -> io::Result<Option<Lower>> {
+impl LowerLayers<'_> {
+    pub fn find(&self, path: &Path) -> io::Result<Option<LowerEntry>> {
         // The directories that are merged at the path so far, topmost first.
         let mut directories = Vec::new();
         for layer in self.0.iter().rev() {
@@ -36,24 +36,24 @@ impl Below<'_> {
         while let Some(name) = names.next() {
             let parents = std::mem::take(&mut directories);
             for parent in &parents {
-                if let Some(found) = directory(parent, name)? {
+                if let Some(found) = open_directory(parent, name)? {
                     let is_opaque = found.get_xattr(OPAQUE)?.is_some();
                     directories.push(found);
                     if is_opaque {
                         break;
                     }
-                } else if let Some((found, stat)) = other(parent, name)? {
+                } else if let Some((found, stat)) = open_non_directory(parent, name)? {
                     // A non-directory hides lower layers. A device is a whiteout, as layers store no other devices.
                     let is_whiteout = stat.st_mode & libc::S_IFMT == libc::S_IFCHR;
                     if directories.is_empty() && names.peek().is_none() && !is_whiteout {
-                        return Ok(Some(Lower::Other(found, stat)));
+                        return Ok(Some(LowerEntry::Other(found, stat)));
                     }
                     break;
                 }
             }
         }
 
-        Ok(directories.into_iter().next().map(Lower::Directory))
+        Ok(directories.into_iter().next().map(LowerEntry::Directory))
     }
 }
 
@@ -62,7 +62,7 @@ pub(super) fn reopen(descriptor: &OwnedFd) -> io::Result<File> {
     File::open(format!("/proc/self/fd/{}", descriptor.as_raw_fd()))
 }
 
-fn directory(parent: &File, name: &OsStr) -> io::Result<Option<File>> {
+fn open_directory(parent: &File, name: &OsStr) -> io::Result<Option<File>> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     match openat(parent, name, flags, Mode::empty()) {
         Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => Ok(None),
@@ -70,7 +70,7 @@ fn directory(parent: &File, name: &OsStr) -> io::Result<Option<File>> {
     }
 }
 
-fn other(parent: &File, name: &OsStr) -> io::Result<Option<(OwnedFd, FileStat)>> {
+fn open_non_directory(parent: &File, name: &OsStr) -> io::Result<Option<(OwnedFd, FileStat)>> {
     match openat(parent, name, OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty()) {
         Err(Errno::ENOENT) => Ok(None),
         opened => {

@@ -45,7 +45,10 @@ impl Changes {
             old_children.into_iter().map(|node| (node.path.clone(), node)).collect();
         for node in now.children()? {
             let old = old_children.remove(&node.path);
-            if !node.is_beside(now) || self.mounts.contains(&node.path) || node.stat.file_type().is_socket() {
+            if !node.has_same_top_layer(now)
+                || self.mounts.contains(&node.path)
+                || node.stat.file_type().is_socket()
+            {
                 continue;
             }
 

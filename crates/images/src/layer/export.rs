@@ -15,28 +15,28 @@ use nix::fcntl::{OFlag, readlinkat};
 use nix::sys::statfs::{self, fstatfs};
 use tar::{Builder, EntryType};
 
-use super::DEPTH_MAX;
+use super::MAX_DEPTH;
 use super::below::reopen;
 use super::meta::Meta;
 use super::pack::header;
-use crate::inroot::open_real;
+use crate::inroot::open_no_follow;
 
 /// A directory's names are sorted in batches of this size, which bounds the memory.
-const BATCH: usize = 4096;
+const SORT_BATCH: usize = 4096;
 /// How many hard-linked files are tracked. Further ones are written in full once per name.
-const LINKS_MAX: usize = 65_536;
+const MAX_TRACKED_LINKS: usize = 65_536;
 const MQUEUE_MAGIC: statfs::FsType = statfs::FsType(0x1980_0202);
 
 /// Writes `file`, which may be opened with `O_PATH`, under `name`. After an error, `to` may have received the
 /// archive's end marker, so the caller must report the error separately.
 pub fn export(file: OwnedFd, name: &Path, to: impl Write) -> io::Result<()> {
-    let mut export = Export { tar: Builder::new(to), links: BTreeMap::new() };
+    let mut export = Exporter { tar: Builder::new(to), links: BTreeMap::new() };
     export.tree(file, name, 0)?;
     export.tar.into_inner()?.flush()
 }
 
 /// Whether a file is on a file system such as /proc, where the agent may do more than the container.
-pub(super) fn is_of_kernel(file: impl AsFd) -> io::Result<bool> {
+pub(super) fn is_on_kernel_file_system(file: impl AsFd) -> io::Result<bool> {
     let kinds = [
         statfs::PROC_SUPER_MAGIC,
         statfs::SYSFS_MAGIC,
@@ -57,21 +57,21 @@ pub(super) fn kernel_error() -> io::Error {
     io::Error::other("files in /proc and /sys cannot be copied: use 'skein exec'")
 }
 
-pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+pub(super) fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-struct Export<W: Write> {
+struct Exporter<W: Write> {
     tar: Builder<W>,
     /// The first path of each hard-linked file, by device and inode.
     links: BTreeMap<(u64, u64), PathBuf>,
 }
 
-impl<W: Write> Export<W> {
+impl<W: Write> Exporter<W> {
     fn tree(&mut self, file: OwnedFd, path: &Path, depth: usize) -> io::Result<()> {
-        let is_kernel_file = is_of_kernel(&file)?;
+        let is_kernel_file = is_on_kernel_file_system(&file)?;
         let file = File::from(file);
-        let stat = file.metadata().map_err(at(path))?;
+        let stat = file.metadata().map_err(with_path(path))?;
         let file = OwnedFd::from(file);
 
         if is_kernel_file && depth == 0 {
@@ -80,19 +80,20 @@ impl<W: Write> Export<W> {
         if is_kernel_file && !stat.is_dir() {
             return Ok(());
         }
-        if depth > DEPTH_MAX {
-            return Err(at(path)(io::Error::other("it is nested too deeply")));
+        if depth > MAX_DEPTH {
+            return Err(with_path(path)(io::Error::other("it is nested too deeply")));
         }
 
-        self.entry(&file, &stat, path).map_err(at(path))?;
+        self.entry(&file, &stat, path).map_err(with_path(path))?;
         if !stat.is_dir() || is_kernel_file {
             return Ok(());
         }
 
-        let mut entries = fs::read_dir(format!("/proc/self/fd/{}", file.as_raw_fd())).map_err(at(path))?;
+        let mut entries =
+            fs::read_dir(format!("/proc/self/fd/{}", file.as_raw_fd())).map_err(with_path(path))?;
         loop {
-            let batch = entries.by_ref().take(BATCH).map(|entry| Ok(entry?.file_name()));
-            let mut names = batch.collect::<io::Result<Vec<OsString>>>().map_err(at(path))?;
+            let batch = entries.by_ref().take(SORT_BATCH).map(|entry| Ok(entry?.file_name()));
+            let mut names = batch.collect::<io::Result<Vec<OsString>>>().map_err(with_path(path))?;
             if names.is_empty() {
                 return Ok(());
             }
@@ -100,9 +101,9 @@ impl<W: Write> Export<W> {
             names.sort();
             for name in names {
                 let path = path.join(&name);
-                match open_real(&file, Path::new(&name), OFlag::O_PATH) {
+                match open_no_follow(&file, Path::new(&name), OFlag::O_PATH) {
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
-                    child => self.tree(child.map_err(at(&path))?, &path, depth + 1)?,
+                    child => self.tree(child.map_err(with_path(&path))?, &path, depth + 1)?,
                 }
             }
         }
@@ -135,12 +136,12 @@ impl<W: Write> Export<W> {
                 tar.append_link(&mut header(EntryType::Link), path, first)
             }
             _ => {
-                if stat.nlink() > 1 && self.links.len() < LINKS_MAX {
+                if stat.nlink() > 1 && self.links.len() < MAX_TRACKED_LINKS {
                     self.links.insert(inode, path.into());
                 }
 
                 let opened = reopen(file)?;
-                let xattrs = Meta::of_file(&opened).map(|meta| meta.xattrs).unwrap_or_default();
+                let xattrs = Meta::from_file(&opened).map(|meta| meta.xattrs).unwrap_or_default();
                 let keys: Vec<_> =
                     xattrs.iter().map(|(name, _)| format!("SCHILY.xattr.{}", name.display())).collect();
                 tar.append_pax_extensions(

@@ -17,12 +17,12 @@ use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchownat, linkat, mkfifoat, symlinkat, unlinkat};
 use tar::EntryType;
 
-use super::export::{at, is_of_kernel, kernel_error};
+use super::export::{is_on_kernel_file_system, kernel_error, with_path};
 use super::meta::Meta;
 use super::pax::Records;
-use super::{BYTES_MAX, LayerError, decompress, each_entry, link_target, make, normalise, sparse};
+use super::{LayerError, MAX_LAYER_BYTES, decompress, for_each_entry, link_target, make, normalize, sparse};
 use crate::durable::Unsynced;
-use crate::inroot::{make_dirs_in_root, open_in_root, open_real};
+use crate::inroot::{make_dirs_in_root, open_in_root, open_no_follow};
 
 /// Where an archive is extracted, and how its entries are kept there.
 pub enum Confinement<'a> {
@@ -40,15 +40,15 @@ pub fn extract(
     into: &Confinement<'_>,
     owner: Option<(u32, u32)>,
 ) -> io::Result<Unsynced> {
-    let mut extract = Extract { into, owner, open: Vec::new(), unsynced: Unsynced::default() };
-    let read = each_entry(decompress(archive)?, &mut |path, records, header, target, data| {
+    let mut extract = Extractor { into, owner, open_directories: Vec::new(), unsynced: Unsynced::default() };
+    let read = for_each_entry(decompress(archive)?, &mut |path, records, header, target, data| {
         let failed = |source| LayerError::Write { path: path.into(), source };
         extract.entry(path, records, header, target, data).map_err(failed)
     });
     let closed = extract.close_directories(None);
 
     read.map_err(|error| match error {
-        LayerError::Write { path, source } => at(&path)(source),
+        LayerError::Write { path, source } => with_path(&path)(source),
         LayerError::Damaged(cause) if cause.kind() == ErrorKind::ConnectionAborted => cause,
         LayerError::Damaged(cause) => io::Error::other(format!("invalid or incomplete tar archive: {cause}")),
         other => io::Error::other(other.to_string().replace("layer", "archive")),
@@ -57,15 +57,15 @@ pub fn extract(
     closed.map(|()| extract.unsynced)
 }
 
-struct Extract<'a> {
+struct Extractor<'a> {
     into: &'a Confinement<'a>,
     owner: Option<(u32, u32)>,
     /// The directories above the current entry. Their modes and times are set when the archive leaves them.
-    open: Vec<(PathBuf, File, Meta)>,
+    open_directories: Vec<(PathBuf, File, Meta)>,
     unsynced: Unsynced,
 }
 
-impl Extract<'_> {
+impl Extractor<'_> {
     fn entry(
         &mut self,
         path: &Path,
@@ -74,19 +74,19 @@ impl Extract<'_> {
         target: Option<&[u8]>,
         data: &mut dyn Read,
     ) -> io::Result<()> {
-        let kind = super::kind(header, path);
+        let kind = super::entry_type(header, path);
         if matches!(kind, EntryType::XGlobalHeader | EntryType::Char | EntryType::Block) {
             return Ok(());
         }
 
-        let path = self.checked(path)?;
+        let path = self.checked_path(path)?;
         self.close_directories(Some(&path))?;
 
         // The destination keeps its own mode and owner.
         let Some(name) = path.file_name() else { return Ok(()) };
 
         let parent = self.parent(&path)?;
-        self.changed(&parent)?;
+        self.mark_unsynced(&parent)?;
 
         let meta = self.meta(header, records)?;
         let target =
@@ -99,10 +99,10 @@ impl Extract<'_> {
                         let size = records.number("size").map_or_else(|| header.entry_size(), Ok)?;
                         self.file(&parent, name, &meta, data, size)
                     }
-                    None if header.size()? <= BYTES_MAX => {
+                    None if header.size()? <= MAX_LAYER_BYTES => {
                         self.file(&parent, name, &meta, data, header.size()?)
                     }
-                    Some(Some(size @ ..=BYTES_MAX)) => {
+                    Some(Some(size @ ..=MAX_LAYER_BYTES)) => {
                         self.file(&parent, name, &meta, &mut sparse::Expanded::new(data, size)?, size)
                     }
                     _ => Err(io::Error::other("the sparse file is too large or in an unsupported format")),
@@ -117,7 +117,7 @@ impl Extract<'_> {
                 set_owner_and_time(&parent, temporary, &meta)
             }),
             EntryType::Link => {
-                let first = self.checked(Path::new(&target()?))?;
+                let first = self.checked_path(Path::new(&target()?))?;
                 let from = self.parent(&first)?;
                 let first = first.file_name().unwrap_or_default();
                 replace(&parent, name, |temporary| {
@@ -128,7 +128,7 @@ impl Extract<'_> {
         }
     }
 
-    fn changed(&mut self, file: impl AsFd) -> io::Result<()> {
+    fn mark_unsynced(&mut self, file: impl AsFd) -> io::Result<()> {
         match self.into {
             Confinement::Container { .. } => self.unsynced.add(file),
             Confinement::Local { .. } => Ok(()),
@@ -136,12 +136,12 @@ impl Extract<'_> {
     }
 
     /// An entry's path relative to the destination.
-    fn checked(&self, path: &Path) -> io::Result<PathBuf> {
+    fn checked_path(&self, path: &Path) -> io::Result<PathBuf> {
         let is_inside = |path: &PathBuf| match self.into {
             Confinement::Local { name, .. } => *name == Path::new(".") || path.starts_with(name),
             Confinement::Container { .. } => true,
         };
-        let path = normalise(path).ok().filter(is_inside);
+        let path = normalize(path).ok().filter(is_inside);
         path.ok_or_else(|| io::Error::other("the path is invalid or leads outside the destination"))
     }
 
@@ -157,7 +157,7 @@ impl Extract<'_> {
             Confinement::Local { directory, .. } => {
                 parent.iter().try_fold(directory.try_clone()?, |ancestor, name| {
                     let _ = mkdirat(&ancestor, name, Mode::from_bits_truncate(0o755));
-                    open_real(&ancestor, Path::new(name), OFlag::O_PATH | OFlag::O_DIRECTORY)
+                    open_no_follow(&ancestor, Path::new(name), OFlag::O_PATH | OFlag::O_DIRECTORY)
                 })
             }
         }
@@ -165,7 +165,7 @@ impl Extract<'_> {
 
     fn check_file_system(&self, file: &OwnedFd) -> io::Result<()> {
         match self.into {
-            _ if is_of_kernel(file)? => Err(kernel_error()),
+            _ if is_on_kernel_file_system(file)? => Err(kernel_error()),
             Confinement::Container { allows_tmpfs: false, .. }
                 if fstatfs(file)?.filesystem_type() == TMPFS_MAGIC =>
             {
@@ -178,7 +178,7 @@ impl Extract<'_> {
     }
 
     fn meta(&self, header: &tar::Header, records: &Records<'_>) -> io::Result<Meta> {
-        let mut meta = Meta::of_entry(header, records)?;
+        let mut meta = Meta::from_entry(header, records)?;
         if let Some((uid, gid)) = self.owner {
             meta.owner = (Uid::from_raw(uid), Gid::from_raw(gid));
 
@@ -205,9 +205,9 @@ impl Extract<'_> {
             Confinement::Local { .. } => false,
         };
 
-        match open_real(parent, Path::new(name), OFlag::O_DIRECTORY) {
-            Ok(directory) if is_of_kernel(&directory)? => {}
-            Ok(directory) => self.open.push((path.into(), directory.into(), meta)),
+        match open_no_follow(parent, Path::new(name), OFlag::O_DIRECTORY) {
+            Ok(directory) if is_on_kernel_file_system(&directory)? => {}
+            Ok(directory) => self.open_directories.push((path.into(), directory.into(), meta)),
             Err(error) if error.kind() != ErrorKind::NotADirectory => return Err(error),
             // Such as /bin in an image with a merged /usr.
             Err(_) if is_link_to_directory() => {}
@@ -226,7 +226,7 @@ impl Extract<'_> {
         size: u64,
     ) -> io::Result<()> {
         let mut fill = |mut file: File| {
-            if make::fill(&mut file, &mut data.take(size))? < size {
+            if make::write_sparse(&mut file, &mut data.take(size))? < size {
                 return Err(io::Error::new(ErrorKind::UnexpectedEof, "the archive ends within this file"));
             }
             Ok(file)
@@ -236,7 +236,7 @@ impl Extract<'_> {
             let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
             return replace(parent, name, |temporary| {
                 let file = fill(openat(parent, temporary, flags, Mode::S_IRUSR | Mode::S_IWUSR)?.into())?;
-                self.changed(&file)?;
+                self.mark_unsynced(&file)?;
 
                 match meta.apply(&file) {
                     // File systems such as FAT have no owners and modes, and NFS may map root to another user.
@@ -250,7 +250,7 @@ impl Extract<'_> {
         }
 
         // A mounted file is written in place, and keeps its mode and owner.
-        let mounted = open_real(parent, Path::new(name), OFlag::O_PATH)?;
+        let mounted = open_no_follow(parent, Path::new(name), OFlag::O_PATH)?;
         self.check_file_system(&mounted)?;
 
         if fstat(&mounted)?.st_mode & libc::S_IFMT != libc::S_IFREG {
@@ -258,14 +258,15 @@ impl Extract<'_> {
         }
 
         let file = fill(File::create(format!("/proc/self/fd/{}", mounted.as_raw_fd()))?)?;
-        self.changed(file)
+        self.mark_unsynced(file)
     }
 
     /// Finishes the directories that do not contain `next`.
     fn close_directories(&mut self, next: Option<&Path>) -> io::Result<()> {
         let is_finished = |path: &Path| next.is_none_or(|next| next == path || !next.starts_with(path));
-        while let Some((path, directory, meta)) = self.open.pop_if(|(path, ..)| is_finished(path)) {
-            self.changed(&directory)?;
+        while let Some((path, directory, meta)) = self.open_directories.pop_if(|(path, ..)| is_finished(path))
+        {
+            self.mark_unsynced(&directory)?;
 
             match meta.apply(&directory) {
                 // The directory existed, and belongs to another user or is mounted read-only.
@@ -274,7 +275,7 @@ impl Extract<'_> {
                         error.kind(),
                         ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem
                     ) => {}
-                applied => applied.map_err(at(&path))?,
+                applied => applied.map_err(with_path(&path))?,
             }
         }
 

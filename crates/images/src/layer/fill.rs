@@ -21,10 +21,10 @@ use nix::sys::time::TimeSpec;
 use super::meta::Meta;
 use crate::durable::{self, Unsynced};
 use crate::files;
-use crate::inroot::{open_in_root, open_real};
+use crate::inroot::{open_in_root, open_no_follow};
 
 /// Each level holds three file descriptors and a stack frame.
-const DEPTH_MAX: usize = 128;
+const MAX_DEPTH: usize = 128;
 const REMOVAL_ATTEMPTS: usize = 100;
 /// The prefix of an incomplete copy.
 const PARTIAL: &str = ".skein-fill-";
@@ -79,7 +79,7 @@ fn path_of(directory: &File) -> PathBuf {
 }
 
 fn open_directory(parent: &File, name: impl AsRef<Path>) -> io::Result<File> {
-    open_real(parent, name.as_ref(), OFlag::O_DIRECTORY).map(File::from)
+    open_no_follow(parent, name.as_ref(), OFlag::O_DIRECTORY).map(File::from)
 }
 
 /// Incomplete copies do not count.
@@ -134,7 +134,7 @@ fn publish(source: &File, volume: &File, partial: &str) -> io::Result<()> {
     }
 
     // No later call sets the owner and mode once the directory is gone.
-    Meta::of_file(source)?.apply(volume)?;
+    Meta::from_file(source)?.apply(volume)?;
     fs::remove_dir(path_of(volume).join(COMPLETE))?;
     finish(source, volume)
 }
@@ -158,7 +158,7 @@ fn remove_partial_copies(volume: &File, own: &str) -> io::Result<()> {
 }
 
 fn finish(source: &File, volume: &File) -> io::Result<()> {
-    Meta::of_file(source)?.apply(volume)?;
+    Meta::from_file(source)?.apply(volume)?;
     durable::sync(&path_of(volume))
 }
 
@@ -173,7 +173,7 @@ struct TreeCopy<'a> {
 impl TreeCopy<'_> {
     /// `path` is that of `to`, relative to the root.
     fn directory(&mut self, from: &File, to: &File, path: &Path) -> io::Result<()> {
-        if path.iter().count() >= DEPTH_MAX {
+        if path.iter().count() >= MAX_DEPTH {
             return Err(io::Error::other("the image's directories are nested too deeply"));
         }
 
@@ -197,10 +197,10 @@ impl TreeCopy<'_> {
                 let time = TimeSpec::new(metadata.mtime(), metadata.mtime_nsec());
                 utimensat(to, &name, &time, &time, UtimensatFlags::NoFollowSymlink)?;
             } else if metadata.is_file() && !self.link(inode, &new) {
-                let mut original = File::from(open_real(from, &name, OFlag::O_RDONLY)?);
+                let mut original = File::from(open_no_follow(from, &name, OFlag::O_RDONLY)?);
                 let mut file = File::create_new(&new)?;
                 io::copy(&mut original, &mut file)?;
-                Meta::of_file(&original)?.apply(&file)?;
+                Meta::from_file(&original)?.apply(&file)?;
                 self.unsynced.add(file)?;
 
                 if metadata.nlink() > 1 {
@@ -209,7 +209,7 @@ impl TreeCopy<'_> {
             }
         }
 
-        Meta::of_file(from)?.apply(to)?;
+        Meta::from_file(from)?.apply(to)?;
         self.unsynced.add(to)
     }
 

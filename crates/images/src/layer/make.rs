@@ -26,7 +26,7 @@ pub(super) fn directory(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         return Ok(());
     }
 
-    room(parent, name)?;
+    remove_existing(parent, name)?;
     Ok(mkdirat(parent, name, Mode::from_bits_truncate(0o755))?)
 }
 
@@ -38,17 +38,17 @@ pub(super) fn file(
     bytes: &mut impl Read,
     max_bytes: u64,
 ) -> io::Result<u64> {
-    room(parent, name)?;
+    remove_existing(parent, name)?;
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let mut file = File::from(openat(parent, name, flags, Mode::from_bits_truncate(0o600))?);
-    let written = fill(&mut file, &mut bytes.take(max_bytes))?;
+    let written = write_sparse(&mut file, &mut bytes.take(max_bytes))?;
     meta.apply(&file)?;
     Ok(written)
 }
 
 /// Writes runs of zeros as holes, because a sparse file is expanded in an archive and may be far larger than
 /// the disk.
-pub(super) fn fill(file: &mut File, bytes: &mut impl Read) -> io::Result<u64> {
+pub(super) fn write_sparse(file: &mut File, bytes: &mut impl Read) -> io::Result<u64> {
     let mut buffer = [0; 32 << 10];
     let mut length = 0;
     let mut ends_in_hole = false;
@@ -78,14 +78,14 @@ pub(super) fn fill(file: &mut File, bytes: &mut impl Read) -> io::Result<u64> {
 }
 
 pub(super) fn symlink(parent: &OwnedFd, name: &OsStr, target: &OsStr, meta: &Meta) -> io::Result<()> {
-    room(parent, name)?;
+    remove_existing(parent, name)?;
     symlinkat(target, parent, name)?;
     fchownat(parent, name, Some(meta.owner.0), Some(meta.owner.1), AtFlags::AT_SYMLINK_NOFOLLOW)?;
     Ok(utimensat(parent, name, &meta.modified, &meta.modified, UtimensatFlags::NoFollowSymlink)?)
 }
 
 pub(super) fn fifo(parent: &OwnedFd, name: &OsStr, meta: &Meta) -> io::Result<()> {
-    room(parent, name)?;
+    remove_existing(parent, name)?;
     mkfifoat(parent, name, meta.mode)?;
     fchownat(parent, name, Some(meta.owner.0), Some(meta.owner.1), AtFlags::AT_SYMLINK_NOFOLLOW)?;
 
@@ -95,7 +95,7 @@ pub(super) fn fifo(parent: &OwnedFd, name: &OsStr, meta: &Meta) -> io::Result<()
 }
 
 /// Removes any existing entry of this name, recursively, so that a later entry can replace it.
-pub(super) fn room(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+pub(super) fn remove_existing(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match unlinkat(parent, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
         Err(Errno::EISDIR) => {

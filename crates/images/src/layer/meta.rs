@@ -24,21 +24,21 @@ pub(super) struct Meta {
 
 impl Meta {
     /// PAX records take precedence over the fixed-size fields of the plain header.
-    pub fn of_entry(header: &Header, records: &Records<'_>) -> io::Result<Meta> {
+    pub fn from_entry(header: &Header, records: &Records<'_>) -> io::Result<Meta> {
         let old = header.as_old();
-        let mode = Mode::from_bits_truncate(number(&old.mode, header.mode())? & 0o7777);
+        let mode = Mode::from_bits_truncate(numeric_field(&old.mode, header.mode())? & 0o7777);
         let id = |from_pax: Option<u64>, field: &[u8], parsed| match from_pax {
             Some(id) => u32::try_from(id).map_err(io::Error::other),
-            None => u32::try_from(number(field, parsed)?).map_err(io::Error::other),
+            None => u32::try_from(numeric_field(field, parsed)?).map_err(io::Error::other),
         };
         let owner = (
             Uid::from_raw(id(records.number("uid"), &old.uid, header.uid())?),
             Gid::from_raw(id(records.number("gid"), &old.gid, header.gid())?),
         );
 
-        let modified = match records.get("mtime").and_then(time) {
+        let modified = match records.get("mtime").and_then(parse_time) {
             Some(time) => time,
-            None => TimeSpec::new(i64::try_from(number(&old.mtime, header.mtime())?).unwrap_or(0), 0),
+            None => TimeSpec::new(i64::try_from(numeric_field(&old.mtime, header.mtime())?).unwrap_or(0), 0),
         };
         let xattrs = records.below("SCHILY.xattr.").map(|(name, value)| (OsStr::from_bytes(name), value));
         let xattrs = xattrs.filter(|(name, _)| is_allowed_xattr(name));
@@ -48,8 +48,8 @@ impl Meta {
     }
 
     /// Reads an open file's metadata. Extended attributes are supported only on directories and regular files.
-    pub fn of_file(file: &File) -> io::Result<Meta> {
-        let mut meta = Meta::of_stat(&fstat(file)?);
+    pub fn from_file(file: &File) -> io::Result<Meta> {
+        let mut meta = Meta::from_stat(&fstat(file)?);
         for name in file.list_xattr()?.filter(|name| is_allowed_xattr(name)) {
             if let Some(value) = file.get_xattr(&name)? {
                 meta.xattrs.push((name, value));
@@ -58,7 +58,7 @@ impl Meta {
         Ok(meta)
     }
 
-    pub fn of_stat(stat: &FileStat) -> Meta {
+    pub fn from_stat(stat: &FileStat) -> Meta {
         Meta {
             mode: Mode::from_bits_truncate(stat.st_mode & 0o7777),
             owner: (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid)),
@@ -85,7 +85,7 @@ impl Meta {
 }
 
 /// Seconds since 1970, perhaps with a fraction.
-fn time(text: &[u8]) -> Option<TimeSpec> {
+fn parse_time(text: &[u8]) -> Option<TimeSpec> {
     let (seconds, fraction) =
         std::str::from_utf8(text).map(|text| text.split_once('.').unwrap_or((text, ""))).ok()?;
     let nanoseconds = format!("{fraction:0<9.9}").parse().ok()?;
@@ -93,7 +93,7 @@ fn time(text: &[u8]) -> Option<TimeSpec> {
 }
 
 /// Reads a numeric header field. An empty field is zero, as in other tar readers.
-fn number<T: Default>(field: &[u8], parsed: io::Result<T>) -> io::Result<T> {
+fn numeric_field<T: Default>(field: &[u8], parsed: io::Result<T>) -> io::Result<T> {
     if field.iter().all(|byte| matches!(byte, 0 | b' ')) { Ok(T::default()) } else { parsed }
 }
 

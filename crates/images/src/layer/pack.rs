@@ -43,7 +43,7 @@ pub fn xattrs(node: &Node) -> io::Result<Vec<(OsString, Vec<u8>)>> {
         return Ok(Vec::new());
     }
 
-    match Meta::of_file(&node.open()?) {
+    match Meta::from_file(&node.open()?) {
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(Vec::new()),
         meta => Ok(meta?.xattrs),
     }

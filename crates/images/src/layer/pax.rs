@@ -9,17 +9,17 @@ use tar::{EntryType, Header};
 const BLOCK: usize = 512;
 
 /// Records the bytes read while `header_budget` is `Some`, which are the headers that precede an entry's data.
-pub(super) struct Heads<'a, R> {
+pub(super) struct HeaderRecorder<'a, R> {
     pub inner: R,
     pub wanted: &'a Cell<Option<u64>>,
-    pub heads: &'a RefCell<Vec<u8>>,
+    pub headers: &'a RefCell<Vec<u8>>,
 }
 
-impl<R: Read> Read for Heads<'_, R> {
+impl<R: Read> Read for HeaderRecorder<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         if self.wanted.get().is_some() {
-            self.heads.borrow_mut().extend_from_slice(&buffer[..count]);
+            self.headers.borrow_mut().extend_from_slice(&buffer[..count]);
         }
         Ok(count)
     }
@@ -31,7 +31,7 @@ pub(super) struct Records<'a>(Vec<(&'a [u8], &'a [u8])>);
 
 impl<'a> Records<'a> {
     /// `headers` ends with the entry's header, and may start with the previous entry's padding.
-    pub fn of_heads(headers: &'a [u8]) -> io::Result<Records<'a>> {
+    pub fn from_headers(headers: &'a [u8]) -> io::Result<Records<'a>> {
         let mut rest = &headers[headers.len() % BLOCK..];
         while let Some((block, after)) = rest.split_at_checked(BLOCK) {
             let header = Header::from_byte_slice(block);

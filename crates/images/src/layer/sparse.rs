@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use super::pax::Records;
 
 /// A limit against resource exhaustion by malicious maps.
-const PARTS_MAX: u64 = 1 << 20;
+const MAX_REGIONS: u64 = 1 << 20;
 const BLOCK: u64 = 512;
 
 /// A sparse file's real size. `None` if the file is not sparse, and `Some(None)` if its format is unsupported.
@@ -22,8 +22,8 @@ pub(super) fn size(records: &Records<'_>) -> Option<Option<u64>> {
 pub(super) struct Expanded<R> {
     data: R,
     /// The offset and length of each data region.
-    parts: VecDeque<(u64, u64)>,
-    at: u64,
+    regions: VecDeque<(u64, u64)>,
+    position: u64,
     size: u64,
 }
 
@@ -33,14 +33,14 @@ impl<R: Read> Expanded<R> {
         let mut regions = VecDeque::new();
         let mut end = 0;
 
-        let count = number(&mut data, &mut map_bytes)?;
-        if count > PARTS_MAX {
+        let count = read_number(&mut data, &mut map_bytes)?;
+        if count > MAX_REGIONS {
             return Err(malformed());
         }
 
         for _ in 0..count {
-            let offset = number(&mut data, &mut map_bytes)?;
-            let length = number(&mut data, &mut map_bytes)?;
+            let offset = read_number(&mut data, &mut map_bytes)?;
+            let length = read_number(&mut data, &mut map_bytes)?;
             let fits = offset >= end && offset.checked_add(length).is_some_and(|end| end <= size);
             if !fits {
                 return Err(malformed());
@@ -52,12 +52,12 @@ impl<R: Read> Expanded<R> {
 
         let padding = map_bytes.next_multiple_of(BLOCK) - map_bytes;
         io::copy(&mut data.by_ref().take(padding), &mut io::sink())?;
-        Ok(Self { data, parts: regions, at: 0, size })
+        Ok(Self { data, regions, position: 0, size })
     }
 }
 
 /// Reads a decimal number terminated by a newline.
-fn number(data: &mut impl Read, map_bytes: &mut u64) -> io::Result<u64> {
+fn read_number(data: &mut impl Read, map_bytes: &mut u64) -> io::Result<u64> {
     let mut number: u64 = 0;
     for _ in 0..20 {
         let mut byte = [0];
@@ -80,13 +80,14 @@ fn number(data: &mut impl Read, map_bytes: &mut u64) -> io::Result<u64> {
 
 impl<R: Read> Read for Expanded<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.parts.front().is_some_and(|(from, length)| from + length <= self.at) {
-            self.parts.pop_front();
+        while self.regions.front().is_some_and(|(from, length)| from + length <= self.position) {
+            self.regions.pop_front();
         }
 
-        let room_until = |end: u64| usize::try_from(end - self.at).unwrap_or(usize::MAX).min(buffer.len());
-        let count = match self.parts.front() {
-            Some((from, length)) if *from <= self.at => {
+        let room_until =
+            |end: u64| usize::try_from(end - self.position).unwrap_or(usize::MAX).min(buffer.len());
+        let count = match self.regions.front() {
+            Some((from, length)) if *from <= self.position => {
                 let limit = room_until(from + length);
                 let count = self.data.read(&mut buffer[..limit])?;
                 if count == 0 && limit > 0 {
@@ -101,7 +102,7 @@ impl<R: Read> Read for Expanded<R> {
             }
         };
 
-        self.at += count as u64;
+        self.position += count as u64;
         Ok(count)
     }
 }

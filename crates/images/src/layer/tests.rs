@@ -5,31 +5,31 @@ use std::os::unix::fs::PermissionsExt;
 use super::*;
 
 /// Gives an entry to the user who runs the test, so that unpacking it needs no root.
-fn own(mut header: tar::Header) -> tar::Header {
+fn owned_by_caller(mut header: tar::Header) -> tar::Header {
     header.set_uid(nix::unistd::geteuid().as_raw().into());
     header.set_gid(nix::unistd::getegid().as_raw().into());
     header
 }
 
-fn file(archive: &mut tar::Builder<Vec<u8>>, path: &str) {
-    let mut header = own(tar::Header::new_gnu());
+fn append_file(archive: &mut tar::Builder<Vec<u8>>, path: &str) {
+    let mut header = owned_by_caller(tar::Header::new_gnu());
     header.set_size(4);
     header.set_mode(0o644);
     archive.append_data(&mut header, path, b"text".as_slice()).unwrap();
 }
 
 #[test]
-fn a_long_name_is_refused_with_its_place_and_the_limit() {
+fn long_name_error_gives_the_entry_and_limit() {
     for kind in [EntryType::GNULongName, EntryType::GNULongLink, EntryType::XHeader] {
         let mut archive = tar::Builder::new(Vec::new());
-        file(&mut archive, "etc/first");
+        append_file(&mut archive, "etc/first");
 
-        let mut header = own(tar::Header::new_gnu());
+        let mut header = owned_by_caller(tar::Header::new_gnu());
         header.set_entry_type(kind);
         header.set_size(2 << 20);
         header.set_cksum();
         archive.append(&header, io::repeat(b'a').take(2 << 20)).unwrap();
-        file(&mut archive, "etc/second");
+        append_file(&mut archive, "etc/second");
 
         let root = tempfile::tempdir().unwrap();
         let error = unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap_err();
@@ -42,14 +42,14 @@ fn a_long_name_is_refused_with_its_place_and_the_limit() {
 fn data_before_an_entry_is_not_part_of_its_name() {
     let mut archive = tar::Builder::new(Vec::new());
     // A directory entry that declares data, which directories normally do not have.
-    let mut header = own(tar::Header::new_gnu());
+    let mut header = owned_by_caller(tar::Header::new_gnu());
     header.set_entry_type(EntryType::Directory);
     header.set_size(3 << 20);
     header.set_mode(0o755);
     archive.append_data(&mut header, "etc", io::repeat(0).take(3 << 20)).unwrap();
 
     let long = format!("etc/{}/{}", "a".repeat(200), "b".repeat(200));
-    file(&mut archive, &long);
+    append_file(&mut archive, &long);
 
     let root = tempfile::tempdir().unwrap();
     unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap();
@@ -57,10 +57,10 @@ fn data_before_an_entry_is_not_part_of_its_name() {
 }
 
 #[test]
-fn what_aufs_kept_for_itself_is_left_out() {
+fn aufs_metadata_is_skipped() {
     let mut archive = tar::Builder::new(Vec::new());
     for path in [".wh..wh.aufs", ".wh..wh.plnk/12.34", "etc/file"] {
-        file(&mut archive, path);
+        append_file(&mut archive, path);
     }
 
     let root = tempfile::tempdir().unwrap();
@@ -70,16 +70,16 @@ fn what_aufs_kept_for_itself_is_left_out() {
 }
 
 #[test]
-fn directories_of_the_oldest_archives_are_known_by_their_names() {
+fn trailing_slash_marks_a_directory_in_old_archives() {
     let mut archive = tar::Builder::new(Vec::new());
-    let mut header = own(tar::Header::new_old());
+    let mut header = owned_by_caller(tar::Header::new_old());
     header.as_old_mut().name[..4].copy_from_slice(b"etc/");
     header.as_old_mut().linkflag = [0];
     header.set_mode(0o700);
     header.set_size(0);
     header.set_cksum();
     archive.append(&header, io::empty()).unwrap();
-    file(&mut archive, "etc/file");
+    append_file(&mut archive, "etc/file");
 
     let root = tempfile::tempdir().unwrap();
     unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap();
@@ -88,10 +88,10 @@ fn directories_of_the_oldest_archives_are_known_by_their_names() {
 }
 
 #[test]
-fn an_archive_may_end_without_padding_but_not_within_data_or_a_header() {
+fn archive_may_lack_padding_but_not_data() {
     let mut archive = tar::Builder::new(Vec::new());
-    file(&mut archive, "first");
-    file(&mut archive, "last");
+    append_file(&mut archive, "first");
+    append_file(&mut archive, "last");
 
     let complete = archive.into_inner().unwrap();
     for (length, is_valid) in [(1540, true), (1600, true), (1539, false), (1536, false), (1400, false)] {
@@ -102,9 +102,9 @@ fn an_archive_may_end_without_padding_but_not_within_data_or_a_header() {
 }
 
 #[test]
-fn hard_links_to_devices_are_left_out_like_the_devices() {
+fn hard_links_to_devices_are_skipped() {
     let mut archive = tar::Builder::new(Vec::new());
-    let mut header = own(tar::Header::new_gnu());
+    let mut header = owned_by_caller(tar::Header::new_gnu());
     header.set_size(0);
     header.set_mode(0o666);
     header.set_entry_type(EntryType::Char);
@@ -112,7 +112,7 @@ fn hard_links_to_devices_are_left_out_like_the_devices() {
 
     header.set_entry_type(EntryType::Link);
     archive.append_link(&mut header, "dev/other", "./dev/null").unwrap();
-    file(&mut archive, "dev/file");
+    append_file(&mut archive, "dev/file");
 
     let root = tempfile::tempdir().unwrap();
     unpack(archive.into_inner().unwrap().as_slice(), root.path(), &[]).unwrap();

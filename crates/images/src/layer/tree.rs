@@ -16,34 +16,34 @@ use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat, mkdirat, mknodat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use xattr::FileExt;
 
-use super::below::{Below, Lower, OPAQUE, reopen};
+use super::below::{LowerEntry, LowerLayers, OPAQUE, reopen};
 use super::make;
 use super::meta::Meta;
-use crate::inroot::open_real;
+use crate::inroot::open_no_follow;
 
 /// The limit on symlinks followed in one path, the same as the kernel's.
-pub(super) const LINKS_MAX: usize = 40;
+pub(super) const MAX_SYMLINKS: usize = 40;
 
 pub(super) struct Tree<'a> {
     root: OwnedFd,
-    below: Below<'a>,
+    lower_layers: LowerLayers<'a>,
     /// Caches the last parent directory. Entries are ordered, so the next one usually has the same parent.
-    last: Option<(PathBuf, Rc<Place>)>,
+    last_parent: Option<(PathBuf, Rc<OpenDirectory>)>,
     /// Directory metadata, which `finish` applies.
     directories: BTreeMap<PathBuf, Meta>,
     /// Whited-out paths. An entry of this layer at such a path is kept, whether it precedes or follows the
     /// whiteout.
     hidden: BTreeSet<PathBuf>,
     /// Opaque directories, whose contents in lower layers are hidden.
-    emptied: BTreeSet<PathBuf>,
+    opaque: BTreeSet<PathBuf>,
     /// Files copied up from lower layers because they are hard link targets.
-    copied: BTreeSet<PathBuf>,
+    copied_up: BTreeSet<PathBuf>,
     /// Whether the result depends on the lower layers.
-    depends: bool,
+    depends_on_lower: bool,
 }
 
 /// A directory of the layer.
-pub(super) struct Place {
+pub(super) struct OpenDirectory {
     /// The resolved path, without symlinks.
     pub path: PathBuf,
     pub directory: OwnedFd,
@@ -54,31 +54,31 @@ impl<'a> Tree<'a> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         Ok(Tree {
             root: openat(AT_FDCWD, root, flags, Mode::empty())?,
-            below: Below(lower_layers),
-            last: None,
+            lower_layers: LowerLayers(lower_layers),
+            last_parent: None,
             directories: BTreeMap::new(),
             hidden: BTreeSet::new(),
-            emptied: BTreeSet::new(),
-            copied: BTreeSet::new(),
-            depends: false,
+            opaque: BTreeSet::new(),
+            copied_up: BTreeSet::new(),
+            depends_on_lower: false,
         })
     }
 
     /// Opens the directory at a path, creating it if it is missing.
-    pub fn place(&mut self, path: &Path) -> io::Result<Rc<Place>> {
-        if let Some((_, directory)) = self.last.as_ref().filter(|(known, _)| known == path) {
+    pub fn place(&mut self, path: &Path) -> io::Result<Rc<OpenDirectory>> {
+        if let Some((_, directory)) = self.last_parent.as_ref().filter(|(known, _)| known == path) {
             return Ok(directory.clone());
         }
 
         let resolved = self.resolve(path, true)?;
-        let directory = Rc::new(Place { directory: self.open(&resolved)?, path: resolved });
-        self.last = Some((path.to_owned(), directory.clone()));
+        let directory = Rc::new(OpenDirectory { directory: self.open(&resolved)?, path: resolved });
+        self.last_parent = Some((path.to_owned(), directory.clone()));
 
         Ok(directory)
     }
 
     /// Opens the directory at an already resolved path, creating it in this layer if needed. A symlink is an error.
-    fn raise(&mut self, resolved: &Path) -> io::Result<OwnedFd> {
+    fn ensure_resolved_directory(&mut self, resolved: &Path) -> io::Result<OwnedFd> {
         let mut current = PathBuf::new();
         for name in resolved {
             current.push(name);
@@ -91,7 +91,7 @@ impl<'a> Tree<'a> {
     }
 
     fn open(&self, resolved: &Path) -> io::Result<OwnedFd> {
-        open_real(&self.root, resolved, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
+        open_no_follow(&self.root, resolved, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
     }
 
     /// Resolves the symlinks in a directory path. Creates missing directories if `creates` is set.
@@ -114,7 +114,7 @@ impl<'a> Tree<'a> {
                     };
 
                     links += 1;
-                    if links > LINKS_MAX {
+                    if links > MAX_SYMLINKS {
                         return Err(Errno::ELOOP.into());
                     }
 
@@ -129,11 +129,11 @@ impl<'a> Tree<'a> {
     /// Returns the target if `path` is a symlink. Otherwise creates the directory if it is missing and `creates`
     /// is set.
     fn enter(&mut self, path: &Path, creates: bool) -> io::Result<Option<OsString>> {
-        match open_real(&self.root, path, OFlag::O_PATH) {
+        match open_no_follow(&self.root, path, OFlag::O_PATH) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             found => {
                 let found = found?;
-                return match kind(&fstat(&found)?) {
+                return match file_type(&fstat(&found)?) {
                     libc::S_IFDIR => Ok(None),
                     libc::S_IFLNK => Ok(Some(readlinkat(&found, "")?)),
                     _ => Err(Errno::ENOTDIR.into()),
@@ -141,9 +141,9 @@ impl<'a> Tree<'a> {
             }
         }
 
-        let meta = match self.lower(path)? {
-            Some(Lower::Directory(found)) => Some(Meta::of_file(&found)?),
-            Some(Lower::Other(found, stat)) if kind(&stat) == libc::S_IFLNK => {
+        let meta = match self.find_lower(path)? {
+            Some(LowerEntry::Directory(found)) => Some(Meta::from_file(&found)?),
+            Some(LowerEntry::Other(found, stat)) if file_type(&stat) == libc::S_IFLNK => {
                 return Ok(Some(readlinkat(&found, "")?));
             }
             _ => None,
@@ -153,7 +153,7 @@ impl<'a> Tree<'a> {
             return Ok(None);
         }
 
-        let (parent, name) = self.split(path)?;
+        let (parent, name) = self.open_parent(path)?;
         mkdirat(&parent, name, Mode::from_bits_truncate(0o755))?;
         if let Some(meta) = meta {
             self.directories.insert(path.to_owned(), meta);
@@ -162,9 +162,9 @@ impl<'a> Tree<'a> {
         Ok(None)
     }
 
-    fn lower(&mut self, path: &Path) -> io::Result<Option<Lower>> {
-        self.depends = true;
-        if self.is_hidden(path) { Ok(None) } else { self.below.find(path) }
+    fn find_lower(&mut self, path: &Path) -> io::Result<Option<LowerEntry>> {
+        self.depends_on_lower = true;
+        if self.is_hidden(path) { Ok(None) } else { self.lower_layers.find(path) }
     }
 
     fn is_hidden(&self, path: &Path) -> bool {
@@ -172,17 +172,17 @@ impl<'a> Tree<'a> {
     }
 
     fn is_in_hidden(&self, path: &Path) -> bool {
-        path.ancestors().skip(1).any(|path| self.hidden.contains(path) || self.emptied.contains(path))
+        path.ancestors().skip(1).any(|path| self.hidden.contains(path) || self.opaque.contains(path))
     }
 
-    fn split<'p>(&self, path: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
+    fn open_parent<'p>(&self, path: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         Ok((self.open(path.parent().unwrap_or(Path::new("")))?, name))
     }
 
     /// Records that an entry was created. For a directory, `directory` is the metadata that `finish` applies.
     pub fn made(&mut self, path: PathBuf, directory: Option<Meta>) {
-        self.copied.remove(&path);
+        self.copied_up.remove(&path);
         if let Some(meta) = directory {
             self.directories.insert(path, meta);
         }
@@ -190,7 +190,7 @@ impl<'a> Tree<'a> {
 
     /// Hides the lower layers' entry of this name, whether or not this layer recreates it.
     pub fn hide(&mut self, directory: &Path, name: &OsStr) -> io::Result<()> {
-        self.depends = true;
+        self.depends_on_lower = true;
         let directory = self.resolve(directory, false)?;
         self.hidden.insert(directory.join(name));
         Ok(())
@@ -198,9 +198,9 @@ impl<'a> Tree<'a> {
 
     /// Hides the lower layers' contents of a directory.
     pub fn empty(&mut self, directory: &Path) -> io::Result<()> {
-        self.depends = true;
+        self.depends_on_lower = true;
         let directory = self.resolve(directory, false)?;
-        self.emptied.insert(directory);
+        self.opaque.insert(directory);
         Ok(())
     }
 
@@ -208,27 +208,27 @@ impl<'a> Tree<'a> {
     pub fn linked<'p>(&mut self, target: &'p Path) -> io::Result<(OwnedFd, &'p OsStr)> {
         let name = target.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let path = self.resolve(target.parent().unwrap_or(Path::new("")), true)?.join(name);
-        let (parent, _) = self.split(&path)?;
+        let (parent, _) = self.open_parent(&path)?;
         if let Err(Errno::ENOENT) = fstatat(&parent, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
             self.copy_up(&parent, name, &path)?;
-            self.copied.insert(path);
+            self.copied_up.insert(path);
         }
 
         Ok((parent, name))
     }
 
     fn copy_up(&mut self, parent: &OwnedFd, name: &OsStr, path: &Path) -> io::Result<()> {
-        let Some(Lower::Other(found, stat)) = self.lower(path)? else {
+        let Some(LowerEntry::Other(found, stat)) = self.find_lower(path)? else {
             return Err(io::ErrorKind::NotFound.into());
         };
 
-        match kind(&stat) {
+        match file_type(&stat) {
             libc::S_IFREG => {
                 let mut file = reopen(&found)?;
-                make::file(parent, name, &Meta::of_file(&file)?, &mut file, u64::MAX).map(drop)
+                make::file(parent, name, &Meta::from_file(&file)?, &mut file, u64::MAX).map(drop)
             }
-            libc::S_IFLNK => make::symlink(parent, name, &readlinkat(&found, "")?, &Meta::of_stat(&stat)),
-            _ => make::fifo(parent, name, &Meta::of_stat(&stat)),
+            libc::S_IFLNK => make::symlink(parent, name, &readlinkat(&found, "")?, &Meta::from_stat(&stat)),
+            _ => make::fifo(parent, name, &Meta::from_stat(&stat)),
         }
     }
 
@@ -244,18 +244,18 @@ impl<'a> Tree<'a> {
             })
         };
 
-        let copied = self.copied.iter().filter(|path| self.is_hidden(path)).cloned().collect();
+        let copied = self.copied_up.iter().filter(|path| self.is_hidden(path)).cloned().collect();
         for_each_path(copied, &mut |path| {
-            let (parent, name) = self.split(path)?;
+            let (parent, name) = self.open_parent(path)?;
             Ok(unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)?)
         })?;
 
         let hidden = self.hidden.iter().filter(|path| !self.is_in_hidden(path)).cloned().collect();
         for_each_path(hidden, &mut |path| self.white_out(path))?;
 
-        let opaque = self.emptied.iter().filter(|path| !self.is_hidden(path)).cloned().collect();
-        for_each_path(opaque, &mut |path| match self.below.find(path)? {
-            Some(Lower::Directory(_)) => mark_opaque(self.raise(path)?),
+        let opaque = self.opaque.iter().filter(|path| !self.is_hidden(path)).cloned().collect();
+        for_each_path(opaque, &mut |path| match self.lower_layers.find(path)? {
+            Some(LowerEntry::Directory(_)) => mark_opaque(self.ensure_resolved_directory(path)?),
             _ => Ok(()),
         })?;
 
@@ -263,17 +263,17 @@ impl<'a> Tree<'a> {
             for_each_path(vec![path], &mut |path| meta.apply(&File::from(self.open(path)?)))?;
         }
 
-        Ok(self.depends)
+        Ok(self.depends_on_lower)
     }
 
     /// Hides a path of the lower layers. An entry of this layer at that path is kept; a directory is made opaque.
     fn white_out(&mut self, path: &Path) -> io::Result<()> {
-        if self.below.find(path)?.is_none() {
+        if self.lower_layers.find(path)?.is_none() {
             // A whiteout that hides nothing would show up in directory listings.
             return Ok(());
         }
 
-        let parent = self.raise(path.parent().unwrap_or(Path::new("")))?;
+        let parent = self.ensure_resolved_directory(path.parent().unwrap_or(Path::new("")))?;
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         match mknodat(&parent, name, SFlag::S_IFCHR, Mode::empty(), 0) {
             Err(Errno::EEXIST) => mark_opaque(self.open(path)?),
@@ -282,7 +282,7 @@ impl<'a> Tree<'a> {
     }
 }
 
-fn kind(stat: &FileStat) -> libc::mode_t {
+fn file_type(stat: &FileStat) -> libc::mode_t {
     stat.st_mode & libc::S_IFMT
 }
 

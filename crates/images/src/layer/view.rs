@@ -14,11 +14,11 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, readlinkat};
 use xattr::FileExt;
 
-use super::DEPTH_MAX;
+use super::MAX_DEPTH;
 use super::below::OPAQUE;
-use super::tree::LINKS_MAX;
+use super::tree::MAX_SYMLINKS;
 use crate::dockerfile::ignore::Ignore;
-use crate::inroot::open_real;
+use crate::inroot::open_no_follow;
 
 /// A file of any kind.
 #[derive(Clone)]
@@ -49,7 +49,7 @@ impl Node {
     }
 
     /// Whether both files have the same topmost layer.
-    pub fn is_beside(&self, other: &Node) -> bool {
+    pub fn has_same_top_layer(&self, other: &Node) -> bool {
         Rc::ptr_eq(&self.layers[0], &other.layers[0])
     }
 
@@ -58,17 +58,17 @@ impl Node {
         if !self.stat.is_file() && !self.stat.is_dir() {
             return Err(io::Error::other(format!("/{} is not a regular file", self.path.display())));
         }
-        Ok(open_real(&*self.layers[0], &self.path, OFlag::O_NONBLOCK)?.into())
+        Ok(open_no_follow(&*self.layers[0], &self.path, OFlag::O_NONBLOCK)?.into())
     }
 
     /// The target of a symlink.
     pub fn target(&self) -> io::Result<OsString> {
-        Ok(readlinkat(open_real(&*self.layers[0], &self.path, OFlag::O_PATH)?, "")?)
+        Ok(readlinkat(open_no_follow(&*self.layers[0], &self.path, OFlag::O_PATH)?, "")?)
     }
 
     pub fn child(&self, name: &OsStr) -> io::Result<Option<Node>> {
         let path = self.path.join(name);
-        if path.iter().count() > DEPTH_MAX {
+        if path.iter().count() > MAX_DEPTH {
             return Err(Errno::ENAMETOOLONG.into());
         }
         if !self.stat.is_dir() {
@@ -79,7 +79,7 @@ impl Node {
         let mut layers = Vec::new();
         let mut top = None;
         for layer in &self.layers {
-            let stat = match open_real(&**layer, &path, OFlag::O_PATH) {
+            let stat = match open_no_follow(&**layer, &path, OFlag::O_PATH) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 found => File::from(found?).metadata()?,
             };
@@ -100,8 +100,8 @@ impl Node {
 
         let Some(stat) = top else { return Ok(None) };
         let node = Node { path, stat, layers, ignore: self.ignore.clone() };
-        let is_visible = !self.ignore.hides(&node.path)
-            || self.ignore.may_spare(&node.path) && !node.children()?.is_empty();
+        let is_visible = !self.ignore.excludes(&node.path)
+            || self.ignore.may_include_below(&node.path) && !node.children()?.is_empty();
 
         Ok(is_visible.then_some(node))
     }
@@ -114,7 +114,7 @@ impl Node {
 
         let mut names = BTreeSet::new();
         for layer in &self.layers {
-            let directory = open_real(&**layer, &self.path, OFlag::O_DIRECTORY)?;
+            let directory = open_no_follow(&**layer, &self.path, OFlag::O_DIRECTORY)?;
             for entry in fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))? {
                 names.insert(entry?.file_name());
             }
@@ -153,7 +153,7 @@ impl Node {
                     match child {
                         Some(link) if link.stat.is_symlink() => {
                             links += 1;
-                            if links > LINKS_MAX {
+                            if links > MAX_SYMLINKS {
                                 return Err(Errno::ELOOP.into());
                             }
                             pending.extend(Path::new(&link.target()?).iter().rev().map(OsStr::to_owned));
@@ -172,6 +172,6 @@ impl Node {
 }
 
 fn is_opaque(layer: &File, path: &Path) -> io::Result<bool> {
-    let directory = File::from(open_real(layer, path, OFlag::O_DIRECTORY)?);
+    let directory = File::from(open_no_follow(layer, path, OFlag::O_DIRECTORY)?);
     Ok(directory.get_xattr(OPAQUE)?.is_some())
 }

@@ -24,7 +24,7 @@ pub fn of(headers: &HeaderMap) -> Option<Challenge> {
 pub fn parse(header: &str) -> Option<Challenge> {
     let mut scheme = String::new();
     let mut parameters = Vec::new();
-    for part in parts(header) {
+    for part in split_parameters(header) {
         let (new_scheme, rest) = match part.split_once(' ') {
             // "Bearer realm=…": a scheme before its first parameter.
             Some((word, rest)) if !word.contains('=') => (Some(word), rest.trim()),
@@ -50,7 +50,7 @@ pub fn parse(header: &str) -> Option<Challenge> {
 }
 
 /// Splits at commas outside quotes.
-fn parts(header: &str) -> Vec<&str> {
+fn split_parameters(header: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut from = 0;
     let mut quoted = false;

@@ -38,18 +38,18 @@ use tokio::time::{Sleep, sleep, timeout};
 use super::RegistryError;
 use super::places::Tls;
 use super::resolver::Resolver;
-use super::way::{Proxies, Way};
+use super::way::{Proxies, ProxyConnector};
 
 /// The timeout for connecting.
-const REACH: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for a server that sends nothing.
-const SILENCE: Duration = Duration::from_secs(30);
-/// The minimum number of bytes per `LEAST_IN` until the body ends, so that a slow server cannot stall a pull.
-pub const LEAST: u64 = 64 << 10;
-const LEAST_IN: Duration = if cfg!(test) { Duration::from_millis(500) } else { Duration::from_secs(60) };
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The minimum number of bytes per `RATE_WINDOW` until the body ends, so that a slow server cannot stall a pull.
+pub const MIN_WINDOW_BYTES: u64 = 64 << 10;
+const RATE_WINDOW: Duration = if cfg!(test) { Duration::from_millis(500) } else { Duration::from_secs(60) };
 /// The response timeout after a blob is fully uploaded. The server may verify or move the blob first.
-const SETTLING: Duration = Duration::from_secs(300);
-const REDIRECTS: usize = 8;
+const UPLOAD_RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
+const MAX_REDIRECTS: usize = 8;
 
 type Body = BoxBody<Bytes, io::Error>;
 
@@ -57,7 +57,7 @@ type Body = BoxBody<Bytes, io::Error>;
 pub type Tokens = BTreeMap<String, String>;
 
 pub struct Http {
-    client: Client<HttpsConnector<Way>, Body>,
+    client: Client<HttpsConnector<ProxyConnector>, Body>,
     proxies: Proxies,
     resolver: Resolver,
 }
@@ -89,7 +89,7 @@ pub async fn download(url: &str, to: &mut File) -> io::Result<()> {
         return Err(io::Error::other(format!("the server returned {}", response.status())));
     }
 
-    let mut body = Paced::new(response.into_body(), url);
+    let mut body = RateCheckedBody::new(response.into_body(), url);
     while let Some(chunk) = body.piece().await.map_err(io::Error::other)? {
         io::Write::write_all(to, &chunk)?;
     }
@@ -107,13 +107,13 @@ impl Http {
         let resolver = Resolver::default();
         let mut direct = HttpConnector::new_with_resolver(resolver.clone());
         direct.enforce_http(false);
-        direct.set_connect_timeout(Some(REACH));
+        direct.set_connect_timeout(Some(CONNECT_TIMEOUT));
 
-        let tls = tls(options)?;
+        let tls = client_config(options)?;
         let with_tls =
             || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http().enable_http1();
         let to_proxy = with_tls().wrap_connector(direct.clone());
-        let connector = Way { proxies: proxies.clone(), straight: direct, to_proxy };
+        let connector = ProxyConnector { proxies: proxies.clone(), direct, to_proxy };
         let mut builder = Client::builder(TokioExecutor::new());
         let client = builder.pool_timer(TokioTimer::new()).build(with_tls().wrap_connector(connector));
 
@@ -143,7 +143,7 @@ impl Http {
         let malformed = |url: &str| RegistryError::Nonsense { at: url.into(), why: "invalid URL".into() };
         let mut url: Uri = url.parse().map_err(|_| malformed(url))?;
         let requested = server(&url);
-        for _ in 0..REDIRECTS {
+        for _ in 0..MAX_REDIRECTS {
             let host = url.host().ok_or_else(|| malformed(&url.to_string()))?.to_string();
             let mut request = Request::builder().method(method).uri(&url).header(USER_AGENT, "skein");
             if self.proxies.to(&url).is_none() {
@@ -167,7 +167,7 @@ impl Http {
             }
 
             let mut response =
-                self.once(&url, request, payload).await.inspect_err(|_| self.resolver.forget())?;
+                self.send_once(&url, request, payload).await.inspect_err(|_| self.resolver.forget())?;
             if server(&url) != requested {
                 response.extensions_mut().insert(Redirected(server(&url)));
             }
@@ -199,7 +199,7 @@ impl Http {
         Err(RegistryError::Nonsense { at: server(&url), why: "too many redirects".into() })
     }
 
-    async fn once(
+    async fn send_once(
         &self,
         url: &Uri,
         request: Builder,
@@ -215,7 +215,7 @@ impl Http {
         };
 
         let send = async |request: Request<Body>| {
-            self.client.request(request).await.map_err(|error| unreachable(cause(&error)))
+            self.client.request(request).await.map_err(|error| unreachable(root_cause(&error)))
         };
         let (open, size, sent) = match payload {
             Payload::Blob { open, size, sent } => (open, *size, sent),
@@ -227,7 +227,7 @@ impl Http {
                     _ => Empty::new().map_err(|never| match never {}).boxed(),
                 };
 
-                let response = timeout(SILENCE, send(request.body(body).map_err(malformed)?)).await;
+                let response = timeout(IDLE_TIMEOUT, send(request.body(body).map_err(malformed)?)).await;
                 return response.map_err(|_| unreachable("timed out waiting for a response".into()))?;
             }
         };
@@ -239,11 +239,11 @@ impl Http {
         let request = request.header(CONTENT_LENGTH, size).body(body.boxed()).map_err(malformed)?;
 
         let mut response = std::pin::pin!(send(request));
-        let mut streaming = std::pin::pin!(feed(file, sender, sent));
+        let mut streaming = std::pin::pin!(stream_file(file, sender, sent));
         let mut before = 0;
         let mut is_streamed = false;
         loop {
-            let idle_timeout = if is_streamed { SETTLING } else { SILENCE };
+            let idle_timeout = if is_streamed { UPLOAD_RESPONSE_TIMEOUT } else { IDLE_TIMEOUT };
             tokio::select! {
                 response = &mut response => return response,
                 () = &mut streaming, if !is_streamed => is_streamed = true,
@@ -260,7 +260,7 @@ impl Http {
 }
 
 /// Streams a file into a request body, counting the bytes in `sent`.
-async fn feed(file: File, mut to: Sender<Bytes, io::Error>, sent: &AtomicU64) {
+async fn stream_file(file: File, mut to: Sender<Bytes, io::Error>, sent: &AtomicU64) {
     let mut file = tokio::fs::File::from_std(file);
     let mut buffer = vec![0; 128 << 10];
     loop {
@@ -278,40 +278,40 @@ async fn feed(file: File, mut to: Sender<Bytes, io::Error>, sent: &AtomicU64) {
 }
 
 /// A response body with a minimum transfer rate.
-pub struct Paced<'a> {
+pub struct RateCheckedBody<'a> {
     body: Incoming,
-    at: &'a str,
+    server: &'a str,
     /// The deadline of the current rate window. `window_bytes` counts the bytes received in it.
-    time: Pin<Box<Sleep>>,
-    came: u64,
+    window_end: Pin<Box<Sleep>>,
+    window_bytes: u64,
 }
 
-impl<'a> Paced<'a> {
-    /// `at` names the server in errors.
-    pub fn new(body: Incoming, at: &'a str) -> Paced<'a> {
-        Paced { body, at, time: Box::pin(sleep(LEAST_IN)), came: 0 }
+impl<'a> RateCheckedBody<'a> {
+    /// `server` names the server in errors.
+    pub fn new(body: Incoming, at: &'a str) -> RateCheckedBody<'a> {
+        RateCheckedBody { body, server: at, window_end: Box::pin(sleep(RATE_WINDOW)), window_bytes: 0 }
     }
 
     /// The next chunk, or `None` at the end.
     pub async fn piece(&mut self) -> Result<Option<Bytes>, RegistryError> {
-        let interrupted = |reason: String| RegistryError::Unreachable { at: self.at.into(), why: reason };
+        let interrupted = |reason: String| RegistryError::Unreachable { at: self.server.into(), why: reason };
         loop {
             let frame = tokio::select! {
                 biased;
-                frame = timeout(SILENCE, self.body.frame()) => frame.map_err(|_| interrupted("timed out reading the response".into()))?,
-                () = &mut self.time => {
-                    return Err(interrupted(format!("received less than {LEAST} bytes in {} s", LEAST_IN.as_secs())));
+                frame = timeout(IDLE_TIMEOUT, self.body.frame()) => frame.map_err(|_| interrupted("timed out reading the response".into()))?,
+                () = &mut self.window_end => {
+                    return Err(interrupted(format!("received less than {MIN_WINDOW_BYTES} bytes in {} s", RATE_WINDOW.as_secs())));
                 }
             };
 
-            let frame = frame.transpose().map_err(|error| interrupted(cause(&error)))?;
+            let frame = frame.transpose().map_err(|error| interrupted(root_cause(&error)))?;
             let Some(frame) = frame else { return Ok(None) };
             let Ok(bytes) = frame.into_data() else { continue };
 
-            self.came += bytes.len() as u64;
-            if self.came >= LEAST {
-                self.came = 0;
-                self.time = Box::pin(sleep(LEAST_IN));
+            self.window_bytes += bytes.len() as u64;
+            if self.window_bytes >= MIN_WINDOW_BYTES {
+                self.window_bytes = 0;
+                self.window_end = Box::pin(sleep(RATE_WINDOW));
             }
 
             return Ok(Some(bytes));
@@ -322,7 +322,7 @@ impl<'a> Paced<'a> {
 /// Reads a whole body. Fails if it is larger than `limit` bytes.
 pub async fn whole(body: Incoming, at: &str, limit: u64) -> Result<Vec<u8>, RegistryError> {
     let mut bytes = Vec::new();
-    let mut body = Paced::new(body, at);
+    let mut body = RateCheckedBody::new(body, at);
     while let Some(chunk) = body.piece().await? {
         bytes.extend_from_slice(&chunk);
         if bytes.len() as u64 > limit {
@@ -364,7 +364,7 @@ pub fn follow(from: &Uri, to: &str) -> Option<Uri> {
 }
 
 /// Describes an error's root cause.
-fn cause(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut deepest = error;
     while let Some(source) = deepest.source() {
         deepest = source;
@@ -380,7 +380,7 @@ fn cause(error: &dyn std::error::Error) -> String {
     }
 }
 
-fn tls(options: &Tls) -> Result<ClientConfig, RegistryError> {
+fn client_config(options: &Tls) -> Result<ClientConfig, RegistryError> {
     let provider = Arc::new(ring::default_provider());
     let unusable = |reason: String| RegistryError::Authority { why: reason };
 
@@ -403,7 +403,8 @@ fn tls(options: &Tls) -> Result<ClientConfig, RegistryError> {
 
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| unusable(error.to_string()))?;
-    let trust = Arc::new(Trust { verifier, named: pinned, skip_verify: options.skip_verify, algorithms });
+    let trust =
+        Arc::new(RegistryCertVerifier { verifier, pinned, skip_verify: options.skip_verify, algorithms });
     let builder = builder.dangerous().with_custom_certificate_verifier(trust);
     let Some((certificate, key)) = &options.client else { return Ok(builder.with_no_client_auth()) };
 
@@ -417,16 +418,16 @@ fn tls(options: &Tls) -> Result<ClientConfig, RegistryError> {
 
 /// Accepts certificates signed by a trusted CA, and those listed in `hosts.toml`, which are often self-signed.
 #[derive(Debug)]
-struct Trust {
+struct RegistryCertVerifier {
     /// `None` if this node has no CA certificates.
     verifier: Option<Arc<WebPkiServerVerifier>>,
-    named: Vec<CertificateDer<'static>>,
+    pinned: Vec<CertificateDer<'static>>,
     /// Accept any certificate, if the administrator has configured that.
     skip_verify: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for Trust {
+impl ServerCertVerifier for RegistryCertVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -439,7 +440,7 @@ impl ServerCertVerifier for Trust {
             return Ok(ServerCertVerified::assertion());
         }
 
-        if self.named.contains(certificate) {
+        if self.pinned.contains(certificate) {
             verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
             return Ok(ServerCertVerified::assertion());
         }
@@ -477,7 +478,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redirects_lead_where_they_say_but_never_out_of_tls() {
+    fn redirects_resolve_but_never_downgrade_to_http() {
         let from: Uri = "https://r.io:1/v2/a/blobs/x?y=1".parse().unwrap();
         for (to, next) in [
             ("https://cdn.io/b", Some("https://cdn.io/b")),

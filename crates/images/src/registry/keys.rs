@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct Key {
     /// A registry, optionally with a path prefix. `*` is a wildcard within one label of the host name.
     #[serde(rename = "place")]
-    place: String,
+    scope: String,
     user: String,
     password: String,
     /// An identity token, which some logins store instead of a password. It is used only to request access tokens.
@@ -44,12 +44,12 @@ const TOKEN_USER: &str = "<token>";
 impl Key {
     /// Parses a `config.json`, as stored in a Secret of type `kubernetes.io/dockerconfigjson`.
     pub fn of_config(json: &[u8]) -> Result<Vec<Key>, serde_json::Error> {
-        Ok(keys(serde_json::from_slice::<Config>(json)?.auths))
+        Ok(credentials(serde_json::from_slice::<Config>(json)?.auths))
     }
 
     /// Parses the legacy `.dockercfg` format.
     pub fn of_old_config(json: &[u8]) -> Result<Vec<Key>, serde_json::Error> {
-        Ok(keys(serde_json::from_slice(json)?))
+        Ok(credentials(serde_json::from_slice(json)?))
     }
 
     /// The `Authorization` header value for Basic authentication.
@@ -63,11 +63,11 @@ impl Key {
 
     /// Whether the credentials apply to this registry and repository path.
     pub fn fits(&self, registry: &str, path: &str) -> bool {
-        let (host, prefix) = self.place.split_once('/').unwrap_or((&self.place, ""));
+        let (host, prefix) = self.scope.split_once('/').unwrap_or((&self.scope, ""));
         let patterns = host.split(['.', ':']);
         let parts = registry.split(['.', ':']);
         let is_host = patterns.clone().count() == parts.clone().count()
-            && patterns.zip(parts).all(|(pattern, part)| is_like(pattern, part));
+            && patterns.zip(parts).all(|(pattern, part)| matches_wildcard(pattern, part));
 
         is_host
             && path
@@ -76,15 +76,15 @@ impl Key {
     }
 }
 
-fn keys(entries: BTreeMap<String, Entry>) -> Vec<Key> {
+fn credentials(entries: BTreeMap<String, Entry>) -> Vec<Key> {
     let mut credentials: Vec<Key> =
-        entries.into_iter().filter_map(|(scope, entry)| key(&scope, entry)).collect();
+        entries.into_iter().filter_map(|(scope, entry)| credential(&scope, entry)).collect();
     // Credentials for a path take precedence over those for a whole registry.
-    credentials.sort_by_key(|credential| std::cmp::Reverse(credential.place.len()));
+    credentials.sort_by_key(|credential| std::cmp::Reverse(credential.scope.len()));
     credentials
 }
 
-fn key(scope: &str, entry: Entry) -> Option<Key> {
+fn credential(scope: &str, entry: Entry) -> Option<Key> {
     let mut user = entry.username;
     let mut password = entry.password;
     let mut identity = entry.identitytoken;
@@ -105,10 +105,10 @@ fn key(scope: &str, entry: Entry) -> Option<Key> {
         _ => scope.to_string(),
     };
 
-    Some(Key { place: scope, user, password, identity })
+    Some(Key { scope, user, password, identity })
 }
 
-fn is_like(pattern: &str, text: &str) -> bool {
+fn matches_wildcard(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
         Some((before, after)) => {

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use hyper::header::{DATE, HeaderMap, RETRY_AFTER};
 
-/// A pull waits out a `Retry-After` up to this long, at most `SAT_OUT` times per request. Otherwise it fails.
+/// A pull waits out a `Retry-After` up to this long, at most `MAX_WAITS` times per request. Otherwise it fails.
 pub const SHORT: Duration = Duration::from_secs(10);
-pub const SAT_OUT: usize = 3;
-const LONGEST: Duration = Duration::from_secs(3600);
+pub const MAX_WAITS: usize = 3;
+const MAX_DELAY: Duration = Duration::from_secs(3600);
 
 pub fn asked(headers: &HeaderMap) -> Option<Duration> {
     let text = |name| headers.get(name)?.to_str().ok();
     let date = |name| httpdate::parse_http_date(text(name)?).ok();
     let seconds = text(RETRY_AFTER)?.parse().ok().map(Duration::from_secs);
     let delay = seconds.or_else(|| date(RETRY_AFTER)?.duration_since(date(DATE)?).ok())?;
-    (!delay.is_zero()).then_some(delay.min(LONGEST))
+    (!delay.is_zero()).then_some(delay.min(MAX_DELAY))
 }
 
 /// Formats the delay as a suffix for an error message.
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_is_seconds_or_a_date_and_an_hour_at_most() {
+    fn retry_after_is_seconds_or_a_date_up_to_an_hour() {
         let seconds = |text: &str| {
             let headers = [(RETRY_AFTER, text), (DATE, "Thu, 01 Jan 2026 10:00:00 GMT")];
             let headers = headers.into_iter().map(|(name, text)| (name, text.parse().unwrap())).collect();

@@ -43,7 +43,7 @@ impl Place {
 
 /// A configuration file is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum PlacesError {
+pub enum HostsConfigError {
     #[error("{path}: {source}")]
     Unreadable { path: PathBuf, source: io::Error },
     #[error("{path}: {why}")]
@@ -51,16 +51,16 @@ pub enum PlacesError {
 }
 
 #[derive(Default, Deserialize)]
-struct File {
+struct HostsFile {
     server: Option<String>,
     #[serde(default)]
     host: Table,
     #[serde(flatten)]
-    own: Options,
+    server_options: HostOptions,
 }
 
 #[derive(Default, Deserialize)]
-struct Options {
+struct HostOptions {
     capabilities: Option<Vec<String>>,
     ca: Option<Value>,
     client: Option<Value>,
@@ -75,12 +75,12 @@ struct Options {
 }
 
 /// Mirrors first, then the registry itself.
-pub fn places(directory: &Path, registry: &str) -> Result<Vec<Place>, PlacesError> {
+pub fn places(directory: &Path, registry: &str) -> Result<Vec<Place>, HostsConfigError> {
     let specific = directory.join(registry);
     let default = directory.join("_default");
-    let hosts = match configured(&specific, registry)? {
+    let hosts = match read_hosts_file(&specific, registry)? {
         Some(hosts) => return Ok(hosts),
-        None => configured(&default, registry)?,
+        None => read_hosts_file(&default, registry)?,
     };
 
     let files = match certificate_files(&specific) {
@@ -89,8 +89,8 @@ pub fn places(directory: &Path, registry: &str) -> Result<Vec<Place>, PlacesErro
     };
     let mut hosts = match hosts {
         Some(hosts) => hosts,
-        None => of_file("", directory, registry)
-            .map_err(|reason| PlacesError::Malformed { path: directory.into(), why: reason })?,
+        None => parse_hosts_file("", directory, registry)
+            .map_err(|reason| HostsConfigError::Malformed { path: directory.into(), why: reason })?,
     };
 
     if let Some((files, server)) = files.zip(hosts.last_mut()) {
@@ -102,14 +102,14 @@ pub fn places(directory: &Path, registry: &str) -> Result<Vec<Place>, PlacesErro
 }
 
 /// The servers in a directory's hosts.toml, if it has one.
-fn configured(directory: &Path, registry: &str) -> Result<Option<Vec<Place>>, PlacesError> {
+fn read_hosts_file(directory: &Path, registry: &str) -> Result<Option<Vec<Place>>, HostsConfigError> {
     let path = directory.join("hosts.toml");
     match std::fs::read_to_string(&path) {
-        Ok(text) => of_file(&text, directory, registry)
+        Ok(text) => parse_hosts_file(&text, directory, registry)
             .map(Some)
-            .map_err(|reason| PlacesError::Malformed { path, why: reason.trim().replace('\n', " ") }),
+            .map_err(|reason| HostsConfigError::Malformed { path, why: reason.trim().replace('\n', " ") }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(PlacesError::Unreadable { path, source }),
+        Err(source) => Err(HostsConfigError::Unreadable { path, source }),
     }
 }
 
@@ -131,25 +131,30 @@ fn certificate_files(directory: &Path) -> Option<Tls> {
 }
 
 /// The host and port of each of a registry's mirrors, which have their own credentials.
-pub fn mirrors(directory: &Path, registry: &str) -> Result<Vec<String>, PlacesError> {
+pub fn mirrors(directory: &Path, registry: &str) -> Result<Vec<String>, HostsConfigError> {
     let hosts = places(directory, registry)?;
     Ok(hosts.iter().filter(|host| host.is_mirror).map(|host| host.authority().into()).collect())
 }
 
-fn of_file(text: &str, directory: &Path, registry: &str) -> Result<Vec<Place>, String> {
-    let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
+fn parse_hosts_file(text: &str, directory: &Path, registry: &str) -> Result<Vec<Place>, String> {
+    let file: HostsFile = toml::from_str(text).map_err(|error| error.to_string())?;
     let mut hosts = Vec::new();
     for (url, options) in file.host {
-        let options: Options = options.try_into().map_err(|error| format!("host {url:?}: {error}"))?;
-        hosts.push(place(&url, options, directory, true)?);
+        let options: HostOptions = options.try_into().map_err(|error| format!("host {url:?}: {error}"))?;
+        hosts.push(registry_host(&url, options, directory, true)?);
     }
 
-    let server = file.server.unwrap_or_else(|| own_server(registry));
-    hosts.push(place(&server, file.own, directory, false)?);
+    let server = file.server.unwrap_or_else(|| default_server(registry));
+    hosts.push(registry_host(&server, file.server_options, directory, false)?);
     Ok(hosts)
 }
 
-fn place(url: &str, options: Options, directory: &Path, is_mirror: bool) -> Result<Place, String> {
+fn registry_host(
+    url: &str,
+    options: HostOptions,
+    directory: &Path,
+    is_mirror: bool,
+) -> Result<Place, String> {
     let url = if url.contains("://") { url.to_string() } else { format!("https://{url}") };
     if !url.starts_with("https://") && !url.starts_with("http://") {
         return Err(format!("{url:?} must begin with https:// or http://"));
@@ -213,7 +218,7 @@ fn client_files(client: &Value, directory: &Path) -> Result<Option<(PathBuf, Pat
 }
 
 /// A registry's default URL: plain HTTP for loopback addresses, and HTTPS otherwise.
-fn own_server(registry: &str) -> String {
+fn default_server(registry: &str) -> String {
     let host = registry.rsplit_once(':').map_or(registry, |(host, _)| host);
     let is_loopback = matches!(host, "localhost" | "[::1]")
         || host.parse::<Ipv4Addr>().is_ok_and(|address| address.is_loopback());
@@ -232,11 +237,11 @@ mod tests {
     use super::*;
 
     fn bases(text: &str, registry: &str) -> Vec<String> {
-        of_file(text, "/c".as_ref(), registry).unwrap().into_iter().map(|host| host.base).collect()
+        parse_hosts_file(text, "/c".as_ref(), registry).unwrap().into_iter().map(|host| host.base).collect()
     }
 
     #[test]
-    fn a_registry_is_asked_by_tls_unless_it_is_of_this_machine() {
+    fn registries_use_tls_except_on_loopback() {
         assert_eq!(bases("", "docker.io"), ["https://registry-1.docker.io/v2"]);
         assert_eq!(bases("", "r.io:5000"), ["https://r.io:5000/v2"]);
         assert_eq!(bases("", "localhost:5000"), ["http://localhost:5000/v2"]);
@@ -245,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn mirrors_come_first_and_in_the_order_of_the_file() {
+    fn mirrors_come_first_in_file_order() {
         let text = r#"
             server = "http://10.0.0.1:5000"
             skip_verify = true
@@ -259,7 +264,7 @@ mod tests {
             capabilities = ["push"]
         "#;
 
-        let hosts = of_file(text, "/c".as_ref(), "r.io").unwrap();
+        let hosts = parse_hosts_file(text, "/c".as_ref(), "r.io").unwrap();
         let can = |host: &Place| [host.resolves, host.pulls, host.pushes];
         let entries: Vec<_> = hosts
             .iter()
@@ -280,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_file_has_wrong_is_said() {
+    fn invalid_hosts_files_are_explained() {
         for (text, words) in [
             ("server = 1", "string"),
             ("server = 'ftp://x'", "http://"),
@@ -289,7 +294,7 @@ mod tests {
             ("client = 1", "client must"),
             ("header = {a = 1}", "header \"a\""),
         ] {
-            let message = of_file(text, "/c".as_ref(), "r.io").unwrap_err();
+            let message = parse_hosts_file(text, "/c".as_ref(), "r.io").unwrap_err();
             assert!(message.contains(words), "{text}: {message}");
         }
     }

@@ -14,7 +14,10 @@ use hyper::header::{CONTENT_TYPE, LOCATION};
 use hyper::{Method, Response, StatusCode, Uri};
 
 use super::http::{self, Payload, Redirected};
-use super::{AGAIN_MS, BREAKS, Key, Question, Registry, RegistryError, Server, challenge, escaped, places};
+use super::{
+    Key, MAX_FAILURES, RETRY_DELAY_MS, Registry, RegistryCall, RegistryError, Server, challenge,
+    encode_query_value, places,
+};
 use crate::Digest;
 
 /// A blob to push.
@@ -51,13 +54,13 @@ impl Registry {
         hosts.truncate(1);
 
         if hosts.is_empty() {
-            return Err(RegistryError::NothingPushed { registry: reference.registry().into() });
+            return Err(RegistryError::NoPushServer { registry: reference.registry().into() });
         }
 
         Ok(Registry {
-            pushes: true,
-            neighbours: mount_sources,
-            ..Registry::of(reference, hosts, credentials)?
+            is_for_push: true,
+            mount_sources,
+            ..Registry::with_hosts(reference, hosts, credentials)?
         })
     }
 
@@ -66,8 +69,8 @@ impl Registry {
         match challenged {
             _ if self.path.is_empty() => Vec::new(),
             // Request push access even for an existence check, because an upload follows.
-            _ if self.pushes => {
-                let mount_sources = self.neighbours.iter().map(|path| format!("repository:{path}:pull"));
+            _ if self.is_for_push => {
+                let mount_sources = self.mount_sources.iter().map(|path| format!("repository:{path}:pull"));
                 std::iter::once(format!("repository:{}:pull,push", self.path)).chain(mount_sources).collect()
             }
             None => vec![format!("repository:{}:pull", self.path)],
@@ -80,9 +83,9 @@ impl Registry {
         let mut failures = 0;
         loop {
             match self.push_once(blob).await {
-                Err(error) if is_passing(&error) && failures < BREAKS => {
+                Err(error) if is_retryable(&error) && failures < MAX_FAILURES => {
                     failures += 1;
-                    tokio::time::sleep(Duration::from_millis(AGAIN_MS << failures)).await;
+                    tokio::time::sleep(Duration::from_millis(RETRY_DELAY_MS << failures)).await;
                 }
                 result => return result,
             }
@@ -91,7 +94,7 @@ impl Registry {
 
     async fn push_once(&self, blob: &Blob<'_>) -> Result<Sent, RegistryError> {
         let subpath = format!("blobs/{}", blob.digest);
-        match self.tell(&Method::HEAD, &subpath, Payload::Nothing, None).await {
+        match self.push_request(&Method::HEAD, &subpath, Payload::Nothing, None).await {
             Ok(_) => return Ok(Sent::WasThere),
             Err(error @ (RegistryError::Unreachable { .. } | RegistryError::Unresolved { .. })) => {
                 return Err(error);
@@ -102,8 +105,8 @@ impl Registry {
 
         let mut session = None;
         if let Some(other) = blob.perhaps_of {
-            let mount = format!("blobs/uploads/?mount={}&from={}", blob.digest, escaped(other));
-            match self.tell(&Method::POST, &mount, Payload::Nothing, None).await {
+            let mount = format!("blobs/uploads/?mount={}&from={}", blob.digest, encode_query_value(other));
+            match self.push_request(&Method::POST, &mount, Payload::Nothing, None).await {
                 Ok(response) if response.status() == StatusCode::CREATED => {
                     return Ok(Sent::Mounted(other.into()));
                 }
@@ -113,22 +116,23 @@ impl Registry {
 
         let session = match session {
             Some(session) => session,
-            None => self.tell(&Method::POST, "blobs/uploads/", Payload::Nothing, None).await?,
+            None => self.push_request(&Method::POST, "blobs/uploads/", Payload::Nothing, None).await?,
         };
 
         let server = self.server()?;
-        let base: Uri = self.url(server, "").parse().map_err(|_| self.nonsense("invalid URL"))?;
+        let base: Uri = self.url(server, "").parse().map_err(|_| self.invalid_response("invalid URL"))?;
         let location =
             session.headers().get(LOCATION).and_then(|location| http::follow(&base, location.to_str().ok()?));
-        let location =
-            location.ok_or_else(|| self.nonsense("the upload response has no Location header"))?.to_string();
+        let location = location
+            .ok_or_else(|| self.invalid_response("the upload response has no Location header"))?
+            .to_string();
         let separator = if location.contains('?') { '&' } else { '?' };
         let url = format!("{location}{separator}digest={}", blob.digest);
 
         let payload = Payload::Blob { open: blob.open, size: blob.size, sent: blob.sent };
         let headers = [(CONTENT_TYPE, "application/octet-stream".to_string())];
-        let call = Question { method: &Method::PUT, what: &subpath, headers: &headers, payload };
-        self.ask_at(server, &url, &call).await?;
+        let call = RegistryCall { method: &Method::PUT, subpath: &subpath, headers: &headers, payload };
+        self.request_with_auth(server, &url, &call).await?;
 
         Ok(Sent::Uploaded)
     }
@@ -140,9 +144,11 @@ impl Registry {
         media_type: &str,
         digest: Option<&Digest>,
     ) -> Result<(), RegistryError> {
-        let name = digest.map_or_else(|| self.wanted.clone(), ToString::to_string);
+        let name = digest.map_or_else(|| self.tag_or_digest.clone(), ToString::to_string);
         let subpath = format!("manifests/{name}");
-        self.tell(&Method::PUT, &subpath, Payload::Document(document), Some(media_type)).await.map(drop)
+        self.push_request(&Method::PUT, &subpath, Payload::Document(document), Some(media_type))
+            .await
+            .map(drop)
     }
 
     /// Verifies credentials with a registry. A registry that requires no authentication accepts any.
@@ -158,22 +164,22 @@ impl Registry {
         let mut hosts = places(config_directory, registry)?;
         hosts.retain(|host| !host.is_mirror);
 
-        let client = Registry { path: String::new(), ..Registry::of(&reference, hosts, &[])? };
+        let client = Registry { path: String::new(), ..Registry::with_hosts(&reference, hosts, &[])? };
         let server = client.server()?;
 
-        let url = format!("{}/", server.place.base);
+        let url = format!("{}/", server.host.base);
         let send = |headers| {
             server.http.send(
                 &Method::GET,
                 &url,
-                [server.place.headers.clone(), headers].concat(),
+                [server.host.headers.clone(), headers].concat(),
                 &Payload::Nothing,
             )
         };
 
         let response = send(Vec::new()).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
-            return client.checked(server, response, "").await.map(drop);
+            return client.error_for_status(server, response, "").await.map(drop);
         }
         if let Some(Redirected(to)) = response.extensions().get() {
             return Err(RegistryError::RedirectDenied { registry: name.clone(), to: to.clone() });
@@ -189,20 +195,20 @@ impl Registry {
         let headers = authorization.map(|value| (hyper::header::AUTHORIZATION, value));
         let response = send(headers.into_iter().collect()).await?;
 
-        client.checked(server, response, "").await.map(drop).map_err(refused)
+        client.error_for_status(server, response, "").await.map(drop).map_err(refused)
     }
 
     fn server(&self) -> Result<&Server, RegistryError> {
-        self.servers.first().ok_or_else(|| self.nonsense("its hosts.toml lists no server"))
+        self.servers.first().ok_or_else(|| self.invalid_response("its hosts.toml lists no server"))
     }
 
     fn url(&self, server: &Server, subpath: &str) -> String {
-        let query = self.whose(server);
+        let query = self.namespace_query(server);
         let query = if subpath.contains('?') { query.replace('?', "&") } else { query };
-        format!("{}/{}/{subpath}{query}", server.place.base, self.path)
+        format!("{}/{}/{subpath}{query}", server.host.base, self.path)
     }
 
-    async fn tell(
+    async fn push_request(
         &self,
         method: &Method,
         subpath: &str,
@@ -212,13 +218,13 @@ impl Registry {
         let headers: Vec<_> =
             content_type.map(|content_type| (CONTENT_TYPE, content_type.to_string())).into_iter().collect();
         let server = self.server()?;
-        let call = Question { method, what: subpath, headers: &headers, payload };
-        self.ask_at(server, &self.url(server, subpath), &call).await
+        let call = RegistryCall { method, subpath, headers: &headers, payload };
+        self.request_with_auth(server, &self.url(server, subpath), &call).await
     }
 }
 
 /// Whether a retry may succeed.
-fn is_passing(error: &RegistryError) -> bool {
+fn is_retryable(error: &RegistryError) -> bool {
     match error {
         RegistryError::Unreachable { .. } => true,
         RegistryError::Refused { status, .. } => {

@@ -8,10 +8,10 @@ use hyper::header::{AUTHORIZATION, HeaderName};
 use hyper::{Response, StatusCode};
 
 use super::http::Redirected;
-use super::{Question, Registry, RegistryError, Server, challenge, origin};
+use super::{Registry, RegistryCall, RegistryError, Server, challenge, origin};
 
 /// The number of other servers that may ask for a token during one request.
-const CHALLENGES_MAX: usize = 4;
+const MAX_CHALLENGES: usize = 4;
 
 impl Registry {
     /// Sends a request, and answers the challenges of other servers. A 401 response in the result is always that
@@ -20,15 +20,15 @@ impl Registry {
         &self,
         server: &Server,
         url: &str,
-        call: &Question<'_>,
+        call: &RegistryCall<'_>,
         authorization: Option<String>,
     ) -> Result<Response<Incoming>, RegistryError> {
-        let own_origin = origin(&server.place.base);
+        let own_origin = origin(&server.host.base);
 
         // An upload may continue on another server.
         let mut headers: Vec<(HeaderName, String)> = call.headers.to_vec();
         if origin(url) == own_origin {
-            headers.extend(server.place.headers.iter().cloned());
+            headers.extend(server.host.headers.iter().cloned());
             headers.extend(authorization.map(|value| (AUTHORIZATION, value)));
         }
 
@@ -47,7 +47,7 @@ impl Registry {
             }
 
             let is_first_challenge = challengers.insert(responder.clone());
-            let token = if is_first_challenge && challengers.len() <= CHALLENGES_MAX {
+            let token = if is_first_challenge && challengers.len() <= MAX_CHALLENGES {
                 self.anonymous_token(server, &response).await?
             } else {
                 None

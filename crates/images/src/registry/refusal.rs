@@ -4,7 +4,7 @@ use hyper::body::Incoming;
 use hyper::{Response, StatusCode};
 
 use super::http::{self, Redirected};
-use super::{ANSWER_MAX, Registry, RegistryError, Server, pause};
+use super::{MAX_RESPONSE_BYTES, Registry, RegistryError, Server, pause};
 
 /// Messages that add nothing to the status.
 const GENERIC: [&str; 4] =
@@ -12,14 +12,14 @@ const GENERIC: [&str; 4] =
 
 impl Registry {
     /// `what` is the request's path after the image's.
-    pub(super) async fn refusal(
+    pub(super) async fn error_from_response(
         &self,
         server: &Server,
         response: Response<Incoming>,
         what: &str,
     ) -> RegistryError {
         let (head, body) = response.into_parts();
-        let body = http::whole(body, &self.name, ANSWER_MAX).await.unwrap_or_default();
+        let body = http::whole(body, &self.name, MAX_RESPONSE_BYTES).await.unwrap_or_default();
         let json: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         let message =
             ["/errors/0/message", "/details"].iter().find_map(|pointer| json.pointer(pointer)?.as_str());
@@ -31,7 +31,7 @@ impl Registry {
                 RegistryError::Blocked { at: at.clone(), said: explanation }
             }
             (StatusCode::FORBIDDEN, None) if json.is_null() && !body.is_empty() => RegistryError::Blocked {
-                at: format!("registry {}", server.place.authority()),
+                at: format!("registry {}", server.host.authority()),
                 said: explanation,
             },
             (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _) => match message {
@@ -42,7 +42,7 @@ impl Registry {
             },
             (StatusCode::NOT_FOUND, _) => {
                 let separator = if self.digest.is_some() { '@' } else { ':' };
-                let image = format!("{}{separator}{}", self.path, self.wanted);
+                let image = format!("{}{separator}{}", self.path, self.tag_or_digest);
                 let what = if what.starts_with("blobs/") { format!("{what} of {image}") } else { image };
                 RegistryError::NotFound { registry: self.name.clone(), what }
             }
@@ -56,14 +56,14 @@ impl Registry {
     }
 
     pub(super) fn denied(&self, server: &Server) -> RegistryError {
-        let registry = if server.place.is_mirror { server.place.authority() } else { &self.name };
+        let registry = if server.host.is_mirror { server.host.authority() } else { &self.name };
         let registry = registry.to_string();
         let path = self.path.clone();
-        match (self.pushes, server.keys.is_empty()) {
+        match (self.is_for_push, server.credentials.is_empty()) {
             (false, true) => RegistryError::Anonymous { registry, path },
             (false, false) => RegistryError::Unauthorized { registry, path },
-            (true, true) => RegistryError::NoPusher { registry, path },
-            (true, false) => RegistryError::NotYours { registry, path },
+            (true, true) => RegistryError::AnonymousPush { registry, path },
+            (true, false) => RegistryError::PushDenied { registry, path },
         }
     }
 }

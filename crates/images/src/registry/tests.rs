@@ -126,7 +126,7 @@ fn with_registry<T>(act: impl AsyncFnOnce(u16) -> T) -> T {
     })
 }
 
-fn image(port: u16, name: &str, keys: &[Key]) -> Registry {
+fn client_for(port: u16, name: &str, keys: &[Key]) -> Registry {
     let reference = Reference::parse(&format!("127.0.0.1:{port}/{name}")).unwrap();
     Registry::new(&reference, "/nowhere".as_ref(), keys).unwrap()
 }
@@ -140,9 +140,9 @@ pub fn keys(port: u16) -> Vec<Key> {
 }
 
 #[test]
-fn an_image_for_this_machine_comes_by_token_redirect_and_a_broken_line() {
+fn pull_handles_tokens_redirects_and_interruptions() {
     with_registry(async |port| {
-        let registry = image(port, "team/app:1", &keys(port));
+        let registry = client_for(port, "team/app:1", &keys(port));
         assert_eq!(registry.digest().await.unwrap(), Digest::of(&index()));
 
         let found = registry.find(&[api::ARCHITECTURE.into()]).await.unwrap().remove(0);
@@ -165,10 +165,10 @@ fn an_image_for_this_machine_comes_by_token_redirect_and_a_broken_line() {
 }
 
 #[test]
-fn a_registry_that_gives_nothing_is_told_with_its_reason() {
+fn failed_pulls_report_the_reason() {
     with_registry(async |port| {
         let pull_error = async |name: &str, keys: &[Key]| {
-            image(port, name, keys).find(&[api::ARCHITECTURE.into()]).await.unwrap_err()
+            client_for(port, name, keys).find(&[api::ARCHITECTURE.into()]).await.unwrap_err()
         };
         let keys = keys(port);
         for (error, words, is_final) in [
@@ -189,12 +189,13 @@ fn a_registry_that_gives_nothing_is_told_with_its_reason() {
 
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let error = runtime.block_on(image(closed, "a:1", &[]).find(&[api::ARCHITECTURE.into()])).unwrap_err();
+    let error =
+        runtime.block_on(client_for(closed, "a:1", &[]).find(&[api::ARCHITECTURE.into()])).unwrap_err();
     assert!(error.to_string().contains("is unreachable: Connection refused"), "{error}");
 }
 
 #[test]
-fn what_keeps_a_mirror_from_helping_is_told() {
+fn mirror_errors_are_reported_except_not_found() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let config_directory = tempfile::tempdir().unwrap();
     let folder = config_directory.path().join(closed.to_string());
@@ -226,11 +227,11 @@ fn what_keeps_a_mirror_from_helping_is_told() {
 }
 
 #[test]
-fn a_registry_that_speaks_tls_is_not_asked_in_plain_text() {
+fn plain_http_to_a_tls_registry_suggests_https() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let error = runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let registry = image(listener.local_addr().unwrap().port(), "a:1", &[]);
+        let registry = client_for(listener.local_addr().unwrap().port(), "a:1", &[]);
 
         let serve = async {
             loop {

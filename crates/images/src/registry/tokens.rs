@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::challenge::Challenge;
 use super::http::{self, Payload};
-use super::{ANSWER_MAX, Key, Registry, RegistryError, Server, escaped};
+use super::{Key, MAX_RESPONSE_BYTES, Registry, RegistryError, Server, encode_query_value};
 
 #[derive(Default, Deserialize)]
 struct Token {
@@ -26,25 +26,25 @@ impl Registry {
         let Challenge::Bearer { realm, service, scope } = challenge else {
             return Ok(credential.filter(|credential| credential.identity().is_none()).map(Key::basic));
         };
-        if server.place.base.starts_with("https://") && !realm.starts_with("https://") {
-            return Err(self.nonsense("refusing to send credentials over plain HTTP"));
+        if server.host.base.starts_with("https://") && !realm.starts_with("https://") {
+            return Err(self.invalid_response("refusing to send credentials over plain HTTP"));
         }
 
         let scopes = self.scopes(scope.as_deref());
-        let service = service.iter().map(|service| format!("service={}", escaped(service)));
+        let service = service.iter().map(|service| format!("service={}", encode_query_value(service)));
         let response = if let Some(identity) = credential.and_then(Key::identity) {
             let form = [
                 "grant_type=refresh_token".into(),
                 "client_id=skein".into(),
-                format!("refresh_token={}", escaped(identity)),
-                format!("scope={}", escaped(&scopes.join(" "))),
+                format!("refresh_token={}", encode_query_value(identity)),
+                format!("scope={}", encode_query_value(&scopes.join(" "))),
             ];
 
             let form = form.into_iter().chain(service).collect::<Vec<_>>().join("&");
             let headers = vec![(CONTENT_TYPE, "application/x-www-form-urlencoded".into())];
             server.http.send(&Method::POST, realm, headers, &Payload::Secret(form.as_bytes())).await?
         } else {
-            let scopes = scopes.iter().map(|scope| format!("scope={}", escaped(scope)));
+            let scopes = scopes.iter().map(|scope| format!("scope={}", encode_query_value(scope)));
             let query = scopes.chain(service).collect::<Vec<_>>().join("&");
             let url = format!("{realm}{}{query}", if realm.contains('?') { '&' } else { '?' });
             let headers =
@@ -52,15 +52,15 @@ impl Registry {
             server.http.send(&Method::GET, &url, headers, &Payload::Nothing).await?
         };
 
-        let response = self.checked(server, response, "token").await?;
-        let bytes = http::whole(response.into_body(), realm, ANSWER_MAX).await?;
+        let response = self.error_for_status(server, response, "token").await?;
+        let bytes = http::whole(response.into_body(), realm, MAX_RESPONSE_BYTES).await?;
         let token: Token = serde_json::from_slice(&bytes).unwrap_or_default();
         let token = token
             .token
             .or(token.access_token)
             .filter(|token| token.bytes().all(|byte| byte.is_ascii_graphic()));
-        let token =
-            token.ok_or_else(|| self.nonsense(&format!("the token service {realm} returned no token")))?;
+        let token = token
+            .ok_or_else(|| self.invalid_response(&format!("the token service {realm} returned no token")))?;
 
         Ok(Some(format!("Bearer {token}")))
     }

@@ -76,32 +76,32 @@ impl Proxies {
 
 /// Opens connections, directly or through a proxy.
 #[derive(Clone)]
-pub struct Way {
+pub struct ProxyConnector {
     pub proxies: Proxies,
-    pub straight: HttpConnector<Resolver>,
+    pub direct: HttpConnector<Resolver>,
     /// The connection to the proxy may itself use TLS.
     pub to_proxy: HttpsConnector<HttpConnector<Resolver>>,
 }
 
-type Broken = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-impl Service<Uri> for Way {
+impl Service<Uri> for ProxyConnector {
     type Response = Line;
-    type Error = Broken;
-    type Future = Pin<Box<dyn Future<Output = Result<Line, Broken>> + Send>>;
+    type Error = BoxError;
+    type Future = Pin<Box<dyn Future<Output = Result<Line, BoxError>> + Send>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Broken>> {
-        self.straight.poll_ready(context).map_err(Into::into)
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        self.direct.poll_ready(context).map_err(Into::into)
     }
 
     fn call(&mut self, server: Uri) -> Self::Future {
         let Some(proxy) = self.proxies.to(&server) else {
-            let connecting = self.straight.call(server);
-            return Box::pin(async { Ok(Line { stream: connecting.await?.into(), asks_proxy: false }) });
+            let connecting = self.direct.call(server);
+            return Box::pin(async { Ok(Line { stream: connecting.await?.into(), is_http_proxy: false }) });
         };
         if server.scheme_str() == Some("http") {
             let connecting = self.to_proxy.call(proxy.uri().clone());
-            return Box::pin(async { Ok(Line { stream: connecting.await?, asks_proxy: true }) });
+            return Box::pin(async { Ok(Line { stream: connecting.await?, is_http_proxy: true }) });
         }
 
         let mut tunnel = Tunnel::new(proxy.uri().clone(), self.to_proxy.clone());
@@ -110,7 +110,7 @@ impl Service<Uri> for Way {
         }
 
         let connecting = tunnel.call(server);
-        Box::pin(async { Ok(Line { stream: connecting.await?, asks_proxy: false }) })
+        Box::pin(async { Ok(Line { stream: connecting.await?, is_http_proxy: false }) })
     }
 }
 
@@ -118,12 +118,12 @@ impl Service<Uri> for Way {
 pub struct Line {
     stream: MaybeHttpsStream<TokioIo<TcpStream>>,
     /// Whether the peer is an HTTP proxy, so that requests must carry absolute URLs.
-    asks_proxy: bool,
+    is_http_proxy: bool,
 }
 
 impl Connection for Line {
     fn connected(&self) -> Connected {
-        self.stream.connected().proxy(self.asks_proxy)
+        self.stream.connected().proxy(self.is_http_proxy)
     }
 }
 

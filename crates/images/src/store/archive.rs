@@ -19,17 +19,17 @@ use super::blob::Staged;
 use super::{ImageConfig, ImageStore};
 use crate::Digest;
 use crate::files;
-use crate::layer::{BEFORE_DATA_MAX, Bounded, decompress};
-use crate::manifest::{DOCUMENT_MAX, Descriptor, Index, Manifest, ManifestError};
+use crate::layer::{LimitedReader, MAX_HEADER_BYTES, decompress};
+use crate::manifest::{Descriptor, Index, MAX_DOCUMENT_BYTES, Manifest, ManifestError};
 
-const ENTRIES_MAX: usize = 20_000;
+const MAX_ENTRIES: usize = 20_000;
 /// Far longer than any path that tools write in an image archive.
-const PATH_MAX: usize = 500;
-const INDEX_DEPTH_MAX: usize = 4;
-const LINKS_MAX: usize = 8;
-pub(super) const NAME: &str = "org.opencontainers.image.ref.name";
+const MAX_PATH_BYTES: usize = 500;
+const MAX_INDEX_DEPTH: usize = 4;
+const MAX_LINKS: usize = 8;
+pub(super) const NAME_ANNOTATION: &str = "org.opencontainers.image.ref.name";
 /// containerd and newer Docker put the full name here.
-pub(super) const FULL_NAME: &str = "io.containerd.image.name";
+pub(super) const FULL_NAME_ANNOTATION: &str = "io.containerd.image.name";
 
 /// Shortens an error to one line, because the `tar` crate's errors quote the unreadable bytes.
 fn brief(error: &io::Error) -> String {
@@ -45,8 +45,8 @@ pub enum ArchiveError {
     #[error("the archive is corrupted or truncated: {}; recreate it, for example with skopeo", brief(.0))]
     Damaged(#[source] io::Error),
     #[error("the archive is compressed with {0}: decompress it with '{0} -dc FILE | skein load'")]
-    Packed(&'static str),
-    #[error("the archive has more than {ENTRIES_MAX} entries")]
+    UnsupportedCompression(&'static str),
+    #[error("the archive has more than {MAX_ENTRIES} entries")]
     TooManyEntries,
     #[error("the archive was rejected: entry {0:?} points outside the archive")]
     Escapes(String),
@@ -124,12 +124,12 @@ impl ImageStore {
         refuses: impl Fn(Option<&str>) -> Option<String>,
     ) -> Result<Vec<Loaded>, ArchiveError> {
         match reader.fill_buf().map_err(ArchiveError::Damaged)? {
-            [0xfd, b'7', b'z', b'X', b'Z', ..] => return Err(ArchiveError::Packed("xz")),
-            [b'B', b'Z', b'h', ..] => return Err(ArchiveError::Packed("bzip2")),
+            [0xfd, b'7', b'z', b'X', b'Z', ..] => return Err(ArchiveError::UnsupportedCompression("xz")),
+            [b'B', b'Z', b'h', ..] => return Err(ArchiveError::UnsupportedCompression("bzip2")),
             _ => {}
         }
 
-        let mut load = Load { store: self, staged: BTreeMap::new(), files: BTreeMap::new() };
+        let mut load = Loader { store: self, staged: BTreeMap::new(), files: BTreeMap::new() };
         load.read(decompress(reader).map_err(ArchiveError::Damaged)?)?;
 
         let mut images = load.images(architectures)?;
@@ -148,7 +148,7 @@ impl ImageStore {
     }
 }
 
-struct Load<'a> {
+struct Loader<'a> {
     store: &'a ImageStore,
     staged: BTreeMap<Digest, (Staged, u64)>,
     /// The archive's entries, by path.
@@ -161,13 +161,13 @@ enum Entry {
     Link(String),
 }
 
-impl Load<'_> {
+impl Loader<'_> {
     fn read(&mut self, reader: impl Read) -> Result<(), ArchiveError> {
-        let header_budget = Cell::new(Some(BEFORE_DATA_MAX));
-        let mut archive = tar::Archive::new(Bounded { inner: reader, left: &header_budget });
+        let header_budget = Cell::new(Some(MAX_HEADER_BYTES));
+        let mut archive = tar::Archive::new(LimitedReader { inner: reader, left: &header_budget });
         let entries = archive.entries().map_err(ArchiveError::Damaged)?;
         for (count, entry) in entries.enumerate() {
-            if count >= ENTRIES_MAX {
+            if count >= MAX_ENTRIES {
                 return Err(ArchiveError::TooManyEntries);
             }
 
@@ -181,32 +181,37 @@ impl Load<'_> {
 
             let path = path.trim_start_matches("./").to_string();
             let kind = entry.header().entry_type();
-            if path.len() > PATH_MAX {
+            if path.len() > MAX_PATH_BYTES {
                 // Skipped: no image file has such a long path.
             } else if kind.is_file() {
                 let size = entry.size();
-                let digest = self.take(&path, size, &mut entry)?;
+                let digest = self.stage_file(&path, size, &mut entry)?;
                 self.files.insert(path, Entry::File(digest));
             } else if kind.is_symlink() || kind.is_hard_link() {
                 let target = entry.link_name_bytes().unwrap_or_default();
                 let target = String::from_utf8_lossy(&target).into_owned();
                 let directory = path.rsplit_once('/').map_or("", |(directory, _)| directory);
                 let from = if kind.is_symlink() { directory } else { "" };
-                let target = resolved(from, &target);
+                let target = resolve_link(from, &target);
                 self.files.insert(path, Entry::Link(target));
             }
 
             // Drain the remaining data, so that it does not count against the next entry's header limit.
             io::copy(&mut entry, &mut io::sink()).map_err(ArchiveError::Damaged)?;
-            header_budget.set(Some(BEFORE_DATA_MAX));
+            header_budget.set(Some(MAX_HEADER_BYTES));
         }
 
         Ok(())
     }
 
     /// Copies a file to the staging directory. `announced` is the size from the tar header.
-    fn take(&mut self, path: &str, announced: u64, entry: &mut impl Read) -> Result<Digest, ArchiveError> {
-        let staged = Staged(self.store.stage());
+    fn stage_file(
+        &mut self,
+        path: &str,
+        announced: u64,
+        entry: &mut impl Read,
+    ) -> Result<Digest, ArchiveError> {
+        let staged = Staged(self.store.staging_path());
         let (got, size) = copy_hashed(entry, &staged.0)?;
         if size < announced {
             let truncated = io::Error::new(io::ErrorKind::UnexpectedEof, "unexpected end of file");
@@ -225,7 +230,7 @@ impl Load<'_> {
     /// The digest of the file at a path in the archive, following links.
     fn file(&self, path: &str) -> Option<Digest> {
         let mut path = path.trim_start_matches("./");
-        for _ in 0..LINKS_MAX {
+        for _ in 0..MAX_LINKS {
             match self.files.get(path)? {
                 Entry::File(digest) => return Some(*digest),
                 Entry::Link(target) => path = target,
@@ -236,14 +241,14 @@ impl Load<'_> {
     }
 
     /// Parses a JSON file of the archive, if it is present.
-    fn parsed<T: DeserializeOwned>(&self, file: &'static str) -> Result<Option<T>, ArchiveError> {
+    fn parse_json<T: DeserializeOwned>(&self, file: &'static str) -> Result<Option<T>, ArchiveError> {
         let Some(digest) = self.file(file) else { return Ok(None) };
         let parsed = serde_json::from_slice(&self.bytes(&digest)?);
         parsed.map(Some).map_err(|source| ArchiveError::BadIndex { file, source })
     }
 
     fn images(&mut self, architectures: &[String]) -> Result<Vec<Loaded>, ArchiveError> {
-        let (index, tags) = match self.parsed::<Index>("index.json")? {
+        let (index, tags) = match self.parse_json::<Index>("index.json")? {
             Some(index) => (index, docker::tags(self)?),
             None => (docker::index(self)?.ok_or(ArchiveError::NotAnArchive)?, BTreeMap::new()),
         };
@@ -253,10 +258,11 @@ impl Load<'_> {
             let Some(image) = self.variants(entry, architectures)? else { continue };
             let names = &entry.annotations;
             // The second blob is the configuration, by which `manifest.json` identifies an image.
-            let names: Vec<Option<String>> = match (names.get(FULL_NAME), tags.get(&image.blobs[1].0)) {
-                (None, Some(tags)) => tags.iter().cloned().map(Some).collect(),
-                (full, _) => vec![full.or_else(|| names.get(NAME)).cloned()],
-            };
+            let names: Vec<Option<String>> =
+                match (names.get(FULL_NAME_ANNOTATION), tags.get(&image.blobs[1].0)) {
+                    (None, Some(tags)) => tags.iter().cloned().map(Some).collect(),
+                    (full, _) => vec![full.or_else(|| names.get(NAME_ANNOTATION)).cloned()],
+                };
 
             for name in names {
                 if !images.iter().any(|known| known.name == name && known.manifest == image.manifest) {
@@ -278,12 +284,13 @@ impl Load<'_> {
         let mut found = Vec::new();
         let mut missing = None;
         for architecture in architectures {
-            let Some(manifest) = self.choose(std::slice::from_ref(entry), architecture, INDEX_DEPTH_MAX)?
+            let Some(manifest) =
+                self.select_manifest(std::slice::from_ref(entry), architecture, MAX_INDEX_DEPTH)?
             else {
                 continue;
             };
 
-            let image = match self.image(&manifest) {
+            let image = match self.image_blobs(&manifest) {
                 Err(ArchiveError::MissingBlob(digest)) => {
                     missing = Some(ArchiveError::MissingBlob(digest));
                     continue;
@@ -310,7 +317,7 @@ impl Load<'_> {
     }
 
     /// Follows nested indexes to the manifest for an architecture.
-    fn choose(
+    fn select_manifest(
         &self,
         manifests: &[Descriptor],
         architecture: &str,
@@ -324,7 +331,7 @@ impl Load<'_> {
             let depth = depth.checked_sub(1).ok_or(ArchiveError::TooDeep)?;
             let index: Index = serde_json::from_slice(&self.document(candidate)?)
                 .map_err(|source| ManifestError::Malformed { digest: candidate.digest, source })?;
-            if let Some(chosen) = self.choose(&index.manifests, architecture, depth)? {
+            if let Some(chosen) = self.select_manifest(&index.manifests, architecture, depth)? {
                 return Ok(Some(chosen));
             }
         }
@@ -332,7 +339,7 @@ impl Load<'_> {
         Ok(None)
     }
 
-    fn image(&self, descriptor: &Descriptor) -> Result<Vec<(Digest, u64)>, ArchiveError> {
+    fn image_blobs(&self, descriptor: &Descriptor) -> Result<Vec<(Digest, u64)>, ArchiveError> {
         let digest = descriptor.digest;
         let manifest = Manifest::parse(&digest, &self.document(descriptor)?)?;
 
@@ -373,7 +380,7 @@ impl Load<'_> {
     fn bytes(&self, digest: &Digest) -> Result<Vec<u8>, ArchiveError> {
         let digest = *digest;
         let Some((staged, _)) = self.staged.get(&digest) else { return Ok(self.store.document(&digest)?) };
-        let bytes = File::open(&staged.0).and_then(|file| files::read_bounded(file, DOCUMENT_MAX));
+        let bytes = File::open(&staged.0).and_then(|file| files::read_bounded(file, MAX_DOCUMENT_BYTES));
         bytes.map_err(|source| ManifestError::Unreadable { digest, source }.into())
     }
 
@@ -394,7 +401,7 @@ impl Load<'_> {
 }
 
 /// Resolves a link's target relative to the link's directory.
-fn resolved(directory: &str, target: &str) -> String {
+fn resolve_link(directory: &str, target: &str) -> String {
     let mut parts: Vec<&str> = directory.split('/').filter(|part| !part.is_empty()).collect();
     for part in target.split('/') {
         match part {

@@ -10,7 +10,7 @@ use super::upload::Upload;
 use crate::Digest;
 
 /// The file name suffix of a quarantined blob.
-pub(crate) const DAMAGED: &str = ".damaged";
+pub(crate) const QUARANTINE_SUFFIX: &str = ".damaged";
 
 #[derive(Debug, thiserror::Error)]
 pub enum PutError {
@@ -57,7 +57,7 @@ impl ImageStore {
 
     /// Rereads a blob. If it no longer matches its digest, quarantines it and returns false.
     pub fn verify(&self, digest: &Digest) -> bool {
-        let read = File::open(self.blob(digest)).and_then(Digest::of_reader);
+        let read = File::open(self.blob_path(digest)).and_then(Digest::of_reader);
         let is_corrupt = is_corrupt_read(digest, read.as_ref().copied());
         if is_corrupt {
             self.quarantine(digest);
@@ -69,7 +69,7 @@ impl ImageStore {
     /// arrives.
     pub(crate) fn quarantine(&self, digest: &Digest) {
         // If the rename fails, the corruption is detected again next time.
-        let _ = fs::rename(self.blob(digest), quarantine_path(&self.blobs, digest));
+        let _ = fs::rename(self.blob_path(digest), quarantine_path(&self.blobs, digest));
     }
 
     /// Whether the blob is missing because it was quarantined.
@@ -118,7 +118,7 @@ pub(crate) fn is_corrupt_read(digest: &Digest, read: Result<Digest, &io::Error>)
 
 /// The path of a quarantined blob. It is not a valid digest, so it is never mistaken for a blob.
 fn quarantine_path(blobs: &Path, digest: &Digest) -> PathBuf {
-    blobs.join(format!("{}{DAMAGED}", digest.hex()))
+    blobs.join(format!("{}{QUARANTINE_SUFFIX}", digest.hex()))
 }
 
 /// A file in the staging directory that is deleted on drop, unless it has been renamed.

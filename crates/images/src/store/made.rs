@@ -34,8 +34,8 @@ impl ImageStore {
 
         let mut upload = self.upload()?;
         let mut diff = Sha256::new();
-        let mut gzip = GzEncoder::new(Sink(|bytes: &[u8]| upload.write(bytes)), Compression::fast());
-        let hash_and_compress = Sink(|bytes: &[u8]| {
+        let mut gzip = GzEncoder::new(WriteFn(|bytes: &[u8]| upload.write(bytes)), Compression::fast());
+        let hash_and_compress = WriteFn(|bytes: &[u8]| {
             diff.update(bytes);
             gzip.write_all(bytes)
         });
@@ -63,14 +63,14 @@ impl ImageStore {
 
     /// Creates an empty temporary directory.
     pub(crate) fn scratch(&self) -> io::Result<StagedTree> {
-        let staged = StagedTree(self.stage());
+        let staged = StagedTree(self.staging_path());
         files::open_dir(&staged.0).map(|()| staged)
     }
 }
 
-struct Sink<F>(F);
+struct WriteFn<F>(F);
 
-impl<F: FnMut(&[u8]) -> io::Result<()>> Write for Sink<F> {
+impl<F: FnMut(&[u8]) -> io::Result<()>> Write for WriteFn<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         (self.0)(bytes).map(|()| bytes.len())
     }

@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::archive::{FULL_NAME, NAME};
+use super::archive::{FULL_NAME_ANNOTATION, NAME_ANNOTATION};
 use super::{ImageStore, ManifestError};
 use crate::Digest;
 use crate::manifest::OCI_MANIFEST;
@@ -24,14 +24,14 @@ pub struct Saved {
 
 /// An archive that is about to be written.
 #[derive(Debug)]
-pub struct Saving {
+pub struct PlannedArchive {
     documents: Vec<(&'static str, Vec<u8>)>,
     blobs: BTreeMap<Digest, u64>,
 }
 
 impl ImageStore {
     /// Plans an archive of these images. All their blobs must be in the store.
-    pub fn save(&self, images: &[Saved]) -> Result<Saving, ManifestError> {
+    pub fn save(&self, images: &[Saved]) -> Result<PlannedArchive, ManifestError> {
         let mut index = Vec::new();
         let mut docker_manifest = Vec::new();
         let mut blobs = BTreeMap::new();
@@ -42,7 +42,7 @@ impl ImageStore {
                 let mut entry = json!({"mediaType": kind, "digest": digest, "size": document.len()});
                 if let Some(name) = name {
                     // podman reads the second annotation and treats it as a full name.
-                    entry["annotations"] = json!({FULL_NAME: name, NAME: name});
+                    entry["annotations"] = json!({FULL_NAME_ANNOTATION: name, NAME_ANNOTATION: name});
                 }
                 entry
             };
@@ -53,9 +53,10 @@ impl ImageStore {
                 index.extend(names.iter().map(|name| descriptor(Some(name))));
             }
 
-            let layers: Vec<String> = manifest.layers.iter().map(|layer| path(&layer.digest)).collect();
-            docker_manifest
-                .push(json!({"Config": path(&manifest.config.digest), "RepoTags": names, "Layers": layers}));
+            let layers: Vec<String> = manifest.layers.iter().map(|layer| blob_path(&layer.digest)).collect();
+            docker_manifest.push(
+                json!({"Config": blob_path(&manifest.config.digest), "RepoTags": names, "Layers": layers}),
+            );
             blobs.insert(*digest, document.len() as u64);
             blobs.extend(manifest.blobs().map(|blob| (blob.digest, blob.size)));
         }
@@ -67,11 +68,11 @@ impl ImageStore {
             ("manifest.json", to_bytes(json!(docker_manifest))),
         ];
 
-        Ok(Saving { documents, blobs })
+        Ok(PlannedArchive { documents, blobs })
     }
 }
 
-impl Saving {
+impl PlannedArchive {
     /// The archive's size in bytes.
     pub fn length(&self) -> u64 {
         let documents = self.documents.iter().map(|(_, bytes)| bytes.len() as u64);
@@ -88,8 +89,8 @@ impl Saving {
 
         for (digest, size) in &self.blobs {
             let file = store.read(digest).map_err(io::Error::other)?;
-            let mut bytes = Hashing { file: file.take(*size), hasher: Sha256::new() };
-            tar.append_data(&mut header(*size), path(digest), &mut bytes)?;
+            let mut bytes = HashingReader { file: file.take(*size), hasher: Sha256::new() };
+            tar.append_data(&mut header(*size), blob_path(digest), &mut bytes)?;
 
             if Digest::from_bytes(bytes.hasher.finalize().into()) != *digest {
                 store.verify(digest);
@@ -104,12 +105,12 @@ impl Saving {
     }
 }
 
-struct Hashing<R> {
+struct HashingReader<R> {
     file: R,
     hasher: Sha256,
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
         self.hasher.update(&buffer[..count]);
@@ -117,7 +118,7 @@ impl<R: Read> Read for Hashing<R> {
     }
 }
 
-fn path(digest: &Digest) -> String {
+fn blob_path(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.hex())
 }
 

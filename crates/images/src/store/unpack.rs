@@ -25,7 +25,7 @@ pub enum UnpackError {
     #[error("the image is missing blob {0}; load it again, or let the agent fetch it from another node")]
     MissingBlob(Digest),
     #[error("layer {0} was corrupted on this node's disk and has been quarantined; load the image again")]
-    DamagedBlob(Digest),
+    CorruptedBlob(Digest),
     #[error("layer {blob}: {source}")]
     Layer { blob: Digest, source: LayerError },
     #[error(
@@ -40,7 +40,7 @@ impl UnpackError {
     /// The blob that was found corrupted and is now missing from the store.
     pub fn damaged(&self) -> Option<Digest> {
         match self {
-            Self::DamagedBlob(digest) | Self::Manifest(ManifestError::Damaged(digest)) => Some(*digest),
+            Self::CorruptedBlob(digest) | Self::Manifest(ManifestError::Damaged(digest)) => Some(*digest),
             _ => None,
         }
     }
@@ -64,7 +64,7 @@ impl ImageStore {
                 Some(directory) => directory,
                 None => {
                     let unpacked = self.unpack_layer(&layer.digest, &ids, &directories);
-                    unpacked.map_err(|error| self.blamed(error))?
+                    unpacked.map_err(|error| self.attribute_to_corruption(error))?
                 }
             };
 
@@ -83,12 +83,12 @@ impl ImageStore {
     }
 
     /// Attributes an unpack error to disk corruption if the blob no longer matches its digest.
-    fn blamed(&self, error: UnpackError) -> UnpackError {
+    fn attribute_to_corruption(&self, error: UnpackError) -> UnpackError {
         match error {
             UnpackError::Layer { blob, .. } | UnpackError::WrongDiffId { blob, .. }
                 if !self.verify(&blob) =>
             {
-                UnpackError::DamagedBlob(blob)
+                UnpackError::CorruptedBlob(blob)
             }
             other => other,
         }
@@ -105,20 +105,20 @@ impl ImageStore {
         let diff_id = ids.diff;
         let lock = self.unpacking().entry(diff_id).or_default().clone();
         let _guard = lock.lock();
-        let _cleanup = Forget { store: self, diff_id: &diff_id, lock: &lock };
+        let _cleanup = LockCleanup { store: self, diff_id: &diff_id, lock: &lock };
 
         if let Some(directory) = self.known_layer(ids) {
             return Ok(directory);
         }
 
-        let staged = StagedTree(self.stage());
+        let staged = StagedTree(self.staging_path());
         let store_error = |source| UnpackError::Store { blob, source };
         files::open_dir(&staged.0).map_err(store_error)?;
 
-        let file = fs::File::open(self.blob(&blob)).map_err(|_| UnpackError::MissingBlob(blob))?;
+        let file = fs::File::open(self.blob_path(&blob)).map_err(|_| UnpackError::MissingBlob(blob))?;
         let corrupted = |error| UnpackError::Layer { blob, source: LayerError::Damaged(error) };
         let reader = decompress(io::BufReader::with_capacity(128 << 10, file)).map_err(corrupted)?;
-        let mut hashed = Hashed { reader, hasher: Sha256::new() };
+        let mut hashed = HashingReader { reader, hasher: Sha256::new() };
         let depends = unpack(&mut hashed, &staged.0, lower_layers);
         let depends = depends.map_err(|source| UnpackError::Layer { blob, source })?;
 
@@ -130,14 +130,14 @@ impl ImageStore {
             return Err(UnpackError::WrongDiffId { blob, diff_id, got });
         }
 
-        self.settle(&staged, ids, depends).map_err(store_error)
+        self.publish_layer(&staged, ids, depends).map_err(store_error)
     }
 
     fn unpacking(&self) -> MutexGuard<'_, BTreeMap<Digest, Arc<Mutex<()>>>> {
         self.unpacking.lock()
     }
 
-    fn settle(&self, staged: &StagedTree, ids: &LayerIds, depends: bool) -> io::Result<PathBuf> {
+    fn publish_layer(&self, staged: &StagedTree, ids: &LayerIds, depends: bool) -> io::Result<PathBuf> {
         let [independent, dependent, legacy] = ids.names().map(|name| self.layers.join(name));
         let directory = if depends { dependent } else { independent };
         let layers = fs::File::open(&self.layers)?;
@@ -184,13 +184,13 @@ pub(super) fn layer_ids(diff_ids: &[Digest]) -> impl Iterator<Item = LayerIds> {
 }
 
 /// Removes a layer's lock from the map when its last holder is dropped.
-struct Forget<'a> {
+struct LockCleanup<'a> {
     store: &'a ImageStore,
     diff_id: &'a Digest,
     lock: &'a Arc<Mutex<()>>,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for LockCleanup<'_> {
     fn drop(&mut self) {
         let mut locks = self.store.unpacking();
         // One reference is this holder's, and one is the map's.
@@ -209,12 +209,12 @@ impl Drop for StagedTree {
     }
 }
 
-struct Hashed<R> {
+struct HashingReader<R> {
     reader: R,
     hasher: Sha256,
 }
 
-impl<R: Read> Read for Hashed<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.reader.read(buffer)?;
         self.hasher.update(&buffer[..count]);

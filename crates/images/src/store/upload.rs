@@ -23,7 +23,7 @@ pub struct Upload {
 
 impl ImageStore {
     pub fn upload(&self) -> io::Result<Upload> {
-        let staged = Staged(self.stage());
+        let staged = Staged(self.staging_path());
         let file = File::create_new(&staged.0)?;
         Ok(Upload { blobs: self.blobs.clone(), staged, file, hasher: Sha256::new(), size: 0 })
     }

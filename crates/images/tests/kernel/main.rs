@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use images::{Digest, ImageStore};
-use model::{Model, Seen, What, entry};
+use model::{Kind, Listing, Model, entry};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
@@ -61,56 +61,56 @@ impl Drop for Mounted {
     }
 }
 
-fn in_own_mounts() -> tempfile::TempDir {
+fn enter_mount_namespace() -> tempfile::TempDir {
     unshare(CloneFlags::CLONE_NEWNS).expect("this test needs root");
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
     tempfile::tempdir_in("/var/tmp").unwrap()
 }
 
 /// What a container would see of an image.
-fn seen(scratch: &Path, store: &ImageStore, layers: &[Vec<u8>]) -> Seen {
+fn mounted_files(scratch: &Path, store: &ImageStore, layers: &[Vec<u8>]) -> Listing {
     let (directories, _) = store.unpacked(&store_image(store, layers)).unwrap();
     model::seen(&Mounted::new(scratch, &directories).0)
 }
 
 #[test]
-fn layers_show_what_the_same_archives_do_in_order() {
-    let scratch = in_own_mounts();
+fn random_layers_match_the_model() {
+    let scratch = enter_mount_namespace();
     let store = ImageStore::open(&scratch.path().join("data")).unwrap();
     for seed in 0..60 {
         let mut model = Model::new();
         let mut random = model::Random(seed);
         let layers: Vec<Vec<u8>> = (0..4).map(|_| model.random_layer(&mut random)).collect();
-        let found = seen(scratch.path(), &store, &layers);
-        model::compare(&found, &model.seen(), &format!("seed {seed}"));
+        let found = mounted_files(scratch.path(), &store, &layers);
+        model::compare(&found, &model.listing(), &format!("seed {seed}"));
     }
 }
 
 #[test]
-fn what_an_archive_leaves_to_the_layers_below_is_theirs() {
-    let scratch = in_own_mounts();
+fn implicit_parents_and_link_targets_come_from_lower_layers() {
+    let scratch = enter_mount_namespace();
     let store = ImageStore::open(&scratch.path().join("data")).unwrap();
 
     let capability = b"\x01\0\0\x02\0\x20\0\0\0\0\0\0\0\0\0\0\0\0\0\0".as_slice();
     let base = vec![
-        entry("tmp", What::Directory).mode(0o1777).xattr("user.kept", b"yes"),
-        entry("srv/data", What::Directory).mode(0o2770).owner(33),
-        entry("usr/lib", What::Directory).mode(0o755),
-        entry("lib", What::Symlink("usr/lib".into())),
-        entry("bin/ping", What::File("ping".into())).mode(0o4755).xattr("security.capability", capability),
+        entry("tmp", Kind::Directory).mode(0o1777).xattr("user.kept", b"yes"),
+        entry("srv/data", Kind::Directory).mode(0o2770).owner(33),
+        entry("usr/lib", Kind::Directory).mode(0o755),
+        entry("lib", Kind::Symlink("usr/lib".into())),
+        entry("bin/ping", Kind::File("ping".into())).mode(0o4755).xattr("security.capability", capability),
     ];
 
     let upper = vec![
-        entry("tmp/new", What::File("new".into())),
-        entry("srv/data/deep/er", What::File("deep".into())),
-        entry("lib/libnew.so", What::File("library".into())),
-        entry("sbin/ping", What::Link("bin/ping".into())),
+        entry("tmp/new", Kind::File("new".into())),
+        entry("srv/data/deep/er", Kind::File("deep".into())),
+        entry("lib/libnew.so", Kind::File("library".into())),
+        entry("sbin/ping", Kind::Link("bin/ping".into())),
     ];
 
     let mut model = Model::new();
     let layers = [model.layer(&base), model.layer(&upper)];
-    let found = seen(scratch.path(), &store, &layers);
-    model::compare(&found, &model.seen(), "the image");
+    let found = mounted_files(scratch.path(), &store, &layers);
+    model::compare(&found, &model.listing(), "the image");
 
     // Explicit checks, so that the test does not rely on the model alone.
     assert_eq!(found["tmp"].mode, 0o1777);
@@ -128,7 +128,7 @@ fn what_an_archive_leaves_to_the_layers_below_is_theirs() {
 /// Uses GNU tar's archives of a large sparse file, and of attribute values that contain newlines.
 #[test]
 fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
-    let scratch = in_own_mounts();
+    let scratch = enter_mount_namespace();
     let store = ImageStore::open(&scratch.path().join("data")).unwrap();
     let from = scratch.path().join("from");
     std::fs::create_dir(&from).unwrap();
@@ -177,15 +177,15 @@ fn sparse_files_stay_sparse_and_attributes_may_hold_any_bytes() {
 }
 
 #[test]
-fn only_images_with_the_same_below_share_what_depends_on_it() {
-    let scratch = in_own_mounts();
+fn dependent_layers_are_shared_only_over_equal_parents() {
+    let scratch = enter_mount_namespace();
     let data = scratch.path().join("data");
     let store = ImageStore::open(&data).unwrap();
 
-    let base = |mode: u32| Model::new().layer(&[entry("tmp", What::Directory).mode(mode)]);
+    let base = |mode: u32| Model::new().layer(&[entry("tmp", Kind::Directory).mode(mode)]);
     let independent =
-        Model::new().layer(&[entry("etc", What::Directory), entry("etc/a", What::File("a".into()))]);
-    let dependent = Model::new().layer(&[entry("tmp/a", What::File("a".into()))]);
+        Model::new().layer(&[entry("etc", Kind::Directory), entry("etc/a", Kind::File("a".into()))]);
+    let dependent = Model::new().layer(&[entry("tmp/a", Kind::File("a".into()))]);
     let images = [
         vec![base(0o1777), independent.clone(), dependent.clone()],
         vec![base(0o700), independent.clone(), dependent.clone()],
@@ -195,7 +195,7 @@ fn only_images_with_the_same_below_share_what_depends_on_it() {
         vec![independent.clone(), base(0o1777), independent.clone(), dependent.clone()],
     ];
 
-    let modes = images.each_ref().map(|layers| seen(scratch.path(), &store, layers)["tmp"].mode);
+    let modes = images.each_ref().map(|layers| mounted_files(scratch.path(), &store, layers)["tmp"].mode);
     assert_eq!(modes, [0o1777, 0o700, 0o755, 0o1777]);
 
     let layers = || std::fs::read_dir(data.join("layers")).unwrap().count();
@@ -205,20 +205,20 @@ fn only_images_with_the_same_below_share_what_depends_on_it() {
     let far_future = i64::MAX;
     store.collect_garbage(&live, Duration::ZERO, far_future).unwrap();
     assert_eq!(layers(), 3);
-    assert_eq!(seen(scratch.path(), &store, &images[1])["tmp"].mode, 0o700);
+    assert_eq!(mounted_files(scratch.path(), &store, &images[1])["tmp"].mode, 0o700);
 
     store.collect_garbage(&BTreeSet::new(), Duration::ZERO, far_future).unwrap();
     assert_eq!(layers(), 0);
 }
 
 #[test]
-fn layers_of_the_first_release_are_taken_over_under_the_containers_that_use_them() {
-    let scratch = in_own_mounts();
+fn legacy_layers_are_adopted_while_mounted() {
+    let scratch = enter_mount_namespace();
     let data = scratch.path().join("data");
     let store = ImageStore::open(&data).unwrap();
     let layers = [
-        Model::new().layer(&[entry("tmp", What::Directory).mode(0o1777), entry("a", What::File("a".into()))]),
-        Model::new().layer(&[entry("tmp/b", What::File("b".into()))]),
+        Model::new().layer(&[entry("tmp", Kind::Directory).mode(0o1777), entry("a", Kind::File("a".into()))]),
+        Model::new().layer(&[entry("tmp/b", Kind::File("b".into()))]),
     ];
 
     // The legacy layout: directories are named by diff ID only, and the second does not inherit the mode of /tmp.
@@ -230,7 +230,7 @@ fn layers_of_the_first_release_are_taken_over_under_the_containers_that_use_them
     std::fs::write(old[1].join("tmp/b"), "b").unwrap();
 
     let running = Mounted::new(&scratch.path().join("old"), &old);
-    let found = seen(scratch.path(), &store, &layers);
+    let found = mounted_files(scratch.path(), &store, &layers);
     assert_eq!((found["tmp"].mode, found.contains_key("tmp/b")), (0o1777, true));
     assert!(!old[0].exists(), "it has the new name");
 

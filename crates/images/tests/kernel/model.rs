@@ -8,7 +8,7 @@ use std::path::Path;
 use tar::EntryType;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum What {
+pub enum Kind {
     Directory,
     File(String),
     Symlink(String),
@@ -22,7 +22,7 @@ pub enum What {
 #[derive(Clone, Debug)]
 pub struct Entry {
     path: String,
-    what: What,
+    kind: Kind,
     mode: u32,
     owner: u32,
     /// Seconds since 1970.
@@ -30,9 +30,9 @@ pub struct Entry {
     xattrs: BTreeMap<String, Vec<u8>>,
 }
 
-pub fn entry(path: &str, kind: What) -> Entry {
-    let mode = if kind == What::Directory { 0o755 } else { 0o644 };
-    Entry { path: path.into(), what: kind, mode, owner: 0, time: 1000, xattrs: BTreeMap::new() }
+pub fn entry(path: &str, kind: Kind) -> Entry {
+    let mode = if kind == Kind::Directory { 0o755 } else { 0o644 };
+    Entry { path: path.into(), kind, mode, owner: 0, time: 1000, xattrs: BTreeMap::new() }
 }
 
 impl Entry {
@@ -53,7 +53,7 @@ impl Entry {
 /// A file of any type.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    pub what: What,
+    pub kind: Kind,
     pub mode: u32,
     pub owner: u32,
     /// 0 stands for the current time.
@@ -64,11 +64,11 @@ pub struct Node {
 }
 
 /// All paths except the root.
-pub type Seen = BTreeMap<String, Node>;
+pub type Listing = BTreeMap<String, Node>;
 
 /// Lists a directory recursively.
-pub fn seen(root: &Path) -> Seen {
-    let mut found = Seen::new();
+pub fn seen(root: &Path) -> Listing {
+    let mut found = Listing::new();
     let mut names = BTreeMap::new();
     let mut pending = vec![root.to_path_buf()];
     while let Some(directory) = pending.pop() {
@@ -79,11 +79,11 @@ pub fn seen(root: &Path) -> Seen {
 
             let kind = if data.is_dir() {
                 pending.push(path.clone());
-                What::Directory
+                Kind::Directory
             } else if data.is_symlink() {
-                What::Symlink(std::fs::read_link(&path).unwrap().to_str().unwrap().into())
+                Kind::Symlink(std::fs::read_link(&path).unwrap().to_str().unwrap().into())
             } else {
-                What::File(std::fs::read_to_string(&path).unwrap())
+                Kind::File(std::fs::read_to_string(&path).unwrap())
             };
 
             let value = |name: &std::ffi::OsStr| xattr::get(&path, name).unwrap().unwrap_or_default();
@@ -96,7 +96,7 @@ pub fn seen(root: &Path) -> Seen {
             let time = u64::try_from(data.mtime()).unwrap();
             let time = if time > 1_000_000 { 0 } else { time };
             let first_name = data.ino().to_string();
-            let node = Node { what: kind, mode, owner: data.uid(), time, xattrs, first_name };
+            let node = Node { kind, mode, owner: data.uid(), time, xattrs, first_name };
             assert_eq!(data.uid(), data.gid());
 
             found.insert(name, node);
@@ -111,7 +111,7 @@ pub fn seen(root: &Path) -> Seen {
 }
 
 /// Fails on the first difference.
-pub fn compare(found: &Seen, expected: &Seen, kind: &str) {
+pub fn compare(found: &Listing, expected: &Listing, kind: &str) {
     let paths: BTreeSet<&String> = found.keys().chain(expected.keys()).collect();
     for path in paths {
         assert_eq!(found.get(path), expected.get(path), "{kind}: {path}");
@@ -124,7 +124,7 @@ pub struct Model {
     names: BTreeMap<String, usize>,
     files: Vec<Node>,
     /// The non-directories that the current layer has written.
-    own: BTreeSet<String>,
+    written: BTreeSet<String>,
 }
 
 impl Model {
@@ -132,7 +132,7 @@ impl Model {
         Model::default()
     }
 
-    pub fn seen(&self) -> Seen {
+    pub fn listing(&self) -> Listing {
         let first = |id: &usize| self.names.iter().find(|(_, other)| *other == id).unwrap().0.clone();
         let node = |id: &usize| Node { first_name: first(id), ..self.files[*id].clone() };
         self.names.iter().map(|(path, id)| (path.clone(), node(id))).collect()
@@ -140,7 +140,7 @@ impl Model {
 
     /// Applies the entries to the model and returns them as an archive.
     pub fn layer(&mut self, entries: &[Entry]) -> Vec<u8> {
-        self.own.clear();
+        self.written.clear();
         for entry in entries {
             assert!(self.apply(entry), "{entry:?}");
         }
@@ -149,25 +149,25 @@ impl Model {
 
     /// A random layer that is unrealistic but valid: whiteouts first, then each path at most once.
     pub fn random_layer(&mut self, random: &mut Random) -> Vec<u8> {
-        self.own.clear();
+        self.written.clear();
         let mut entries: Vec<Entry> = Vec::new();
         for _ in 0..random.below(3) {
-            let kind = if random.below(3) == 0 { What::Opaque } else { What::Whiteout };
+            let kind = if random.below(3) == 0 { Kind::Opaque } else { Kind::Whiteout };
             entries.push(entry(&random.path(), kind));
         }
 
         for _ in 0..random.below(8) {
             let text = random.below(1000).to_string();
             let kind = match random.below(8) {
-                0..3 => What::Directory,
-                3..5 => What::File(text.clone()),
-                5 => What::Symlink(["", "/", "../"][random.below(3)].to_owned() + &random.path()),
-                _ => What::Link(random.path()),
+                0..3 => Kind::Directory,
+                3..5 => Kind::File(text.clone()),
+                5 => Kind::Symlink(["", "/", "../"][random.below(3)].to_owned() + &random.path()),
+                _ => Kind::Link(random.path()),
             };
 
             let next = entry(&random.path(), kind).mode([0o755, 0o1777, 0o640][random.below(3)]);
             let next = Entry { time: random.below(1000) as u64, ..next.owner([0, 7][random.below(2)]) };
-            entries.push(if matches!(next.what, What::File(_) | What::Directory) && random.below(2) == 0 {
+            entries.push(if matches!(next.kind, Kind::File(_) | Kind::Directory) && random.below(2) == 0 {
                 next.xattr("user.text", text.as_bytes())
             } else {
                 next
@@ -179,17 +179,17 @@ impl Model {
             let clashes = |known: &String| {
                 Path::new(known).starts_with(&entry.path) || Path::new(&entry.path).starts_with(known)
             };
-            let fits = !paths.iter().any(clashes) || matches!(entry.what, What::Whiteout | What::Opaque);
+            let fits = !paths.iter().any(clashes) || matches!(entry.kind, Kind::Whiteout | Kind::Opaque);
             let names_before = self.names.clone();
             let file_count_before = self.files.len();
-            let written_before = self.own.clone();
+            let written_before = self.written.clone();
 
             let applied = fits && self.apply(entry);
             if !applied {
                 self.names = names_before;
-                self.own = written_before;
+                self.written = written_before;
                 self.files.truncate(file_count_before);
-            } else if entry.what != What::Directory {
+            } else if entry.kind != Kind::Directory {
                 paths.push(entry.path.clone());
             }
 
@@ -206,51 +206,51 @@ impl Model {
         let Some(parent) = self.resolve(parent) else { return false };
 
         let path = join(&parent, name);
-        if matches!(entry.what, What::Whiteout | What::Opaque) && !self.names.contains_key(&path) {
+        if matches!(entry.kind, Kind::Whiteout | Kind::Opaque) && !self.names.contains_key(&path) {
             // There is nothing to hide.
             self.names = before;
             return true;
         }
 
-        let node = |kind: What| Node {
-            mode: if matches!(kind, What::Symlink(_)) { 0 } else { entry.mode },
-            what: kind,
+        let node = |kind: Kind| Node {
+            mode: if matches!(kind, Kind::Symlink(_)) { 0 } else { entry.mode },
+            kind,
             owner: entry.owner,
             time: entry.time,
             xattrs: entry.xattrs.clone(),
             first_name: String::new(),
         };
 
-        match &entry.what {
-            What::Whiteout => self.remove(&path, true),
-            What::Opaque => {
+        match &entry.kind {
+            Kind::Whiteout => self.remove(&path, true),
+            Kind::Opaque => {
                 let Some(path) = self.resolve(&entry.path) else { return false };
-                if before.get(&path).is_none_or(|id| self.files[*id].what != What::Directory) {
+                if before.get(&path).is_none_or(|id| self.files[*id].kind != Kind::Directory) {
                     self.names = before;
                     return true;
                 }
                 self.remove(&path, false);
             }
-            What::Directory => {
-                let exists = self.at(&path).is_some_and(|known| known.what == What::Directory);
+            Kind::Directory => {
+                let exists = self.node_at(&path).is_some_and(|known| known.kind == Kind::Directory);
                 if !exists {
                     self.remove(&path, true);
                 }
-                self.insert(&path, node(What::Directory));
+                self.insert(&path, node(Kind::Directory));
             }
-            What::Link(target) => {
+            Kind::Link(target) => {
                 let (parent, name) = target.rsplit_once('/').unwrap_or(("", target));
                 let Some(parent) = self.resolve(parent) else { return false };
 
                 let target = join(&parent, name);
                 let id = self.names.get(&target).copied();
-                let Some(id) = id.filter(|id| self.files[*id].what != What::Directory) else { return false };
+                let Some(id) = id.filter(|id| self.files[*id].kind != Kind::Directory) else { return false };
 
                 if Path::new(&target).starts_with(&path) {
                     return false;
                 }
 
-                if !self.own.contains(&target) {
+                if !self.written.contains(&target) {
                     // As in overlayfs, copying a file up breaks its other hard links.
                     let node = self.files[id].clone();
                     self.insert(&target, node);
@@ -259,19 +259,19 @@ impl Model {
                 let id = self.names[&target];
                 self.remove(&path, true);
                 self.names.insert(path.clone(), id);
-                self.own.extend([target, path]);
+                self.written.extend([target, path]);
             }
             other => {
                 self.remove(&path, true);
                 self.insert(&path, node(other.clone()));
-                self.own.insert(path);
+                self.written.insert(path);
             }
         }
 
         true
     }
 
-    fn at(&self, path: &str) -> Option<&Node> {
+    fn node_at(&self, path: &str) -> Option<&Node> {
         self.names.get(path).map(|id| &self.files[*id])
     }
 
@@ -300,9 +300,9 @@ impl Model {
             }
 
             let current = join(&resolved, &name);
-            match self.at(&current).map(|node| node.what.clone()) {
-                Some(What::Directory) => resolved = current,
-                Some(What::Symlink(target)) => {
+            match self.node_at(&current).map(|node| node.kind.clone()) {
+                Some(Kind::Directory) => resolved = current,
+                Some(Kind::Symlink(target)) => {
                     links += 1;
                     if links > 40 {
                         return None;
@@ -313,15 +313,12 @@ impl Model {
 
                     pending.extend(target.split('/').rev().map(String::from));
                 }
-                Some(_) if self.own.contains(&current) => return None,
+                Some(_) if self.written.contains(&current) => return None,
                 _ => {
-                    let kind = What::Directory;
+                    let kind = Kind::Directory;
                     let xattrs = BTreeMap::new();
                     let first_name = String::new();
-                    self.insert(
-                        &current,
-                        Node { what: kind, mode: 0o755, owner: 0, time: 0, xattrs, first_name },
-                    );
+                    self.insert(&current, Node { kind, mode: 0o755, owner: 0, time: 0, xattrs, first_name });
                     resolved = current;
                 }
             }
@@ -353,28 +350,28 @@ fn archive(entries: &[Entry]) -> Vec<u8> {
         }
 
         let (parent, name) = entry.path.rsplit_once('/').unwrap_or(("", &entry.path));
-        match &entry.what {
-            What::File(text) => {
+        match &entry.kind {
+            Kind::File(text) => {
                 header.set_size(text.len() as u64);
                 archive.append_data(&mut header, &entry.path, text.as_bytes()).unwrap();
             }
-            What::Directory => {
+            Kind::Directory => {
                 header.set_entry_type(EntryType::Directory);
                 archive.append_data(&mut header, &entry.path, std::io::empty()).unwrap();
             }
-            What::Symlink(target) => {
+            Kind::Symlink(target) => {
                 header.set_entry_type(EntryType::Symlink);
                 archive.append_link(&mut header, &entry.path, target).unwrap();
             }
-            What::Link(target) => {
+            Kind::Link(target) => {
                 header.set_entry_type(EntryType::Link);
                 archive.append_link(&mut header, &entry.path, target).unwrap();
             }
-            What::Whiteout => {
+            Kind::Whiteout => {
                 let path = join(parent, &format!(".wh.{name}"));
                 archive.append_data(&mut header, path, std::io::empty()).unwrap();
             }
-            What::Opaque => {
+            Kind::Opaque => {
                 let path = join(&entry.path, ".wh..wh..opq");
                 archive.append_data(&mut header, path, std::io::empty()).unwrap();
             }

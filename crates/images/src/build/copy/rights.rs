@@ -6,23 +6,23 @@ use crate::build::StepError;
 use crate::files::read_bounded;
 use crate::layer::view::Node;
 
-const DATABASE_MAX: u64 = 1 << 20;
+const MAX_DATABASE_BYTES: u64 = 1 << 20;
 
 /// Parses `USER[:GROUP]`. The group defaults to the user's primary group, or to the UID for a numeric user.
 pub fn owner(root: &Node, text: &str) -> Result<(u32, u32), StepError> {
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
     let user = if user.is_empty() { "0" } else { user };
-    let (uid, primary_gid) = numbers(root, "/etc/passwd", user)?;
+    let (uid, primary_gid) = look_up_ids(root, "/etc/passwd", user)?;
     if group.is_empty() {
         return Ok((uid, primary_gid));
     }
 
-    let (gid, _) = numbers(root, "/etc/group", group)?;
+    let (gid, _) = look_up_ids(root, "/etc/group", group)?;
     Ok((uid, gid))
 }
 
 /// Looks up `name` in a passwd or group file and returns the third and fourth fields (the IDs).
-fn numbers(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepError> {
+fn look_up_ids(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepError> {
     if name == "root" {
         return Ok((0, 0));
     }
@@ -31,7 +31,7 @@ fn numbers(root: &Node, file: &str, name: &str) -> Result<(u32, u32), StepError>
     }
 
     let bytes = match root.resolve(Path::new(file))? {
-        (_, Some(node)) => read_bounded(node.open()?, DATABASE_MAX)?,
+        (_, Some(node)) => read_bounded(node.open()?, MAX_DATABASE_BYTES)?,
         (_, None) => Vec::new(),
     };
 
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modes_are_numbers_or_letters() {
+    fn chmod_accepts_octal_and_symbolic_modes() {
         let modes = ["4755", "+x", "u=rwX,go=rX", "g-w", "888", "x"].map(|text| mode(text, 0o660));
         assert_eq!(modes, [Some(0o4755), Some(0o771), Some(0o644), Some(0o640), None, None]);
         assert_eq!(mode("go=rX", libc::S_IFDIR | 0o700), Some(0o755));

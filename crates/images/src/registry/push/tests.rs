@@ -17,20 +17,20 @@ use crate::registry::tests::{answer, keys};
 const SIZE: usize = 8 << 20;
 
 #[derive(Default)]
-struct Shelf {
+struct FakeRegistry {
     /// The stored contents, by path.
-    kept: BTreeMap<String, Vec<u8>>,
-    asked: Vec<String>,
-    broke: bool,
+    contents: BTreeMap<String, Vec<u8>>,
+    requests: Vec<String>,
+    has_interrupted: bool,
 }
 
-struct Asked {
+struct Request {
     method: String,
     path: String,
     headers: BTreeMap<String, String>,
 }
 
-async fn read(stream: &mut BufReader<TcpStream>) -> Option<Asked> {
+async fn read_request(stream: &mut BufReader<TcpStream>) -> Option<Request> {
     let mut lines = Vec::new();
     loop {
         let mut line = String::new();
@@ -46,16 +46,16 @@ async fn read(stream: &mut BufReader<TcpStream>) -> Option<Asked> {
     let headers = lines[1..].iter().filter_map(|line| line.split_once(": "));
     let headers = headers.map(|(name, value)| (name.to_lowercase(), value.to_string())).collect();
 
-    Some(Asked { method: words.next()?, path: words.next()?, headers })
+    Some(Request { method: words.next()?, path: words.next()?, headers })
 }
 
 async fn respond(
-    request: &Asked,
+    request: &Request,
     stream: &mut BufReader<TcpStream>,
     port: u16,
-    fake: &Mutex<Shelf>,
+    fake: &Mutex<FakeRegistry>,
 ) -> Option<Vec<u8>> {
-    let Asked { method, path, headers } = request;
+    let Request { method, path, headers } = request;
     let header = |name: &str| headers.get(name).map(String::as_str);
     let query = path.split_once('?').map_or("", |(_, query)| query);
 
@@ -79,40 +79,40 @@ async fn respond(
         return Some(answer(&format!("401 Unauthorized\r\nWWW-Authenticate: {challenge}"), b""));
     }
 
-    fake.lock().asked.push(format!("{method} {path}"));
-    let has = |what: &str| fake.lock().kept.contains_key(what);
+    fake.lock().requests.push(format!("{method} {path}"));
+    let has = |what: &str| fake.lock().contents.contains_key(what);
     match method.as_str() {
         "HEAD" if has(path) => Some(answer("200 OK", b"")),
         "POST" if query.contains("&from=team/base") => Some(answer("201 Created", b"")),
         "POST" => Some(answer("202 Accepted\r\nLocation: /v2/up/1?_state=x%3D", b"")),
         "PUT" => {
             let mut body = vec![0; header("content-length")?.parse().ok()?];
-            if path.starts_with("/v2/up/") && !std::mem::replace(&mut fake.lock().broke, true) {
+            if path.starts_with("/v2/up/") && !std::mem::replace(&mut fake.lock().has_interrupted, true) {
                 body.truncate(SIZE / 2);
                 stream.read_exact(&mut body).await.ok()?;
                 return None;
             }
 
             stream.read_exact(&mut body).await.ok()?;
-            fake.lock().kept.insert(path.clone(), body);
+            fake.lock().contents.insert(path.clone(), body);
             Some(answer("201 Created", b""))
         }
         _ => Some(answer("404 Not Found", b"")),
     }
 }
 
-async fn serve(listener: TcpListener, fake: &Mutex<Shelf>) {
+async fn serve(listener: TcpListener, fake: &Mutex<FakeRegistry>) {
     let port = listener.local_addr().unwrap().port();
     loop {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
-        let Some(request) = read(&mut stream).await else { continue };
+        let Some(request) = read_request(&mut stream).await else { continue };
         if let Some(answer) = respond(&request, &mut stream, port, fake).await {
             let _ = stream.write_all(&answer).await;
         }
     }
 }
 
-fn with_registry<T>(fake: &Mutex<Shelf>, act: impl AsyncFnOnce(u16) -> T) -> T {
+fn with_registry<T>(fake: &Mutex<FakeRegistry>, act: impl AsyncFnOnce(u16) -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -130,7 +130,7 @@ fn registry(port: u16, keys: &[Key]) -> Registry {
 }
 
 #[test]
-fn a_registry_is_sent_what_it_lacks_again_where_the_line_broke() {
+fn push_retries_an_interrupted_upload() {
     let folder = tempfile::tempdir().unwrap();
     let bytes = Bytes::from((0..SIZE).map(|at| (at / 7) as u8).collect::<Vec<u8>>());
     std::fs::write(folder.path().join("blob"), &bytes).unwrap();
@@ -138,8 +138,8 @@ fn a_registry_is_sent_what_it_lacks_again_where_the_line_broke() {
     let open = || File::open(folder.path().join("blob"));
     let sent = AtomicU64::new(0);
     let [new, old, other] = [&bytes[..], b"old", b"other"].map(Digest::of);
-    let fake = Mutex::new(Shelf::default());
-    fake.lock().kept.insert(format!("/v2/team/app/blobs/{old}"), Vec::new());
+    let fake = Mutex::new(FakeRegistry::default());
+    fake.lock().contents.insert(format!("/v2/team/app/blobs/{old}"), Vec::new());
 
     with_registry(&fake, async |port| {
         let registry = registry(port, &keys(port));
@@ -165,17 +165,18 @@ fn a_registry_is_sent_what_it_lacks_again_where_the_line_broke() {
     });
 
     let fake = fake.into_inner();
-    assert_eq!(fake.kept[&format!("/v2/up/1?_state=x%3D&digest={new}")], bytes);
-    assert_eq!(fake.kept["/v2/team/app/manifests/1"], b"{}");
-    assert!(fake.kept.contains_key(&format!("/v2/team/app/manifests/{new}")));
+    assert_eq!(fake.contents[&format!("/v2/up/1?_state=x%3D&digest={new}")], bytes);
+    assert_eq!(fake.contents["/v2/team/app/manifests/1"], b"{}");
+    assert!(fake.contents.contains_key(&format!("/v2/team/app/manifests/{new}")));
     assert!(
-        fake.broke && fake.asked.iter().filter(|request| request.starts_with("PUT /v2/up/")).count() == 2
+        fake.has_interrupted
+            && fake.requests.iter().filter(|request| request.starts_with("PUT /v2/up/")).count() == 2
     );
 }
 
 #[test]
-fn who_may_not_push_is_told_what_to_do() {
-    let fake = Mutex::new(Shelf::default());
+fn unauthorized_push_suggests_login() {
+    let fake = Mutex::new(FakeRegistry::default());
     with_registry(&fake, async |port| {
         let push = async |keys: &[Key]| {
             registry(port, keys).push_manifest(b"{}", OCI_MANIFEST, None).await.unwrap_err().to_string()
@@ -189,7 +190,7 @@ fn who_may_not_push_is_told_what_to_do() {
 }
 
 #[test]
-fn a_user_is_known_or_not() {
+fn login_checks_the_password() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -198,7 +199,7 @@ fn a_user_is_known_or_not() {
         let serve = async {
             loop {
                 let mut stream = BufReader::new(listener.accept().await.unwrap().0);
-                let Some(request) = read(&mut stream).await else { continue };
+                let Some(request) = read_request(&mut stream).await else { continue };
 
                 assert_eq!(request.path, "/v2/");
                 let is_authorized = request

@@ -7,8 +7,8 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use super::{LAYER, answer, image, index, keys, manifest};
-use crate::registry::http::LEAST;
+use super::{LAYER, answer, client_for, index, keys, manifest};
+use crate::registry::http::MIN_WINDOW_BYTES;
 use crate::registry::*;
 use crate::{ImageStore, PutError};
 
@@ -80,7 +80,7 @@ async fn pull(registry: &Registry) -> String {
 }
 
 /// Returns the pull error from a registry whose correct responses are overridden by `respond`.
-fn lie(name: &str, respond: impl Fn(&str, u16) -> Option<(Vec<u8>, Then)>) -> String {
+fn pull_error(name: &str, respond: impl Fn(&str, u16) -> Option<(Vec<u8>, Then)>) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -91,7 +91,7 @@ fn lie(name: &str, respond: impl Fn(&str, u16) -> Option<(Vec<u8>, Then)>) -> St
             _ => answer("404 Not Found", b""),
         };
 
-        let registry = image(port, name, &keys(port));
+        let registry = client_for(port, name, &keys(port));
         let message = tokio::select! {
             message = pull(&registry) => message,
             () = serve(listener, |path| respond(path, port).unwrap_or_else(|| (correct_response(path), Then::Close))) => unreachable!(),
@@ -103,9 +103,9 @@ fn lie(name: &str, respond: impl Fn(&str, u16) -> Option<(Vec<u8>, Then)>) -> St
 }
 
 #[test]
-fn a_lying_registry_is_found_out_and_leaves_nothing() {
+fn invalid_blobs_fail_the_pull_and_leave_no_files() {
     let blob = |bytes: Vec<u8>, then: fn() -> Then| {
-        lie("a:1", move |path, _| path.contains("/blobs/").then(|| (bytes.clone(), then())))
+        pull_error("a:1", move |path, _| path.contains("/blobs/").then(|| (bytes.clone(), then())))
     };
     let head = |length: &str| format!("HTTP/1.1 200 OK\r\n{length}\r\n").into_bytes();
     let close = || Then::Close;
@@ -126,13 +126,13 @@ fn a_lying_registry_is_found_out_and_leaves_nothing() {
         assert!(message.contains(words), "{message}");
     }
 
-    assert_eq!(LEAST, 65536);
+    assert_eq!(MIN_WINDOW_BYTES, 65536);
 }
 
 #[test]
-fn manifests_that_lie_are_refused() {
+fn invalid_manifests_fail_the_pull() {
     let manifest_is = |name: &str, bytes: Vec<u8>| {
-        lie(name, move |path, _| {
+        pull_error(name, move |path, _| {
             path.contains("/manifests/").then(|| (answer("200 OK", &bytes), Then::Close))
         })
     };
@@ -145,7 +145,7 @@ fn manifests_that_lie_are_refused() {
     };
 
     let other = format!("a@{}", Digest::of(b"other"));
-    let endless = lie("a:1", |_, _| {
+    let endless = pull_error("a:1", |_, _| {
         let head = b"HTTP/1.1 200 OK\r\n\r\n".to_vec();
         Some((head, Then::Repeat(&[b' '; 65536], Duration::ZERO)))
     });
@@ -161,9 +161,9 @@ fn manifests_that_lie_are_refused() {
 }
 
 #[test]
-fn whoever_gives_tokens_may_talk_nonsense() {
+fn invalid_token_responses_fail_the_pull() {
     let token_is = |bytes: &'static [u8]| {
-        lie("a:1", move |path, port| {
+        pull_error("a:1", move |path, port| {
             let challenge = format!(
                 "401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://127.0.0.1:{port}/token\""
             );
@@ -180,7 +180,7 @@ fn whoever_gives_tokens_may_talk_nonsense() {
 }
 
 #[test]
-fn a_tag_that_moves_in_mid_pull_gives_one_image_or_the_other() {
+fn tag_that_moves_during_a_pull_gives_one_image() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let found = runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -195,7 +195,7 @@ fn a_tag_that_moves_in_mid_pull_gives_one_image_or_the_other() {
             (answer("200 OK", &if path.ends_with("/1") { of_tag } else { manifest() }), Then::Close)
         };
 
-        let registry = image(port, "a:1", &[]);
+        let registry = client_for(port, "a:1", &[]);
         tokio::select! {
             found = async { registry.find(&[api::ARCHITECTURE.into()]).await } => found.unwrap().remove(0),
             () = serve(listener, respond) => unreachable!(),

@@ -37,7 +37,7 @@ fn proxies(https: &str, http: &str, no_proxy: &str) -> Result<Proxies, RegistryE
 }
 
 #[test]
-fn a_registry_is_asked_through_the_proxy_of_its_scheme() {
+fn requests_use_the_proxy_of_their_scheme() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -65,7 +65,7 @@ fn a_registry_is_asked_through_the_proxy_of_its_scheme() {
 }
 
 #[test]
-fn tls_goes_through_the_proxy_to_the_registry_itself() {
+fn tls_is_tunneled_through_the_proxy() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let certified = rcgen::generate_simple_self_signed(vec!["r.test".into()]).unwrap();
     let directory = tempfile::tempdir().unwrap();
@@ -111,7 +111,7 @@ fn tls_goes_through_the_proxy_to_the_registry_itself() {
 }
 
 #[test]
-fn what_no_proxy_names_and_this_machine_itself_are_asked_straight() {
+fn no_proxy_and_loopback_bypass_the_proxy() {
     let all = proxies("proxy.test:3128", "https://proxy.test", "corp.test,10.0.0.0/8").unwrap();
     for (server, through) in [
         ("https://r.io/v2/", Some("http://proxy.test:3128/")),

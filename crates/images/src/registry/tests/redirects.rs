@@ -1,6 +1,6 @@
 //! Tests of a registry, `127.0.0.1:PORT`, that redirects to another one, `localhost:PORT`.
 
-use super::services::{against, find};
+use super::services::{find, with_server};
 use super::*;
 
 /// The first registry takes the user's password, and the second an anonymous token. It has no `private` image.
@@ -38,9 +38,9 @@ fn the_target_of_a_redirect_gets_one_anonymous_token_and_no_credentials() {
             respond(request)
         };
 
-        against(None, counting, async |port| {
+        with_server(None, counting, async |port| {
             let keys = if has_login { keys(port) } else { Vec::new() };
-            let registry = image(port, name, &keys);
+            let registry = client_for(port, name, &keys);
             for _ in 0..2 {
                 registry.find(&[api::ARCHITECTURE.into()]).await.unwrap();
             }
@@ -51,15 +51,15 @@ fn the_target_of_a_redirect_gets_one_anonymous_token_and_no_credentials() {
 
 #[test]
 fn a_denial_after_a_redirect_names_the_other_server() {
-    against(None, respond, async |port| {
-        let error = find(image(port, "private:1", &keys(port))).await.unwrap_err();
+    with_server(None, respond, async |port| {
+        let error = find(client_for(port, "private:1", &keys(port))).await.unwrap_err();
         assert!(error.contains(&format!("redirects to http://localhost:{port}")), "{error}");
     });
 }
 
 #[test]
 fn a_login_is_not_sent_to_the_token_service_of_another_server() {
-    against(None, respond, async |port| {
+    with_server(None, respond, async |port| {
         let registry = format!("127.0.0.1:{port}");
         let result = Registry::check_user(&registry, "/nowhere".as_ref(), &keys(port)[0]).await;
         assert!(matches!(result, Err(RegistryError::RedirectDenied { .. })), "{result:?}");

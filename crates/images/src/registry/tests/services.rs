@@ -24,7 +24,7 @@ async fn exchange(
 }
 
 /// Runs a client against a server that gets each request's head in lower case.
-pub fn against<T>(
+pub fn with_server<T>(
     tls: Option<ServerConfig>,
     mut respond: impl FnMut(&str) -> Vec<u8>,
     client: impl AsyncFnOnce(u16) -> T,
@@ -67,7 +67,7 @@ fn an_empty_post_has_a_length() {
         }
     };
 
-    let status = against(None, respond, async |port| {
+    let status = with_server(None, respond, async |port| {
         let http = Http::new(&Default::default()).unwrap();
         let url = format!("http://127.0.0.1:{port}/");
         http.send(&Method::POST, &url, Vec::new(), &Payload::Nothing).await.unwrap().status()
@@ -81,8 +81,11 @@ fn a_manifest_request_is_retried_after_transient_errors_only() {
         [(408, true), (429, true), (500, true), (503, true), (504, true), (400, false)]
     {
         let mut responses = [answer(&format!("{status} No"), b""), answer("200 OK", &manifest())].into_iter();
-        let found =
-            against(None, |_| responses.next().unwrap(), async |port| find(image(port, "a:1", &[])).await);
+        let found = with_server(
+            None,
+            |_| responses.next().unwrap(),
+            async |port| find(client_for(port, "a:1", &[])).await,
+        );
         assert_eq!(found.is_ok(), is_retried, "{status}: {found:?}");
     }
 }
@@ -104,14 +107,14 @@ fn a_403_is_reported_with_its_cause() {
         }
     };
 
-    against(None, respond, async |port| {
-        let error = find(image(port, "expired:1", &keys(port))).await.unwrap_err();
+    with_server(None, respond, async |port| {
+        let error = find(client_for(port, "expired:1", &keys(port))).await.unwrap_err();
         assert!(error.ends_with("the registry's reason: the token has expired"), "{error}");
 
         for (name, cause) in
             [("moved:1", format!("localhost:{port} returned 403")), ("other:1", "by policy".into())]
         {
-            let error = find(image(port, name, &[])).await.unwrap_err();
+            let error = find(client_for(port, name, &[])).await.unwrap_err();
             assert!(error.contains(&cause) && !error.contains("login"), "{error}");
         }
     });
@@ -137,7 +140,7 @@ fn client_certificates_come_from_hosts_toml_or_from_bare_files() {
         headers += request.matches("x-tenant: a\r\n").count();
         answer("200 OK", &manifest())
     };
-    against(config.ok(), respond, async |port| {
+    with_server(config.ok(), respond, async |port| {
         let directory = tempfile::tempdir().unwrap();
         let server_line = format!("server = 'https://127.0.0.1:{port}'\n");
         let write = |path: &str, text: &str| {

@@ -7,27 +7,27 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{ArchiveError, FULL_NAME, Load, Staged};
+use super::{ArchiveError, FULL_NAME_ANNOTATION, Loader, Staged};
 use crate::Digest;
-use crate::manifest::{Descriptor, Index, LAYERS_MAX, ManifestError, OCI_MANIFEST};
+use crate::manifest::{Descriptor, Index, MAX_LAYERS, ManifestError, OCI_MANIFEST};
 
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 /// Fields of the oldest format's layer metadata that do not belong in an image configuration.
-const OF_LAYERS: [&str; 6] = ["id", "parent", "layer_id", "parent_id", "Size", "throwaway"];
+const LAYER_ONLY_FIELDS: [&str; 6] = ["id", "parent", "layer_id", "parent_id", "Size", "throwaway"];
 
 /// An entry of `manifest.json`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Listed {
+struct ManifestEntry {
     config: String,
     repo_tags: Option<Vec<String>>,
     layers: Option<Vec<String>>,
 }
 
 /// The tags in `manifest.json`, by configuration digest.
-pub(super) fn tags(load: &Load<'_>) -> Result<BTreeMap<Digest, Vec<String>>, ArchiveError> {
-    let listed: Vec<Listed> = load.parsed("manifest.json")?.unwrap_or_default();
+pub(super) fn tags(load: &Loader<'_>) -> Result<BTreeMap<Digest, Vec<String>>, ArchiveError> {
+    let listed: Vec<ManifestEntry> = load.parse_json("manifest.json")?.unwrap_or_default();
     let tagged = listed.into_iter().filter_map(|image| {
         let tags = image.repo_tags.filter(|tags| !tags.is_empty())?;
         Some((load.file(&image.config)?, tags))
@@ -36,19 +36,21 @@ pub(super) fn tags(load: &Load<'_>) -> Result<BTreeMap<Digest, Vec<String>>, Arc
 }
 
 /// Generates the index and manifests for an archive without `index.json`. `None` if it is not a Docker archive.
-pub(super) fn index(load: &mut Load<'_>) -> Result<Option<Index>, ArchiveError> {
+pub(super) fn index(load: &mut Loader<'_>) -> Result<Option<Index>, ArchiveError> {
     let mut manifests = Vec::new();
-    if let Some(listed) = load.parsed::<Vec<Listed>>("manifest.json")? {
+    if let Some(listed) = load.parse_json::<Vec<ManifestEntry>>("manifest.json")? {
         for image in listed {
             let config = find(load, &image.config)?;
             let layers = image.layers.unwrap_or_default();
             let layers = layers.iter().map(|path| find(load, path)).collect::<Result<Vec<_>, _>>()?;
             manifests.extend(manifest(load, config, &layers, &image.repo_tags.unwrap_or_default())?);
         }
-    } else if let Some(names) = load.parsed::<BTreeMap<String, BTreeMap<String, String>>>("repositories")? {
+    } else if let Some(names) =
+        load.parse_json::<BTreeMap<String, BTreeMap<String, String>>>("repositories")?
+    {
         for (name, tags) in names {
             for (tag, id) in tags {
-                let (config, layers) = chain(load, id)?;
+                let (config, layers) = follow_parents(load, id)?;
                 manifests.extend(manifest(load, config, &layers, &[format!("{name}:{tag}")])?);
             }
         }
@@ -59,13 +61,13 @@ pub(super) fn index(load: &mut Load<'_>) -> Result<Option<Index>, ArchiveError> 
     Ok(Some(Index { manifests }))
 }
 
-fn find(load: &Load<'_>, path: &str) -> Result<Digest, ArchiveError> {
+fn find(load: &Loader<'_>, path: &str) -> Result<Digest, ArchiveError> {
     load.file(path).ok_or_else(|| ArchiveError::MissingFile(path.chars().take(200).collect()))
 }
 
 /// Generates an image's manifest, and returns one descriptor per tag.
 fn manifest(
-    load: &mut Load<'_>,
+    load: &mut Loader<'_>,
     config: Digest,
     layers: &[Digest],
     tags: &[String],
@@ -74,8 +76,9 @@ fn manifest(
         let size = load.staged.get(digest).map_or(0, |(_, size)| *size);
         json!({"mediaType": kind, "digest": digest, "size": size})
     };
-    let layers =
-        layers.iter().map(|digest| Ok(descriptor(&format!("{LAYER}{}", load.packing(digest)?), digest)));
+    let layers = layers
+        .iter()
+        .map(|digest| Ok(descriptor(&format!("{LAYER}{}", load.compression_suffix(digest)?), digest)));
     let document = json!({
         "schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": descriptor(CONFIG, &config),
         "layers": layers.collect::<Result<Vec<_>, ArchiveError>>()?,
@@ -86,7 +89,7 @@ fn manifest(
         media_type: OCI_MANIFEST.into(),
         digest,
         size,
-        annotations: tag.map(|tag| (FULL_NAME.to_string(), tag.clone())).into_iter().collect(),
+        annotations: tag.map(|tag| (FULL_NAME_ANNOTATION.to_string(), tag.clone())).into_iter().collect(),
         platform: None,
     };
 
@@ -94,12 +97,12 @@ fn manifest(
 }
 
 /// Configuration and layers of the oldest format, in which each layer is an image that names its parent.
-fn chain(load: &mut Load<'_>, top: String) -> Result<(Digest, Vec<Digest>), ArchiveError> {
+fn follow_parents(load: &mut Loader<'_>, top: String) -> Result<(Digest, Vec<Digest>), ArchiveError> {
     let mut next = Some(top);
     let mut layers = Vec::new();
     let mut config = None;
     while let Some(id) = next {
-        if layers.len() >= LAYERS_MAX {
+        if layers.len() >= MAX_LAYERS {
             let digest = layers[0];
             let count = layers.len() + 1;
             return Err(ManifestError::TooManyLayers { digest, count }.into());
@@ -116,7 +119,7 @@ fn chain(load: &mut Load<'_>, top: String) -> Result<(Digest, Vec<Digest>), Arch
     layers.reverse();
     let mut config = config.unwrap_or_default();
     if let Some(fields) = config.as_object_mut() {
-        fields.retain(|name, _| !OF_LAYERS.contains(&name.as_str()));
+        fields.retain(|name, _| !LAYER_ONLY_FIELDS.contains(&name.as_str()));
         fields.insert("rootfs".into(), json!({"type": "layers", "diff_ids": layers}));
     }
 
@@ -124,10 +127,10 @@ fn chain(load: &mut Load<'_>, top: String) -> Result<(Digest, Vec<Digest>), Arch
     Ok((config, layers))
 }
 
-impl Load<'_> {
+impl Loader<'_> {
     /// Stages a generated document as if it were in the archive.
     fn add(&mut self, bytes: &[u8]) -> Result<(Digest, u64), ArchiveError> {
-        let staged = Staged(self.store.stage());
+        let staged = Staged(self.store.staging_path());
         std::fs::write(&staged.0, bytes).map_err(ArchiveError::Store)?;
         let digest = Digest::of(bytes);
         let size = bytes.len() as u64;
@@ -136,7 +139,7 @@ impl Load<'_> {
     }
 
     /// The compression suffix of a layer's media type.
-    fn packing(&self, digest: &Digest) -> Result<&'static str, ArchiveError> {
+    fn compression_suffix(&self, digest: &Digest) -> Result<&'static str, ArchiveError> {
         use std::io::Read;
 
         let Some((staged, _)) = self.staged.get(digest) else { return Ok("") };

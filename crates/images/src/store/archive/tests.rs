@@ -86,9 +86,9 @@ fn docker() -> Tar {
 
 /// A store in a temporary directory.
 #[derive(Debug)]
-struct Place(ImageStore, #[expect(dead_code, reason = "held")] tempfile::TempDir);
+struct TemporaryStore(ImageStore, #[expect(dead_code, reason = "held")] tempfile::TempDir);
 
-impl std::ops::Deref for Place {
+impl std::ops::Deref for TemporaryStore {
     type Target = ImageStore;
 
     fn deref(&self) -> &ImageStore {
@@ -96,7 +96,7 @@ impl std::ops::Deref for Place {
     }
 }
 
-fn loaded(bytes: &[u8], name: Option<&str>) -> Result<(Place, Vec<Loaded>), ArchiveError> {
+fn load(bytes: &[u8], name: Option<&str>) -> Result<(TemporaryStore, Vec<Loaded>), ArchiveError> {
     let directory = tempfile::tempdir().unwrap();
     let store = ImageStore::open(directory.path()).unwrap();
     let loaded = store.load_archive(bytes, name);
@@ -109,7 +109,7 @@ fn loaded(bytes: &[u8], name: Option<&str>) -> Result<(Place, Vec<Loaded>), Arch
         assert_eq!(layers.len(), image.blobs.len() - 2);
     }
 
-    Ok((Place(store, directory), images))
+    Ok((TemporaryStore(store, directory), images))
 }
 
 fn names(images: &[Loaded]) -> Vec<&str> {
@@ -117,14 +117,14 @@ fn names(images: &[Loaded]) -> Vec<&str> {
 }
 
 #[test]
-fn an_archive_of_old_docker_gives_all_its_images_with_all_their_names() {
+fn docker_archive_loads_every_image_and_name() {
     let plain = docker().bytes();
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&plain).unwrap();
 
     let variants = [gzip.finish().unwrap(), zstd::encode_all(plain.as_slice(), 1).unwrap(), plain];
     let ids = variants.map(|bytes| {
-        let (store, images) = loaded(&bytes, None).unwrap();
+        let (store, images) = load(&bytes, None).unwrap();
         assert_eq!(names(&images), ["base:1", "localhost:5000/team/base:latest", "app:1"]);
         assert_eq!(images[0].manifest, images[1].manifest);
 
@@ -138,15 +138,15 @@ fn an_archive_of_old_docker_gives_all_its_images_with_all_their_names() {
 }
 
 #[test]
-fn who_packs_an_archive_otherwise_is_told_how_to_unpack_it() {
+fn unsupported_compression_suggests_a_command() {
     for (start, program) in [(&b"\xfd7zXZ\0"[..], "xz"), (b"BZh91AY", "bzip2")] {
-        let error = loaded(start, None).err().unwrap().to_string();
+        let error = load(start, None).err().unwrap().to_string();
         assert!(error.contains(&format!("'{program} -dc FILE | skein load'")), "{error}");
     }
 }
 
 #[test]
-fn an_archive_of_the_oldest_docker_is_read_by_its_chain_of_parents() {
+fn oldest_docker_format_follows_parents() {
     let base = layer("base");
     let top = layer("top");
     let archive = Tar(Vec::new())
@@ -156,7 +156,7 @@ fn an_archive_of_the_oldest_docker_is_read_by_its_chain_of_parents() {
         .json("t/json", &json!({"id": "t", "parent": "b", "config": {"Cmd": ["/top"]}}))
         .json("repositories", &json!({"app": {"1": "t"}, "base": {"2": "b"}}));
 
-    let (store, images) = loaded(&archive.bytes(), None).unwrap();
+    let (store, images) = load(&archive.bytes(), None).unwrap();
     assert_eq!(names(&images), ["app:1", "base:2"]);
 
     let config = store.config(&store.manifest(&images[0].manifest).unwrap()).unwrap();
@@ -166,12 +166,12 @@ fn an_archive_of_the_oldest_docker_is_read_by_its_chain_of_parents() {
     );
 
     let endless = archive.json("b/json", &json!({"parent": "t"}));
-    let message = loaded(&endless.bytes(), None).unwrap_err().to_string();
+    let message = load(&endless.bytes(), None).unwrap_err().to_string();
     assert!(message.contains("at most"), "{message}");
 }
 
 #[test]
-fn a_layout_without_full_names_has_those_of_its_manifest_json() {
+fn oci_layout_takes_names_from_manifest_json() {
     let layer = layer("x");
     let config = config(&[&layer]).to_string();
     let blob = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::of(bytes).hex());
@@ -183,10 +183,10 @@ fn a_layout_without_full_names_has_those_of_its_manifest_json() {
     .to_string();
 
     let mut entry = descriptor(manifest.as_bytes(), "application/vnd.oci.image.manifest.v1+json");
-    entry["annotations"] = json!({NAME: "1"});
+    entry["annotations"] = json!({NAME_ANNOTATION: "1"});
 
     let mut again = entry.clone();
-    again["annotations"] = json!({NAME: "latest"});
+    again["annotations"] = json!({NAME_ANNOTATION: "latest"});
 
     let archive = |manifests: &[Value]| {
         Tar(Vec::new())
@@ -198,15 +198,15 @@ fn a_layout_without_full_names_has_those_of_its_manifest_json() {
 
     let listed = json!([{"Config": blob(config.as_bytes()), "RepoTags": ["a:1", "a:latest"], "Layers": [blob(&layer)]}]);
     let both = archive(&[entry.clone(), again]).json("manifest.json", &listed);
-    assert_eq!(names(&loaded(&both.bytes(), None).unwrap().1), ["a:1", "a:latest"]);
-    assert_eq!(names(&loaded(&both.bytes(), Some("b:2")).unwrap().1), ["b:2"], "it is one image");
+    assert_eq!(names(&load(&both.bytes(), None).unwrap().1), ["a:1", "a:latest"]);
+    assert_eq!(names(&load(&both.bytes(), Some("b:2")).unwrap().1), ["b:2"], "it is one image");
 
-    entry["annotations"] = json!({FULL_NAME: "docker.io/library/c:1", NAME: "1"});
-    assert_eq!(names(&loaded(&archive(&[entry]).bytes(), None).unwrap().1), ["docker.io/library/c:1"]);
+    entry["annotations"] = json!({FULL_NAME_ANNOTATION: "docker.io/library/c:1", NAME_ANNOTATION: "1"});
+    assert_eq!(names(&load(&archive(&[entry]).bytes(), None).unwrap().1), ["docker.io/library/c:1"]);
 }
 
 #[test]
-fn an_archive_that_lacks_something_is_refused_for_it() {
+fn incomplete_archive_error_names_what_is_missing() {
     let text = "neither index.json nor manifest.json";
     for (archive, words) in [
         (docker().without("3/layer.tar"), "the file \"3/layer.tar\" is missing"),
@@ -217,13 +217,13 @@ fn an_archive_that_lacks_something_is_refused_for_it() {
         (docker().without("3/layer.tar").link("3/layer.tar", "layer.tar"), "is incomplete: the file"),
         (docker().without("b.json").json("b.json", &config(&[])), "configuration lists 0"),
     ] {
-        let message = loaded(&archive.bytes(), None).map(|(_, images)| images).unwrap_err().to_string();
+        let message = load(&archive.bytes(), None).map(|(_, images)| images).unwrap_err().to_string();
         assert!(message.contains(words), "{message}");
     }
 }
 
 #[test]
-fn what_is_saved_is_loaded_again_with_its_names() {
+fn save_and_load_preserve_names() {
     let directory = tempfile::tempdir().unwrap();
     let store = ImageStore::open(directory.path()).unwrap();
     let images = store.load_archive(docker().bytes().as_slice(), None).unwrap();
@@ -239,7 +239,7 @@ fn what_is_saved_is_loaded_again_with_its_names() {
     saving.write(&store, &mut archive).unwrap();
     assert_eq!(archive.len() as u64, saving.length());
 
-    let (_, again) = loaded(&archive, None).unwrap();
+    let (_, again) = load(&archive, None).unwrap();
     let all: Vec<_> = again.iter().map(|image| (image.name.clone(), image.manifest)).collect();
     let [first, second] = names.map(|name| (Some(name), images[2].manifest));
     assert_eq!(all, [first, second, (None, images[0].manifest)]);
@@ -254,7 +254,7 @@ fn what_is_saved_is_loaded_again_with_its_names() {
     });
 
     let old = Tar(files.collect()).without("index.json");
-    let (_, old) = loaded(&old.bytes(), None).unwrap();
+    let (_, old) = load(&old.bytes(), None).unwrap();
     assert_eq!(old.len(), 3);
 
     let layer = store.manifest(&images[2].manifest).unwrap().layers[0].digest;

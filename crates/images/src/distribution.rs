@@ -2,13 +2,13 @@
 //! and uploads. The agent handles authorization and replicates blobs.
 
 mod document;
-mod fault;
+mod error;
+mod index;
 mod request;
-mod shelf;
 mod uploads;
 
 pub use document::{Document, referrer};
-pub use fault::Fault;
+pub use error::Fault;
+pub use index::{Entry, Shelf};
 pub use request::{Call, ManifestName, Mount, Page, Verb, byte_range, follows};
-pub use shelf::{Entry, Shelf};
 pub use uploads::{Uploading, Uploads, no_room};

@@ -5,11 +5,11 @@
 //! directory: parents are resolved inside it, and the last component is never followed. Long names and
 //! attributes have a size limit. A malformed entry or a full disk fails the layer.
 
-mod below;
 pub(crate) mod changes;
 pub(crate) mod export;
 pub(crate) mod extract;
 pub(crate) mod fill;
+mod lower;
 mod make;
 mod meta;
 pub(crate) mod pack;

@@ -12,7 +12,7 @@ pub mod durable;
 pub mod files;
 #[doc(hidden)]
 pub mod fuzzing;
-mod inroot;
+mod in_root;
 mod layer;
 mod manifest;
 mod platform;
@@ -21,7 +21,7 @@ mod store;
 
 pub use config::ImageConfig;
 pub use digest::{Digest, InvalidDigest};
-pub use inroot::{make_dirs_in_root, open_in_root, read_in_root, real_directory};
+pub use in_root::{make_dirs_in_root, open_in_root, read_in_root, real_directory};
 pub use layer::changes::Changes;
 pub use layer::export::export;
 pub use layer::extract::{Confinement, extract};

@@ -2,16 +2,16 @@
 //! Blobs are streamed to the caller, which must verify them.
 
 mod challenge;
+mod credentials;
+mod failure;
+mod hosts;
 mod http;
-mod keys;
-mod pause;
-mod places;
+mod proxy;
 mod push;
 mod redirects;
-mod refusal;
 mod resolver;
+mod retry_after;
 mod tokens;
-mod way;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -29,11 +29,11 @@ use tokio::sync::mpsc;
 
 use crate::manifest::{self, Index};
 use crate::{Digest, Manifest, ManifestError, platform};
+pub use credentials::Key;
+pub use hosts::{HostsConfigError, mirrors};
+use hosts::{Place, places};
 pub use http::download;
 use http::{Http, Payload, Tokens};
-pub use keys::Key;
-pub use places::{HostsConfigError, mirrors};
-use places::{Place, places};
 pub use push::{Blob, Sent};
 
 /// The directory of this node's per-registry configuration.
@@ -83,7 +83,7 @@ pub enum RegistryError {
     Unresolved { host: String, why: String },
     #[error("registry {at} is unreachable: {why}")]
     Unreachable { at: String, why: String },
-    #[error("registry {at} returned {status}: {said}{}", pause::told(.pause))]
+    #[error("registry {at} returned {status}: {said}{}", retry_after::told(.pause))]
     Refused { at: String, status: StatusCode, said: String, pause: Option<Duration> },
     #[error("invalid response from registry {at}: {why}")]
     Nonsense { at: String, why: String },
@@ -428,10 +428,10 @@ impl Registry {
         headers: &[(HeaderName, String)],
         is_resolving: bool,
     ) -> Result<Response<Incoming>, RegistryError> {
-        for attempt in 1..=pause::MAX_WAITS {
+        for attempt in 1..=retry_after::MAX_WAITS {
             let response = self.request_from_any_server(method, subpath, headers, is_resolving).await;
             match response.as_ref().err().and_then(RegistryError::pause) {
-                Some(pause) if pause <= pause::SHORT => tokio::time::sleep(pause).await,
+                Some(pause) if pause <= retry_after::SHORT => tokio::time::sleep(pause).await,
                 _ if is_resolving && response.as_ref().is_err_and(RegistryError::is_transient) => {
                     tokio::time::sleep(Duration::from_millis(RETRY_DELAY_MS << attempt)).await;
                 }

@@ -5,7 +5,7 @@
 
 pub(crate) mod archive;
 mod blob;
-mod made;
+mod create;
 mod save;
 mod unpack;
 mod upload;
@@ -24,7 +24,7 @@ use crate::manifest::ManifestError;
 use crate::{Digest, ImageConfig, Manifest, files, manifest};
 pub use archive::{ArchiveError, Loaded};
 pub use blob::{Ingest, PutError};
-pub use made::Layer;
+pub use create::Layer;
 pub use save::{PlannedArchive, Saved};
 pub(crate) use unpack::StagedTree;
 pub use unpack::UnpackError;

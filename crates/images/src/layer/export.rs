@@ -16,10 +16,10 @@ use nix::sys::statfs::{self, fstatfs};
 use tar::{Builder, EntryType};
 
 use super::MAX_DEPTH;
-use super::below::reopen;
+use super::lower::reopen;
 use super::meta::Meta;
 use super::pack::header;
-use crate::inroot::open_no_follow;
+use crate::in_root::open_no_follow;
 
 /// A directory's names are sorted in batches of this size, which bounds the memory.
 const SORT_BATCH: usize = 4096;

@@ -22,7 +22,7 @@ use super::meta::Meta;
 use super::pax::Records;
 use super::{LayerError, MAX_LAYER_BYTES, decompress, for_each_entry, link_target, make, normalize, sparse};
 use crate::durable::Unsynced;
-use crate::inroot::{make_dirs_in_root, open_in_root, open_no_follow};
+use crate::in_root::{make_dirs_in_root, open_in_root, open_no_follow};
 
 /// Where an archive is extracted, and how its entries are kept there.
 pub enum Confinement<'a> {

@@ -21,7 +21,7 @@ use nix::sys::time::TimeSpec;
 use super::meta::Meta;
 use crate::durable::{self, Unsynced};
 use crate::files;
-use crate::inroot::{open_in_root, open_no_follow};
+use crate::in_root::{open_in_root, open_no_follow};
 
 /// Each level holds three file descriptors and a stack frame.
 const MAX_DEPTH: usize = 128;

@@ -16,10 +16,10 @@ use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat, mkdirat, mknodat};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use xattr::FileExt;
 
-use super::below::{LowerEntry, LowerLayers, OPAQUE, reopen};
+use super::lower::{LowerEntry, LowerLayers, OPAQUE, reopen};
 use super::make;
 use super::meta::Meta;
-use crate::inroot::open_no_follow;
+use crate::in_root::open_no_follow;
 
 /// The limit on symlinks followed in one path, the same as the kernel's.
 pub(super) const MAX_SYMLINKS: usize = 40;

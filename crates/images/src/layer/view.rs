@@ -15,10 +15,10 @@ use nix::fcntl::{OFlag, readlinkat};
 use xattr::FileExt;
 
 use super::MAX_DEPTH;
-use super::below::OPAQUE;
+use super::lower::OPAQUE;
 use super::tree::MAX_SYMLINKS;
 use crate::dockerfile::ignore::Ignore;
-use crate::inroot::open_no_follow;
+use crate::in_root::open_no_follow;
 
 /// A file of any kind.
 #[derive(Clone)]

@@ -36,9 +36,9 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::RegistryError;
-use super::places::Tls;
+use super::hosts::Tls;
+use super::proxy::{Proxies, ProxyConnector};
 use super::resolver::Resolver;
-use super::way::{Proxies, ProxyConnector};
 
 /// The timeout for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 
-mod lies;
+mod invalid_responses;
 mod proxies;
 mod redirects;
 mod services;

@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use super::answer;
 use crate::registry::RegistryError;
 use crate::registry::http::{Http, Payload, whole};
-use crate::registry::way::Proxies;
+use crate::registry::proxy::Proxies;
 
 /// Serves one request and returns its head.
 async fn proxy(listener: &TcpListener, response: &[u8]) -> String {
@@ -85,7 +85,7 @@ fn tls_is_tunneled_through_the_proxy() {
         let address = listener.local_addr().unwrap().to_string();
         let http = Http::by(
             proxies(&address, "", "").unwrap(),
-            &crate::registry::places::Tls { authorities: vec![authority], ..Default::default() },
+            &crate::registry::hosts::Tls { authorities: vec![authority], ..Default::default() },
         )
         .unwrap();
 

@@ -4,7 +4,7 @@ use hyper::body::Incoming;
 use hyper::{Response, StatusCode};
 
 use super::http::{self, Redirected};
-use super::{MAX_RESPONSE_BYTES, Registry, RegistryError, Server, pause};
+use super::{MAX_RESPONSE_BYTES, Registry, RegistryError, Server, retry_after};
 
 /// Messages that add nothing to the status.
 const GENERIC: [&str; 4] =
@@ -50,7 +50,7 @@ impl Registry {
                 at: self.name.clone(),
                 status,
                 said: explanation,
-                pause: pause::asked(&head.headers),
+                pause: retry_after::asked(&head.headers),
             },
         }
     }

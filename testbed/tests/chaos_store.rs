@@ -8,11 +8,12 @@ use testbed::chaos::{ChaosConfig, run};
 #[test]
 fn what_clients_are_told_while_agents_die_could_be_one_store() {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("chaos-store");
-    // Three vote, one observes.
+    // Three voters and one observer.
     let report = match run(&ChaosConfig { directory, hosts: 4, voters: None, seconds: 30, seed: 7 }) {
         Ok(report) => report,
         Err(error) => panic!("{error}"),
     };
+
     println!("{}", report.text);
-    assert!(report.obeyed.drained && report.obeyed.pinned, "who votes was changed: {}", report.text);
+    assert!(report.obeyed.drained && report.obeyed.pinned, "the voters were changed: {}", report.text);
 }

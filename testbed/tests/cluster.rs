@@ -19,6 +19,8 @@ mod backups;
 mod build_contexts;
 #[path = "cluster/builds.rs"]
 mod builds;
+#[path = "cluster/cases.rs"]
+mod cases;
 #[path = "cluster/cautious_failover.rs"]
 mod cautious_failover;
 #[path = "cluster/cli_compatibility.rs"]
@@ -248,7 +250,7 @@ fn one_host_carries_on_through_kills_of_agent_and_host() {
 
     let after = world.get(0, "pod", "p");
     let container = |pod: &serde_json::Value| pod["status"]["containerStatuses"][0].clone();
-    assert_eq!(container(&before)["state"], container(&after)["state"], "the container never noticed");
+    assert_eq!(container(&before)["state"], container(&after)["state"], "the container was not restarted");
 
     world.host(0).kill(Kind::Silent).unwrap();
     world.host(0).boot().unwrap();
@@ -281,9 +283,9 @@ fn a_machine_that_was_never_told_joins_nothing_and_errors_say_what_to_do() {
             .contains("cannot verify the node at")
     );
 
-    let secret_wrong = format!("{}x", &join[4][..join[4].len() - 1]);
+    let wrong_secret = format!("{}x", &join[4][..join[4].len() - 1]);
     assert!(
-        refused(1, &["skein", "join", "10.77.0.11", "--token", &secret_wrong])
+        refused(1, &["skein", "join", "10.77.0.11", "--token", &wrong_secret])
             .contains("the join token is unknown")
     );
     assert!(
@@ -369,7 +371,7 @@ fn a_dead_machines_pods_run_elsewhere_and_it_cleans_up_when_it_returns() {
         })
     });
 
-    world.until("nothing of the old pods is left on it", || {
+    world.until("its old pods are removed", || {
         let shims = world.host(victim).run(["sh", "-c", "ls /run/skein/pods 2>/dev/null | wc -l"]).unwrap();
         shims.stdout.trim() == "0"
     });
@@ -386,7 +388,7 @@ pub fn services_names_and_node_ports_answer_from_everywhere(world: &World) {
 
     let name = world.pods(0, "served")[0].clone();
     world.until("the service answers by name inside a pod", || {
-        let got = world.host(0).run([
+        let output = world.host(0).run([
             "skein",
             "exec",
             &name,
@@ -398,7 +400,7 @@ pub fn services_names_and_node_ports_answer_from_everywhere(world: &World) {
             "http://served.default.svc.cluster.local/",
         ]);
 
-        got.is_ok_and(|got| got.stdout == "hello\n")
+        output.is_ok_and(|output| output.stdout == "hello\n")
     });
 
     for host in 1..=3 {
@@ -408,7 +410,7 @@ pub fn services_names_and_node_ports_answer_from_everywhere(world: &World) {
         });
     }
 
-    // Several times: some of its pods are here, some elsewhere.
+    // Repeated, to reach both local and remote endpoints.
     for _ in 0..9 {
         assert_eq!(world.run(0, &["curl", "-sm", "5", "http://localhost:30080/"]), "hello\n");
     }
@@ -531,6 +533,6 @@ pub fn kubectl_works_unmodified(world: &World) {
 
     kubectl(&["delete", "deployment", "typed"]);
     world.until("its pods are gone too", || world.pods(0, "typed").is_empty());
-    let nobody = world.host(0).run(["curl", "-ks", "https://10.77.0.12:6443/api/v1/nodes"]).unwrap();
-    assert!(nobody.stdout.contains("Unauthorized"), "{}", nobody.stdout);
+    let anonymous = world.host(0).run(["curl", "-ks", "https://10.77.0.12:6443/api/v1/nodes"]).unwrap();
+    assert!(anonymous.stdout.contains("Unauthorized"), "{}", anonymous.stdout);
 }

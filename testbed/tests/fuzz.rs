@@ -19,10 +19,10 @@ use nix::time::ClockId;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// What decoding any bytes may claim: what the protocols allow at most to a short input, and some times the input's length.
+/// The memory that a decoder may allocate: a base amount that covers the protocols' limits, plus a multiple of the input.
 const CLAIM: usize = 24 << 20;
 const CLAIM_PER_BYTE: usize = 64;
-/// Inputs that are kept to go on from.
+/// Accepted inputs are kept for further mutation.
 const POOL: usize = 400;
 const LONGEST: usize = 64 << 10;
 
@@ -30,7 +30,7 @@ fn corpus(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("crates/fuzz/corpus").join(name)
 }
 
-/// What is kept on disk, with the files' names.
+/// The name and content of each file in a target's corpus.
 fn kept(name: &str) -> Vec<(String, Vec<u8>)> {
     let entries = std::fs::read_dir(corpus(name)).into_iter().flatten().flatten();
     let mut files: Vec<(String, Vec<u8>)> = entries
@@ -40,21 +40,21 @@ fn kept(name: &str) -> Vec<(String, Vec<u8>)> {
     files
 }
 
-/// One input; whether it was taken.
+/// Decodes one input. Returns whether it was accepted, or the violation.
 fn judge(target: Target, bytes: &[u8]) -> Result<bool, String> {
     let before = sys::mark();
-    let judged = std::panic::catch_unwind(|| (target.2)(bytes));
-    let claimed = sys::most_since(before);
-    let taken = judged.map_err(|_| "a panic".to_string())??;
+    let result = std::panic::catch_unwind(|| (target.2)(bytes));
+    let allocated = sys::most_since(before);
+    let accepted = result.map_err(|_| "a panic".to_string())??;
 
-    if claimed > CLAIM + CLAIM_PER_BYTE * bytes.len() {
-        return Err(format!("{claimed} bytes of memory for {} bytes of input", bytes.len()));
+    if allocated > CLAIM + CLAIM_PER_BYTE * bytes.len() {
+        return Err(format!("{allocated} bytes of memory for {} bytes of input", bytes.len()));
     }
 
-    Ok(taken)
+    Ok(accepted)
 }
 
-/// What this thread has had of a processor: a busy machine is no reason to try less.
+/// This thread's CPU time, so that a busy machine does not reduce the number of inputs.
 fn spent() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap().into()
 }
@@ -62,28 +62,28 @@ fn spent() -> Duration {
 /// When to stop.
 enum Limit {
     Inputs(u64),
-    /// Of a processor's time.
+    /// CPU time.
     Time(Duration),
 }
 
-/// Judges changed inputs up to the limit; answers how many, and how many were taken.
+/// Checks mutated inputs up to the limit. Returns how many were tried and how many were accepted.
 fn fuzz(target: Target, limit: Limit, seed: u64) -> (u64, u64) {
     let (name, seeds, _) = target;
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut pool: Vec<Vec<u8>> =
         seeds().into_iter().chain(kept(name).into_iter().map(|(_, bytes)| bytes)).collect();
-    let own = pool.len();
-    assert!(own > 0, "{name} has no inputs to begin with");
+    let seed_count = pool.len();
+    assert!(seed_count > 0, "{name} has no inputs to begin with");
 
-    let began = spent();
+    let started = spent();
     let mut tried = 0;
-    let mut taken = 0;
-    let goes_on = |tried| match limit {
+    let mut accepted = 0;
+    let is_within_limit = |tried| match limit {
         Limit::Inputs(count) => tried < count,
-        Limit::Time(time) => spent() < began + time,
+        Limit::Time(time) => spent() < started + time,
     };
 
-    while goes_on(tried) {
+    while is_within_limit(tried) {
         let mut bytes = pool[rng.random_range(0..pool.len())].clone();
         for _ in 0..rng.random_range(1..=4) {
             let other = &pool[rng.random_range(0..pool.len())];
@@ -95,32 +95,32 @@ fn fuzz(target: Target, limit: Limit, seed: u64) -> (u64, u64) {
 
         match judge(target, &bytes) {
             Ok(true) => {
-                taken += 1;
+                accepted += 1;
                 if pool.len() < POOL {
                     pool.push(bytes);
-                } else if own < POOL && rng.random_bool(0.05) {
-                    let at = rng.random_range(own..pool.len());
-                    pool[at] = bytes;
+                } else if seed_count < POOL && rng.random_bool(0.05) {
+                    let index = rng.random_range(seed_count..pool.len());
+                    pool[index] = bytes;
                 }
             }
             Ok(false) => {}
-            Err(what) => {
+            Err(violation) => {
                 let path = corpus(name).join(format!("find-{seed}-{tried}"));
                 std::fs::create_dir_all(corpus(name)).unwrap();
                 std::fs::write(&path, &bytes).unwrap();
-                panic!("{name}: {what}; the input is kept in {}", path.display());
+                panic!("{name}: {violation}; the input is kept in {}", path.display());
             }
         }
     }
 
-    (tried, taken)
+    (tried, accepted)
 }
 
 fn named(name: &str) -> Target {
     all().into_iter().find(|target| target.0 == name).unwrap_or_else(|| panic!("no target {name}"))
 }
 
-macro_rules! a_while {
+macro_rules! fuzz_tests {
     ($($test:ident: $target:literal,)*) => {
         const NAMES: &[&str] = &[$($target,)*];
         $(#[test]
@@ -130,49 +130,49 @@ macro_rules! a_while {
     };
 }
 
-a_while! {
-    manifests_survive_changes: "manifest",
-    bodies_in_protobuf_survive_changes: "protobuf",
-    commands_survive_changes: "command",
-    batches_survive_changes: "batch",
-    segments_survive_changes: "segment",
-    snapshots_survive_changes: "snapshot",
-    backups_survive_changes: "backup",
-    raft_messages_survive_changes: "raft-message",
-    feeds_survive_changes: "feed-message",
-    read_contexts_survive_changes: "read-context",
-    datagrams_survive_changes: "mesh-datagram",
-    requests_survive_changes: "mesh-request",
-    responses_survive_changes: "mesh-response",
-    exec_frames_survive_changes: "mesh-exec",
-    join_requests_survive_changes: "mesh-join-request",
-    join_answers_survive_changes: "mesh-join-answer",
-    cluster_versions_survive_changes: "mesh-supports",
-    forwarded_commands_survive_changes: "mesh-forwarded",
-    settled_commands_survive_changes: "mesh-settled",
-    commands_of_the_mesh_survive_changes: "mesh-command",
-    outcomes_survive_changes: "mesh-outcome",
-    marks_survive_changes: "mesh-marks",
-    volume_copies_survive_changes: "mesh-volume-copy",
-    questions_of_streams_survive_changes: "stream-question",
-    replies_of_streams_survive_changes: "stream-reply",
-    frames_of_streams_survive_changes: "stream-frame",
-    frames_of_spdy_survive_changes: "spdy",
-    proxy_protocol_headers_survive_changes: "proxy-protocol",
-    join_tokens_survive_changes: "join-token",
-    service_account_tokens_survive_changes: "service-account-token",
-    gossip_survives_changes: "gossip-packet",
-    what_members_know_survives_changes: "gossip-knowledge",
-    shim_requests_survive_changes: "shim-request",
-    shim_messages_survive_changes: "shim-message",
-    image_indexes_survive_changes: "image-index",
-    image_manifests_survive_changes: "image-manifest",
-    image_configs_survive_changes: "image-config",
-    image_archives_survive_changes: "image-archive",
-    image_layers_survive_changes: "image-layer",
-    dockerfiles_survive_changes: "dockerfile",
-    http_framing_survives_changes: "http-framing",
-    scenarios_survive_changes: "scenario",
+fuzz_tests! {
+    manifests_survive_mutation: "manifest",
+    protobuf_bodies_survive_mutation: "protobuf",
+    commands_survive_mutation: "command",
+    batches_survive_mutation: "batch",
+    segments_survive_mutation: "segment",
+    snapshots_survive_mutation: "snapshot",
+    backups_survive_mutation: "backup",
+    raft_messages_survive_mutation: "raft-message",
+    feeds_survive_mutation: "feed-message",
+    read_contexts_survive_mutation: "read-context",
+    datagrams_survive_mutation: "mesh-datagram",
+    requests_survive_mutation: "mesh-request",
+    responses_survive_mutation: "mesh-response",
+    exec_frames_survive_mutation: "mesh-exec",
+    join_requests_survive_mutation: "mesh-join-request",
+    join_responses_survive_mutation: "mesh-join-answer",
+    cluster_versions_survive_mutation: "mesh-supports",
+    forwarded_commands_survive_mutation: "mesh-forwarded",
+    settled_commands_survive_mutation: "mesh-settled",
+    mesh_commands_survive_mutation: "mesh-command",
+    outcomes_survive_mutation: "mesh-outcome",
+    marks_survive_mutation: "mesh-marks",
+    volume_copies_survive_mutation: "mesh-volume-copy",
+    stream_requests_survive_mutation: "stream-question",
+    stream_replies_survive_mutation: "stream-reply",
+    stream_frames_survive_mutation: "stream-frame",
+    spdy_frames_survive_mutation: "spdy",
+    proxy_protocol_headers_survive_mutation: "proxy-protocol",
+    join_tokens_survive_mutation: "join-token",
+    service_account_tokens_survive_mutation: "service-account-token",
+    gossip_survives_mutation: "gossip-packet",
+    gossip_knowledge_survives_mutation: "gossip-knowledge",
+    shim_requests_survive_mutation: "shim-request",
+    shim_messages_survive_mutation: "shim-message",
+    image_indexes_survive_mutation: "image-index",
+    image_manifests_survive_mutation: "image-manifest",
+    image_configs_survive_mutation: "image-config",
+    image_archives_survive_mutation: "image-archive",
+    image_layers_survive_mutation: "image-layer",
+    dockerfiles_survive_mutation: "dockerfile",
+    http_framing_survives_mutation: "http-framing",
+    scenarios_survive_mutation: "scenario",
 }
 
 #[test]
@@ -181,10 +181,10 @@ fn every_decoder_has_its_test_and_takes_what_is_kept() {
         assert!(NAMES.contains(&target.0), "{} has no test here", target.0);
 
         for (file, bytes) in kept(target.0) {
-            let judged = judge(target, &bytes);
+            let result = judge(target, &bytes);
             assert!(
-                judged.is_ok() && (judged == Ok(true) || !file.starts_with("seed-")),
-                "{} {file}: {judged:?}",
+                result.is_ok() && (result == Ok(true) || !file.starts_with("seed-")),
+                "{} {file}: {result:?}",
                 target.0
             );
         }
@@ -309,12 +309,12 @@ const HANDED_ON: &[(&str, usize, Result<&str, &str>)] = &[
     ("crates/runtime/src/shim/protocol.rs", 1, Ok("shim-message")),
 ];
 
-/// What a file does outside of its tests.
+/// A file's code without its tests.
 fn code(text: &str) -> &str {
     text.split("#[cfg(test)]\nmod tests {").next().unwrap_or(text)
 }
 
-/// Every function of a file that takes bytes and bears a decoder's name.
+/// The functions of a file that take bytes and are named like a decoder.
 fn readers(text: &str) -> Vec<&str> {
     let code = code(text);
     let named = code.match_indices("fn ").filter_map(|(at, _)| {
@@ -328,13 +328,13 @@ fn readers(text: &str) -> Vec<&str> {
     named.collect()
 }
 
-/// How often a file hands bytes to somebody else's decoder.
+/// How often a file passes bytes to a library's decoder.
 fn handed_on(text: &str) -> usize {
-    let hands = |line: &&str| {
+    let is_decode = |line: &&str| {
         let slice = ["::from_slice", "decode_from_slice"].iter().any(|name| line.contains(name));
         (slice && !line.contains(".value())")) || line.contains(".handle_data(")
     };
-    code(text).lines().filter(hands).count()
+    code(text).lines().filter(is_decode).count()
 }
 
 /// The crates' files outside of tests and targets, by their paths from the root.
@@ -343,7 +343,7 @@ fn sources() -> Vec<(String, String)> {
     let mut directories: Vec<PathBuf> =
         ["agent", "raft-store", "crates/api", "crates/control", "crates/images", "crates/runtime"]
             .iter()
-            .map(|of| root.join(of).join("src"))
+            .map(|package| root.join(package).join("src"))
             .collect();
 
     let mut files = Vec::new();
@@ -351,10 +351,12 @@ fn sources() -> Vec<(String, String)> {
         for entry in std::fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             let file = path.strip_prefix(&root).unwrap().to_str().unwrap().to_owned();
-            match () {
-                () if path.is_dir() && !file.ends_with("tests") => directories.push(path),
-                () if path.is_dir() || file.ends_with("fuzzing.rs") || file.ends_with("tests.rs") => {}
-                () => files.push((file, std::fs::read_to_string(&path).unwrap())),
+            if path.is_dir() {
+                if !file.ends_with("tests") {
+                    directories.push(path);
+                }
+            } else if !file.ends_with("fuzzing.rs") && !file.ends_with("tests.rs") {
+                files.push((file, std::fs::read_to_string(&path).unwrap()));
             }
         }
     }
@@ -384,7 +386,7 @@ fn every_function_that_decodes_bytes_is_reached_by_a_target() {
         .iter()
         .filter(|row| !found.iter().any(|(file, name)| (row.0, row.1) == (file, name)))
         .collect();
-    assert!(gone.is_empty(), "these are no more: {gone:?}");
+    assert!(gone.is_empty(), "these no longer exist: {gone:?}");
 }
 
 #[test]
@@ -395,7 +397,7 @@ fn bytes_that_are_handed_to_others_decoders_are_reached_by_a_target() {
 
     let mut known: Vec<(String, usize)> = HANDED_ON.iter().map(|row| (row.0.to_owned(), row.1)).collect();
     known.sort();
-    assert_eq!(found, known, "what is new wants a target, or a reason in HANDED_ON");
+    assert_eq!(found, known, "a new decoder needs a target, or a reason in HANDED_ON");
 
     let targets = HANDED_ON.iter().filter_map(|row| row.2.ok());
     for target in targets {
@@ -403,7 +405,7 @@ fn bytes_that_are_handed_to_others_decoders_are_reached_by_a_target() {
     }
 }
 
-/// Finds, by reading: tar's long names were taken into memory whole, and a compressed archive makes long ones of few bytes.
+/// A small compressed archive can hold a very long name.
 #[test]
 fn a_long_name_in_an_archive_or_a_layer_is_not_taken_into_memory() {
     for kind in [tar::EntryType::GNULongName, tar::EntryType::GNULongLink, tar::EntryType::XHeader] {
@@ -431,9 +433,9 @@ fn the_judge_finds_a_panic_and_memory_without_bound() {
 
 /// Run by `make fuzz`.
 #[test]
-#[ignore = "as long as wanted"]
+#[ignore = "run by `make fuzz`"]
 fn as_long_as_wanted() {
-    let wanted = std::env::var("SKEIN_FUZZ_TARGET").unwrap_or_default();
+    let expected = std::env::var("SKEIN_FUZZ_TARGET").unwrap_or_default();
     let seconds: u64 =
         std::env::var("SKEIN_FUZZ_SECONDS").ok().and_then(|text| text.parse().ok()).unwrap_or(60);
     let seed = std::env::var("SKEIN_FUZZ_SEED")
@@ -441,12 +443,12 @@ fn as_long_as_wanted() {
         .and_then(|text| text.parse().ok())
         .unwrap_or(u64::from(std::process::id()));
     let targets: Vec<Target> =
-        all().into_iter().filter(|target| wanted.is_empty() || target.0 == wanted).collect();
-    assert!(!targets.is_empty(), "no target {wanted}; there are {NAMES:?}");
+        all().into_iter().filter(|target| expected.is_empty() || target.0 == expected).collect();
+    assert!(!targets.is_empty(), "no target {expected}; there are {NAMES:?}");
 
     println!("seed {seed}");
 
-    // Two threads, each target its share of the time.
+    // Two threads, and an equal share of the time for each target.
     let share = Duration::from_millis(seconds * 1_000 * 2 / (targets.len() as u64).max(2));
     testbed::clock::threads(|scope| {
         let halves: Vec<Vec<Target>> =
@@ -454,9 +456,9 @@ fn as_long_as_wanted() {
         for half in halves {
             scope.spawn(move || {
                 for target in half {
-                    let (tried, taken) = fuzz(target, Limit::Time(share), seed);
+                    let (tried, accepted) = fuzz(target, Limit::Time(share), seed);
                     println!(
-                        "{:18} {tried:>10} inputs, {taken:>9} taken, {:.0} s of a processor",
+                        "{:18} {tried:>10} inputs, {accepted:>9} accepted, {:.0} s of CPU",
                         target.0,
                         share.as_secs_f64()
                     );
@@ -466,7 +468,7 @@ fn as_long_as_wanted() {
     });
 }
 
-/// Run by hand when an encoding is new: keeps today's for later versions, where none is the same, as the next generation.
+/// Run by hand after an encoding has changed. Saves the encodings that the corpus lacks, as its next generation of seeds.
 #[test]
 #[ignore = "writes into the working tree"]
 fn keep_todays_encodings() {
@@ -474,12 +476,12 @@ fn keep_todays_encodings() {
         std::fs::create_dir_all(corpus(name)).unwrap();
         let files: Vec<PathBuf> =
             std::fs::read_dir(corpus(name)).unwrap().map(|file| file.unwrap().path()).collect();
-        let kept: Vec<Vec<u8>> = files.iter().map(|file| std::fs::read(file).unwrap()).collect();
+        let saved: Vec<Vec<u8>> = files.iter().map(|file| std::fs::read(file).unwrap()).collect();
         let generation = |file: &PathBuf| file.file_name()?.to_str()?.split('-').nth(1)?.parse::<u32>().ok();
         let next = files.iter().filter_map(generation).max().unwrap_or(0) + 1;
 
         for (n, bytes) in seeds().into_iter().enumerate() {
-            if check(&bytes) == Ok(true) && !kept.contains(&bytes) {
+            if check(&bytes) == Ok(true) && !saved.contains(&bytes) {
                 std::fs::write(corpus(name).join(format!("seed-{next}-{n:02}")), bytes).unwrap();
             }
         }

@@ -29,14 +29,14 @@ fn echo(host: &Host, port: u16) -> (testbed::host::Process, SocketAddr) {
 
 #[test]
 fn three_hosts_reach_each_other_by_address_and_name() {
-    let bed = common::bed("ping", 3);
+    let bed = common::bed(3);
     let [one, two, three] = bed.hosts() else { panic!("three hosts") };
 
     assert!(pings(one, "10.77.0.12") && pings(two, "host3") && pings(three, "10.77.0.100"));
     assert_eq!(one.ok(["hostname"]).unwrap().trim(), "host1");
     assert!(bed.outside().run(["ping", "-c", "1", "-W", "1", "10.77.0.13"]).unwrap().success());
 
-    // Its own processes only, its own interfaces only, cgroups visible.
+    // A host sees only its own processes and interfaces, and the cgroups.
     assert_eq!(two.ok(["cat", "/proc/1/comm"]).unwrap().trim(), "testbed");
 
     let links = two.ok(["ls", "/sys/class/net"]).unwrap();
@@ -49,7 +49,7 @@ fn three_hosts_reach_each_other_by_address_and_name() {
 
 #[test]
 fn commands_give_code_output_and_take_input() {
-    let bed = common::bed("commands", 1);
+    let bed = common::bed(1);
     let host = bed.host("host1").unwrap();
     let output = host.run(["sh", "-c", "echo out; echo err >&2; exit 7"]).unwrap();
     assert_eq!((output.code(), output.stdout.as_str(), output.stderr.as_str()), (Some(7), "out\n", "err\n"));
@@ -68,7 +68,7 @@ fn commands_give_code_output_and_take_input() {
     assert!(matches!(bed.host("host9"), Err(BedError::NoHost(_))));
 
     let blocked = host.ok(["sh", "-c", "grep SigBlk /proc/self/status"]).unwrap();
-    assert!(blocked.trim().ends_with("0000000000000000"), "init's own mask is not handed down: {blocked}");
+    assert!(blocked.trim().ends_with("0000000000000000"), "init's signal mask is not inherited: {blocked}");
 
     let clock = host.run(["date", "-s", "@1"]).unwrap();
     assert!(!clock.success(), "a host must not be able to set the clock");
@@ -76,7 +76,7 @@ fn commands_give_code_output_and_take_input() {
 
 #[test]
 fn data_survives_a_kill_and_run_does_not() {
-    let bed = common::bed("data", 2);
+    let bed = common::bed(2);
     let host = bed.host("host1").unwrap();
     host.ok([
         "sh",
@@ -101,30 +101,30 @@ fn data_survives_a_kill_and_run_does_not() {
 
 #[test]
 fn peers_of_a_silently_killed_host_hear_nothing() {
-    let bed = common::bed("silent", 2);
+    let bed = common::bed(2);
     let [one, two] = bed.hosts() else { panic!("two hosts") };
 
-    let (_server, at) = echo(two, 7000);
-    let mut stream = one.connect(at, SECOND).unwrap().unwrap();
+    let (_server, address) = echo(two, 7000);
+    let mut stream = one.connect(address, SECOND).unwrap().unwrap();
     stream.set_read_timeout(Some(SECOND / 2)).unwrap();
     stream.write_all(b"hello").unwrap();
 
-    let mut heard = [0; 5];
-    stream.read_exact(&mut heard).unwrap();
+    let mut received = [0; 5];
+    stream.read_exact(&mut received).unwrap();
     two.kill(Kind::Silent).unwrap();
-    let error = stream.read(&mut heard).expect_err("neither data nor an end");
+    let error = stream.read(&mut received).expect_err("neither data nor an end");
     assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
 
-    let error = one.connect(at, SECOND / 2).unwrap().expect_err("nobody is there");
+    let error = one.connect(address, SECOND / 2).unwrap().expect_err("nobody is there");
     assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
 }
 
 #[test]
 fn peers_of_a_host_killed_with_its_link_up_hear_the_kernel() {
-    let bed = common::bed("linkup", 2);
+    let bed = common::bed(2);
     let [one, two] = bed.hosts() else { panic!("two hosts") };
-    let (_server, at) = echo(two, 7000);
-    let mut stream = one.connect(at, SECOND).unwrap().unwrap();
+    let (_server, address) = echo(two, 7000);
+    let mut stream = one.connect(address, SECOND).unwrap().unwrap();
     stream.set_read_timeout(Some(SECOND)).unwrap();
     two.kill(Kind::LinkUp).unwrap();
     assert!(matches!(stream.read(&mut [0; 1]), Ok(0)), "its kernel sends a FIN");
@@ -132,7 +132,7 @@ fn peers_of_a_host_killed_with_its_link_up_hear_the_kernel() {
 
 #[test]
 fn partitions_cut_and_heal_in_both_or_one_direction() {
-    let bed = common::bed("partition", 3);
+    let bed = common::bed(3);
     let [one, two, three] = bed.hosts() else { panic!("three hosts") };
 
     bed.partition(&[&["host1"], &["host2", "host3"]]).unwrap();
@@ -140,39 +140,39 @@ fn partitions_cut_and_heal_in_both_or_one_direction() {
 
     bed.heal().unwrap();
 
-    // An address that did not answer is asked for again within a second.
+    // A failed ARP lookup is retried within a second.
     common::eventually(|| pings(one, "host2"));
 
-    let (_server, at) = echo(three, 7000);
+    let (_server, address) = echo(three, 7000);
     let received = |host: &Host| -> u64 {
         host.ok(["cat", "/sys/class/net/eth0/statistics/rx_packets"]).unwrap().trim().parse().unwrap()
     };
     bed.cut("host3", "host1").unwrap();
     let before = received(three);
-    assert!(one.connect(at, SECOND / 2).unwrap().is_err(), "answers are dropped");
-    assert!(received(three) > before, "questions still arrive");
+    assert!(one.connect(address, SECOND / 2).unwrap().is_err(), "responses are dropped");
+    assert!(received(three) > before, "requests still arrive");
 
     bed.heal().unwrap();
-    let connected: TcpStream = one.connect(at, SECOND).unwrap().unwrap();
+    let connected: TcpStream = one.connect(address, SECOND).unwrap().unwrap();
     drop(connected);
 }
 
 #[test]
 fn an_agent_comes_back_unless_it_was_stopped() {
-    let bed = common::bed("agent", 1);
+    let bed = common::bed(1);
     let host = bed.host("host1").unwrap();
     let argv = ["sh", "-c", "trap 'echo asked; exit 0' TERM; echo started $$; while :; do sleep 0.05; done"];
     let first = host.start_program_as_agent(argv.map(str::to_owned).to_vec(), true).unwrap();
     assert_eq!(host.agent_pid().unwrap(), Some(first));
 
     common::eventually(|| bed.logs("host1").unwrap().contains("started"));
-    let begun = testbed::clock::now();
+    let started = testbed::clock::now();
     host.kill_agent(Signal::SIGKILL).unwrap();
     let second = host.agent_after(Some(first), SECOND).unwrap();
     assert!(
-        begun.elapsed() >= Duration::from_millis(190),
+        started.elapsed() >= Duration::from_millis(190),
         "as systemd, after a pause: {:?}",
-        begun.elapsed()
+        started.elapsed()
     );
 
     common::eventually(|| bed.logs("host1").unwrap().matches("started").count() == 2);
@@ -188,7 +188,7 @@ fn an_agent_comes_back_unless_it_was_stopped() {
 
 #[test]
 fn a_killed_host_leaves_no_process_zombie_or_cgroup() {
-    let bed = common::bed("clean", 1);
+    let bed = common::bed(1);
     let host = bed.host("host1").unwrap();
 
     // A frozen process, a daemon whose parent is gone, a nested namespace, a pinned mount.
@@ -215,14 +215,14 @@ fn a_killed_host_leaves_no_process_zombie_or_cgroup() {
 
 #[test]
 fn two_beds_at_once_do_not_meet() {
-    let [bed, other] = ["twin-a", "twin-b"].map(|name| common::bed(name, 2));
+    let [bed, other] = [2, 2].map(common::bed);
     assert_ne!(bed.run_id(), other.run_id());
 
     let host = bed.host("host1").unwrap();
-    let (_server, at) = echo(host, 7000);
-    assert!(bed.hosts()[1].connect(at, SECOND).unwrap().is_ok());
+    let (_server, address) = echo(host, 7000);
+    assert!(bed.hosts()[1].connect(address, SECOND).unwrap().is_ok());
 
-    let refused = other.hosts()[1].connect(at, SECOND).unwrap().unwrap_err();
+    let refused = other.hosts()[1].connect(address, SECOND).unwrap().unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused, "its own 10.77.0.11 answers");
 
     let busy = Bed::create(common::config(bed.directory(), 1)).unwrap_err();
@@ -231,9 +231,9 @@ fn two_beds_at_once_do_not_meet() {
 
 #[test]
 fn ten_hosts_start_in_about_a_second() {
-    let begun = testbed::clock::now();
-    let bed = common::bed("ten", 10);
-    let took = begun.elapsed();
+    let started = testbed::clock::now();
+    let bed = common::bed(10);
+    let took = started.elapsed();
     println!("ten hosts: {took:?}");
     assert!(took < stretch(4 * SECOND), "{took:?}");
     assert!(pings(&bed.hosts()[0], "host10"));

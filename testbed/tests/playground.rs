@@ -52,8 +52,8 @@ impl Playground {
 
     fn refuses(&self, line: &str, expected: &str) {
         let output = self.command(line).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && said.contains(expected), "{line}: {said}");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains(expected), "{line}: {error}");
     }
 
     fn try_on(&self, node: &str, script: &str) -> Output {
@@ -127,8 +127,8 @@ fn ok(command: &mut Command) -> String {
     text(output)
 }
 
-fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-    clock::poll(TIMEOUT, Duration::from_millis(100), look).unwrap_or_else(|| panic!("timed out: {what}"))
+fn until<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
+    clock::poll(TIMEOUT, Duration::from_millis(100), check).unwrap_or_else(|| panic!("timed out: {what}"))
 }
 
 const WEB: &str = r#"
@@ -273,10 +273,10 @@ fn bad_links(play: &Playground) {
 
 fn bad_disks(play: &Playground) {
     let sync = || {
-        let begun = clock::now();
+        let started = clock::now();
         let pod = ok(&mut play.skein("get pods -o name --field-selector spec.nodeName=host3"));
         let synced = play.skein(&format!("exec {pod} -- busybox sync -d /srv/index.html")).output().unwrap();
-        synced.status.success().then(|| begun.elapsed())
+        synced.status.success().then(|| started.elapsed())
     };
     until("a container on host3", sync);
     play.ok("slow-disk host3 2s");
@@ -467,8 +467,7 @@ fn a_killed_owner_leaves_no_process_or_loop_device_and_down_removes_the_rest() {
 /// Serves the small image on loopback under any name, also when it is asked as a proxy. It answers a
 /// CONNECT itself, and sends the head of every request to the channel.
 fn registry() -> (u16, std::sync::mpsc::Receiver<String>) {
-    let digest =
-        |bytes: &[u8]| Sha256::digest(bytes).iter().fold("sha256:".to_owned(), |s, b| format!("{s}{b:02x}"));
+    let digest = |bytes: &[u8]| format!("sha256:{}", hex::encode(Sha256::digest(bytes)));
     let layer = small_image::layer().unwrap();
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let rootfs = serde_json::json!({"type": "layers", "diff_ids": [digest(&layer)]});

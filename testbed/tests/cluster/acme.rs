@@ -18,10 +18,10 @@ pub fn pebble(world: &World, lifetime_s: u32, address: &str) -> [Process; 2] {
     }});
     std::fs::write(world.host(0).srv_path().join("pebble.json"), settings.to_string()).unwrap();
 
-    let names =
+    let dns_server =
         format!("pebble-challtestsrv -defaultIPv4 {address} -defaultIPv6= -http01= -https01= -tlsalpn01=");
     let authority = "env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config /srv/pebble.json -dnsserver 127.0.0.1:8053";
-    let servers = [authority, &names].map(|line| world.host(0).spawn(line.split(' ')).unwrap());
+    let servers = [authority, &dns_server].map(|line| world.host(0).spawn(line.split(' ')).unwrap());
     world.until("the CA responds", || {
         let root = world.host(0).run(["curl", "-ko", "/srv/root.crt", "https://10.77.0.11:15000/roots/0"]);
         root.unwrap().success()
@@ -53,27 +53,28 @@ fn certificates_are_ordered_once_their_names_resolve_and_are_renewed() {
     let world = &World::of(2, "acme");
     web(world, 1);
 
-    // Every name leads to the node that does not order.
+    // Every name resolves to the node that does not place the order.
     let [ca, _names] = pebble(world, 18, "10.77.0.12");
     let annotations = json!({"cert-manager.io/cluster-issuer": "test"});
     world.apply(0, &ingress("web", annotations.clone(), tls()));
     until_told(world, "ClusterIssuer test not found");
     world.apply(0, &issuer(world, "https://10.77.0.11:14000/dir"));
     until_told(world, "web.test does not resolve");
-    assert!(!(ca.stdout() + &ca.stderr()).contains("GET /dir"), "a dead name costs the CA nothing");
+    assert!(
+        !(ca.stdout() + &ca.stderr()).contains("GET /dir"),
+        "an unresolvable name causes no request to the CA"
+    );
 
     resolve_on_nodes(world, "web.test", "10.77.0.12");
     let flags = format!("-v --cacert {}/root.crt https://web.test", world.host(0).srv_path().display());
-    let mut shown = std::collections::BTreeSet::new();
+    let mut expiry_dates = std::collections::BTreeSet::new();
     world.until("two certificates were trusted", || {
-        let said = curl(world, "10.77.0.12", &flags);
-        shown.extend(
-            said.lines()
-                .find(|line| line.contains("expire date") && said.contains("\nhello\n"))
-                .map(String::from),
-        );
+        let output = curl(world, "10.77.0.12", &flags);
+        if output.contains("\nhello\n") {
+            expiry_dates.extend(output.lines().find(|line| line.contains("expire date")).map(String::from));
+        }
 
-        shown.len() == 2
+        expiry_dates.len() == 2
     });
 
     assert!((ca.stdout() + &ca.stderr()).contains("GET /dir"));
@@ -83,9 +84,10 @@ fn certificates_are_ordered_once_their_names_resolve_and_are_renewed() {
     resolve_on_nodes(world, "nat.test", "10.77.0.100");
     world.apply(0, &ingress("nat", annotations, json!([{"hosts": ["nat.test"], "secretName": "nat"}])));
     until_told(world, "cannot reach nat.test: Connection refused");
-    sh(world, 0, "skein annotate ingress nat skein.dev/acme-self-check=off");
 
+    sh(world, 0, "skein annotate ingress nat skein.dev/acme-self-check=off");
     until_told(world, "acme-self-check] of nat: Invalid value");
+
     sh(world, 0, "skein annotate ingress nat skein.dev/acme-self-check-");
     sh(world, 0, "skein annotate clusterissuer test skein.dev/acme-self-check=false");
     until_told(world, "Secret nat has a new certificate");
@@ -111,7 +113,7 @@ fn certificate_id(world: &World, host: usize) -> String {
 
     let bytes = |line: Option<&str>| -> Vec<u8> {
         let digits = line.unwrap().trim().replace("serial=", "").replace("keyid", "").replace(':', "");
-        (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
+        hex::decode(digits).unwrap()
     };
     let mut serial = bytes(text.lines().next());
     let key = bytes(text.lines().nth(2));
@@ -160,9 +162,8 @@ fn the_back_off_survives_the_leader_and_a_revoked_certificate_is_replaced() {
     let failure = "web.test must resolve to the Ingress's address";
     world.until("the order fails", || count(failure) == 1);
 
-    let leader = world.status(survivor).unwrap()["leader"].clone();
-    let leader = world.bed.hosts().iter().find(|host| leader == host.name()).unwrap();
-    leader.stop_agent(Signal::SIGKILL).unwrap();
+    let leader = world.leader(survivor).unwrap();
+    world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
     world.until("the next leader reports the same time for the retry", || count(failure) == 2);
     assert_eq!(orders(&ca), 1);
 

@@ -79,8 +79,8 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
     settled(world, new);
     assert_eq!(answering(world, old, &[]), Some(0));
 
-    let asked = json!({"metallb.io/loadBalancerIPs": API, "metallb.io/allow-shared-ip": "api"});
-    world.apply(0, &balancer("greedy", 443, asked));
+    let annotations = json!({"metallb.io/loadBalancerIPs": API, "metallb.io/allow-shared-ip": "api"});
+    world.apply(0, &balancer("greedy", 443, annotations));
     assert!(refused("skein delete service skein-api -n kube-system").contains("api-address off"));
 
     until_described(world, "greedy", "is the cluster's API address");
@@ -105,22 +105,26 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
         let host = world.host(holder);
         let others: Vec<&str> = NAMES.into_iter().filter(|name| *name != NAMES[holder]).collect();
         let agent = Pid::from_raw(host.machine_pid(host.agent_pid().unwrap().unwrap()).unwrap().unwrap());
-        let began = testbed::clock::now();
+        let started = testbed::clock::now();
 
         match fault {
-            "stop" => drop(host.stop_agent(Signal::SIGTERM).unwrap()),
+            "stop" => {
+                host.stop_agent(Signal::SIGTERM).unwrap();
+            }
             "freeze" => kill(agent, Signal::SIGSTOP).unwrap(),
             // The client still reaches both sides.
-            "partition" => others.iter().for_each(|other| {
-                world.bed.cut(NAMES[holder], other).unwrap();
-                world.bed.cut(other, NAMES[holder]).unwrap();
-            }),
+            "partition" => {
+                for other in &others {
+                    world.bed.cut(NAMES[holder], other).unwrap();
+                    world.bed.cut(other, NAMES[holder]).unwrap();
+                }
+            }
             _ => host.kill(Kind::Silent).unwrap(),
         }
 
         world.until(fault, || answering(world, new, &[]).is_some_and(|node| node != holder));
         world.until("it has a quorum", || get(world, new, &[], "/api/v1/namespaces/default").is_some());
-        println!("{fault}: another node answered after {:?}", began.elapsed());
+        println!("{fault}: another node answered after {:?}", started.elapsed());
 
         for _ in 0..8 {
             world.bed.outside().run(["ip", "neighbour", "flush", "to", API]).unwrap().ok().unwrap();
@@ -130,7 +134,9 @@ fn kubectl_survives_a_holder_that_is_stopped_frozen_partitioned_or_killed() {
         }
 
         match fault {
-            "stop" => drop(host.start_agent().unwrap()),
+            "stop" => {
+                host.start_agent().unwrap();
+            }
             "freeze" => kill(agent, Signal::SIGCONT).unwrap(),
             "partition" => world.bed.heal().unwrap(),
             _ => {

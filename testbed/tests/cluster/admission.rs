@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use serde_json::{Value, json};
 use testbed::Kind;
 
+use crate::cases::{cases, run_in_order};
 use crate::world::{World, app, pod};
 use server::Server;
 
@@ -58,20 +59,26 @@ fn assert_fails(result: Result<Value, testbed::http::HttpError>, expected: &str)
 fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
     let world = &World::of(3, "admission");
     let server = &Server::start(world);
-    let leader =
-        world.bed.hosts().iter().position(|host| world.status(0).unwrap()["leader"] == host.name()).unwrap();
+    let leader = world.leader(0).unwrap();
     let host = (leader + 1) % 3;
-    webhooks_change_and_deny_writes(world, server);
-    conversion::versions_are_converted_by_the_webhook(world, server);
 
-    broken_webhooks_follow_their_failure_policy(world, server);
-    webhooks_see_subresources_and_other_versions(world, server);
-    guards_judge_mutated_pods(world, server);
-    broken_paths::another_endpoint_answers_in_time(world, server);
-    quotas::are_exact_under_concurrent_writes(world);
-    aggregation::forwards_authorized_requests(world, server);
-    aggregation::leaves_the_metrics_api_alone(world);
+    run_in_order(cases![
+        webhooks_change_and_deny_writes(world, server),
+        conversion::versions_are_converted_by_the_webhook(world, server),
+        broken_webhooks_follow_their_failure_policy(world, server),
+        webhooks_see_subresources_and_other_versions(world, server),
+        guards_judge_mutated_pods(world, server),
+        broken_paths::another_endpoint_answers_in_time(world, server),
+        quotas::are_exact_under_concurrent_writes(world),
+        aggregation::forwards_authorized_requests(world, server),
+        aggregation::leaves_the_metrics_api_alone(world),
+        webhooks_and_quotas_hold_through_failover(world, server, leader, host),
+        aggregation::reports_a_lost_server(world, host),
+    ]);
+}
 
+/// Kills `leader`, and observes the cluster through `host`.
+fn webhooks_and_quotas_hold_through_failover(world: &World, server: &Server, leader: usize, host: usize) {
     let replicas =
         |app: &str| world.running(host, app).iter().filter(|node| *node != world.host(leader).name()).count();
     world.apply(host, &app("other", 3));
@@ -79,12 +86,13 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
     quotas::fill(world, host);
 
     // One webhook never answers about `stuck`, nodes or leases. The other holds its answers until the leader is dead.
-    let dead =
-        ["nodes", "nodes/*", "leases", "pods/status"].map(|resource| webhook(server, "hang", resource, ""));
-    let dead = dead.into_iter().chain([webhook(server, "hang", "pods", "stuck")]).enumerate();
-    let dead: Vec<Value> =
-        dead.map(|(index, one)| with(one, "name", json!(format!("n{index}.hook.test")))).collect();
-    configure(world, host, "validating", &dead);
+    let hanging = [("nodes", ""), ("nodes/*", ""), ("leases", ""), ("pods/status", ""), ("pods", "stuck")];
+    let mut webhooks = Vec::new();
+    for (index, (resource, label)) in hanging.into_iter().enumerate() {
+        let name = json!(format!("n{index}.hook.test"));
+        webhooks.push(with(webhook(server, "hang", resource, label), "name", name));
+    }
+    configure(world, host, "validating", &webhooks);
 
     configure(
         world,
@@ -125,9 +133,12 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
         let pod = &event["object"];
         assert_eq!(pod["spec"]["containers"][1]["name"], "sidecar", "{event}");
 
-        created +=
-            usize::from(event["type"] == "ADDED" && pod["spec"]["nodeName"] != world.host(leader).name());
-        running.extend((pod["status"]["phase"] == "Running").then(|| pod["metadata"]["name"].to_string()));
+        if event["type"] == "ADDED" && pod["spec"]["nodeName"] != world.host(leader).name() {
+            created += 1;
+        }
+        if pod["status"]["phase"] == "Running" {
+            running.insert(pod["metadata"]["name"].to_string());
+        }
 
         if running.len() == 3 {
             break;
@@ -137,8 +148,8 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
     assert_eq!((created, world.pods(host, "meshed").len(), world.pods(host, "stuck").len()), (3, 3, 0));
     world.until("the dead webhook is reported", || {
         let events = world.get_list(host, "events");
-        events.iter().any(|one| {
-            one["reason"] == "FailedCreate" && one["message"].to_string().contains("no response from")
+        events.iter().any(|event| {
+            event["reason"] == "FailedCreate" && event["message"].to_string().contains("no response from")
         })
     });
 
@@ -148,7 +159,6 @@ fn webhooks_quotas_and_aggregated_apis_hold_through_a_killed_leader() {
 
     world.api(host).delete(&format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test")).unwrap();
     world.until("the pods are created without it", || replicas("stuck") == 3);
-    aggregation::reports_a_lost_server(world, host);
 }
 
 fn webhooks_change_and_deny_writes(world: &World, server: &Server) {
@@ -198,17 +208,17 @@ fn webhooks_change_and_deny_writes(world: &World, server: &Server) {
 
 fn broken_webhooks_follow_their_failure_policy(world: &World, server: &Server) {
     let hook = |path: &str| webhook(server, path, "configmaps", "");
-    let at = |url: &str, bundle: &str| {
+    let hook_at = |url: &str, bundle: &str| {
         with(hook("allow"), "clientConfig", json!({"url": url, "caBundle": bundle}))
     };
-    configure(world, 0, "mutating", &[at("https://10.77.0.100:8443/add", &server.ca_bundle)]);
+    configure(world, 0, "mutating", &[hook_at("https://10.77.0.100:8443/add", &server.ca_bundle)]);
     assert_eq!(world.api(1).post(MAPS, &map("a")).unwrap()["data"]["added"], "yes");
 
     for (broken, error) in [
         (with(hook("hang"), "timeoutSeconds", json!(1)), "no response from hook.default.svc:443 within 1 s"),
         (with(hook("huge"), "timeoutSeconds", json!(30)), "length limit exceeded"),
         (hook("other-uid"), "response.uid"),
-        (at("https://10.77.0.100:8443/add", ""), "UnknownIssuer"),
+        (hook_at("https://10.77.0.100:8443/add", ""), "UnknownIssuer"),
     ] {
         configure(world, 0, "mutating", std::slice::from_ref(&broken));
         assert_fails(world.api(1).post(MAPS, &map("a")), error);

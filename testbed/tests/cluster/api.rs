@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::world::{World, pod};
 
-/// Runs on the first host; answers exit code and both outputs.
+/// Runs a command on the first host. Returns its exit code and both outputs.
 pub fn typed(world: &World, words: &[&str], stdin: &str) -> (i32, String) {
     let command = world.host(0).command(words.iter().copied()).stdin(stdin.to_string());
     let output = command.run().unwrap();
@@ -35,31 +35,32 @@ pub fn unknown_fields_are_warned_of_or_refused_as_asked_and_wrong_types_named(wo
     odd["spec"]["bogus"] = json!(1);
 
     let text = odd.to_string();
-    let (code, said) = kubectl(world, &["apply", "-f", "-"], &text);
-    assert!(code == 1 && said.contains("strict decoding error: unknown field \"spec.bogus\""), "{said}");
-    assert_eq!(world.get(0, "pod", "odd"), Value::Null, "nothing was made of it");
+    let (code, output) = kubectl(world, &["apply", "-f", "-"], &text);
+    assert!(code == 1 && output.contains("strict decoding error: unknown field \"spec.bogus\""), "{output}");
+    assert_eq!(world.get(0, "pod", "odd"), Value::Null, "the pod was not created");
 
     let strict = curl(world, &["-d", "@-", &format!("{PODS}?fieldValidation=Strict")], &text);
     assert!(strict.contains("strict decoding error: unknown field \\\"spec.bogus\\\""), "{strict}");
 
-    let (code, said) = kubectl(world, &["apply", "--validate=warn", "-f", "-"], &text);
-    assert!(code == 0 && said.contains("Warning: unknown field \"spec.bogus\""), "{said}");
+    let (code, output) = kubectl(world, &["apply", "--validate=warn", "-f", "-"], &text);
+    assert!(code == 0 && output.contains("Warning: unknown field \"spec.bogus\""), "{output}");
 
-    let (code, said) = typed(world, &["skein", "apply", "-f", "-"], &text);
-    assert!(code == 1 && said.contains("strict decoding error: unknown field \"spec.bogus\""), "{said}");
+    let (code, output) = typed(world, &["skein", "apply", "-f", "-"], &text);
+    assert!(code == 1 && output.contains("strict decoding error: unknown field \"spec.bogus\""), "{output}");
 
-    let (code, said) = typed(world, &["skein", "apply", "--validate=warn", "-f", "-"], &text);
-    assert!(code == 0 && said.contains("Warning: unknown field \"spec.bogus\""), "{said}");
-    assert!(world.get(0, "pod", "odd")["spec"]["bogus"].is_null(), "what is not known is not stored");
+    let (code, output) = typed(world, &["skein", "apply", "--validate=warn", "-f", "-"], &text);
+    assert!(code == 0 && output.contains("Warning: unknown field \"spec.bogus\""), "{output}");
+    assert!(world.get(0, "pod", "odd")["spec"]["bogus"].is_null(), "unknown fields are not stored");
 
     repeated_fields_are_fields_too(world);
+
     odd["metadata"]["name"] = json!("wrong");
     odd["spec"]["containers"][0]["ports"] = json!([{"containerPort": "http"}]);
 
     for words in [&["--validate=warn"][..], &[]] {
         let line: Vec<&str> = ["apply", "-f", "-"].iter().chain(words).copied().collect();
-        let (code, said) = kubectl(world, &line, &odd.to_string());
-        assert!(code == 1 && said.contains("spec.containers[0].ports[0].containerPort"), "{said}");
+        let (code, output) = kubectl(world, &line, &odd.to_string());
+        assert!(code == 1 && output.contains("spec.containers[0].ports[0].containerPort"), "{output}");
     }
 
     assert_eq!(world.get(0, "pod", "wrong"), Value::Null);
@@ -86,37 +87,42 @@ const PODS: &str = "http://skein/api/v1/namespaces/default/pods";
 
 pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(world: &World) {
     let first = config_map("c", "first");
-    let (code, said) = kubectl(world, &["create", "-f", "-"], &first.to_string());
-    assert_eq!((code, said.trim()), (0, "configmap/c created"));
+    let (code, output) = kubectl(world, &["create", "-f", "-"], &first.to_string());
+    assert_eq!((code, output.trim()), (0, "configmap/c created"));
 
-    let (code, said) = kubectl(world, &["create", "-f", "-"], &config_map("c", "second").to_string());
+    let (code, output) = kubectl(world, &["create", "-f", "-"], &config_map("c", "second").to_string());
     assert_eq!(code, 1);
     assert!(
-        said.contains("Error from server (AlreadyExists)")
-            && said.contains("configmaps \"c\" already exists"),
-        "{said}"
+        output.contains("Error from server (AlreadyExists)")
+            && output.contains("configmaps \"c\" already exists"),
+        "{output}"
     );
 
-    // A name counts, whatever else could make one.
+    // `name` takes precedence over `generateName`.
     let mut named = config_map("c", "third");
     named["metadata"]["generateName"] = json!("c-");
-    let (code, said) = kubectl(world, &["create", "-f", "-"], &named.to_string());
-    assert!(code == 1 && said.contains("AlreadyExists"), "{said}");
+    let (code, output) = kubectl(world, &["create", "-f", "-"], &named.to_string());
+    assert!(code == 1 && output.contains("AlreadyExists"), "{output}");
     assert_eq!(world.get(0, "configmap", "c")["data"]["k"], "first");
 
     an_address_is_one_services(world);
+
     for namespace in ["default", "kube-system"] {
-        let (code, said) = kubectl(world, &["delete", "namespace", namespace, "--wait=false"], "");
-        assert!(code == 1 && said.contains("(Forbidden)") && said.contains("may not be deleted"), "{said}");
+        let (code, output) = kubectl(world, &["delete", "namespace", namespace, "--wait=false"], "");
+        assert!(
+            code == 1 && output.contains("(Forbidden)") && output.contains("may not be deleted"),
+            "{output}"
+        );
     }
 
-    // What was read is changed by somebody else before it is written.
+    // Another client changes the object between the read and the write.
     let mut read = world.get(0, "configmap", "c");
     world.apply(0, &config_map("c", "other"));
     read["data"]["k"] = json!("mine");
-    let (code, said) = kubectl(world, &["replace", "-f", "-"], &read.to_string());
+
+    let (code, output) = kubectl(world, &["replace", "-f", "-"], &read.to_string());
     assert_eq!(code, 1);
-    assert!(said.contains("(Conflict)") && said.contains("the object has been modified"), "{said}");
+    assert!(output.contains("(Conflict)") && output.contains("the object has been modified"), "{output}");
     assert_eq!(world.get(0, "configmap", "c")["data"]["k"], "other");
 
     let maps = format!("http://skein{}", world.own_maps("broken"));
@@ -134,12 +140,12 @@ pub fn duplicates_conflicts_and_broken_documents_are_named_and_change_nothing(wo
     );
     assert!(broken.ends_with("400") && broken.contains("line 1: unclosed bracket"), "{broken}");
 
-    let (code, said) =
+    let (code, output) =
         typed(world, &["skein", "apply", "-n", "broken", "-f", "-"], "kind: ConfigMap\n  name: [");
-    assert!(code == 1 && said.contains("line"), "{said}");
+    assert!(code == 1 && output.contains("line"), "{output}");
 
     let made = world.run(0, &["skein", "get", "configmaps", "-n", "broken", "-o", "name"]);
-    assert_eq!(made, "configmap/kube-root-ca.crt\n", "nothing was made of any of it");
+    assert_eq!(made, "configmap/kube-root-ca.crt\n", "nothing was created");
 }
 
 fn an_address_is_one_services(world: &World) {
@@ -153,55 +159,56 @@ fn an_address_is_one_services(world: &World) {
 
     world.run(0, &["skein", "delete", "service", "outside"]);
     let taken = service("second", json!({"clusterIP": address, "ports": [{"port": 80}]}));
-    let (code, said) = kubectl(world, &["create", "-f", "-"], &taken.to_string());
-    assert!(code == 1 && said.contains("already allocated"), "{said}");
+    let (code, output) = kubectl(world, &["create", "-f", "-"], &taken.to_string());
+    assert!(code == 1 && output.contains("already allocated"), "{output}");
 }
 
 pub fn a_body_that_is_too_long_is_refused_with_a_reason_and_its_connection_goes_on(world: &World) {
     let huge = config_map("large", &"x".repeat(4 << 20));
     let path = world.host(0).srv_path().join("large.json");
     std::fs::write(path, huge.to_string()).unwrap();
-    let (code, said) = kubectl(world, &["create", "-f", "/srv/large.json"], "");
+    let (code, output) = kubectl(world, &["create", "-f", "/srv/large.json"], "");
     assert_eq!(code, 1);
-    assert!(said.contains("too large: limit is 3145728"), "{said}");
+    assert!(output.contains("too large: limit is 3145728"), "{output}");
 
-    let (code, said) = typed(world, &["skein", "apply", "-f", "-"], &huge.to_string());
-    assert!(code == 1 && said.contains("too large: limit is 3145728"), "{said}");
+    let (code, output) = typed(world, &["skein", "apply", "-f", "-"], &huge.to_string());
+    assert!(code == 1 && output.contains("too large: limit is 3145728"), "{output}");
 
-    // Sent whole, without asking first; the next request takes the same connection.
+    // The body is sent without `Expect`, and the next request reuses the connection.
     let status = "%{http_code} %{num_connects};";
     let whole = ["-o", "/dev/null", "-w", status, "-H", "expect:", "--data-binary", "@/srv/large.json", MAPS];
     let next =
         ["--next", "-sS", "--unix-socket", "/run/skein/agent.sock", "-o", "/dev/null", "-w", status, MAPS];
-    world.until("the body comes soon enough for that", || {
-        let said = curl(world, &[&whole[..], &next].concat(), "");
-        assert!(said.starts_with("413 1;200 "), "{said}");
-        said == "413 1;200 0;"
+    world.until("the body arrives in time for the connection to be reused", || {
+        let output = curl(world, &[&whole[..], &next].concat(), "");
+        assert!(output.starts_with("413 1;200 "), "{output}");
+        output == "413 1;200 0;"
     });
 
-    // Asked first ("Expect: 100-continue"): refused before a byte of it is sent.
-    let asked = ["-o", "/dev/null", "-w", "%{http_code} %{size_upload}", "-H", "expect: 100-continue"];
-    let sent = ["--data-binary", "@/srv/large.json", MAPS];
-    assert_eq!(curl(world, &[&asked[..], &sent].concat(), ""), "413 0");
+    // With `Expect: 100-continue`, the request is refused before its body is sent.
+    let expect_continue =
+        ["-o", "/dev/null", "-w", "%{http_code} %{size_upload}", "-H", "expect: 100-continue"];
+    let body = ["--data-binary", "@/srv/large.json", MAPS];
+    assert_eq!(curl(world, &[&expect_continue[..], &body].concat(), ""), "413 0");
 
-    // In pieces of unknown number.
-    let pieces =
+    // A chunked body has no known length.
+    let chunked =
         ["-o", "/dev/null", "-w", "%{http_code}", "-H", "transfer-encoding: chunked", "-H", "expect:"];
-    assert_eq!(curl(world, &[&pieces[..], &sent].concat(), ""), "413");
+    assert_eq!(curl(world, &[&chunked[..], &body].concat(), ""), "413");
     assert_eq!(world.get(0, "configmap", "large"), Value::Null);
 }
 
 pub fn who_shows_no_certificate_of_the_cluster_is_told_unauthorized(world: &World) {
-    let nobody = ["curl", "-ksS", "-w", "%{http_code}", "https://10.77.0.11:6443/api/v1/nodes"];
-    let (_, said) = typed(world, &nobody, "");
-    assert!(said.contains("\"reason\":\"Unauthorized\"") && said.ends_with("401"), "{said}");
+    let anonymous = ["curl", "-ksS", "-w", "%{http_code}", "https://10.77.0.11:6443/api/v1/nodes"];
+    let (_, output) = typed(world, &anonymous, "");
+    assert!(output.contains("\"reason\":\"Unauthorized\"") && output.ends_with("401"), "{output}");
 
     let post =
         ["curl", "-ksS", "-w", "%{http_code}", "-d", "{}", "https://10.77.0.11:6443/api/v1/namespaces"];
-    let (_, said) = typed(world, &post, "");
-    assert!(said.ends_with("401"), "{said}");
+    let (_, output) = typed(world, &post, "");
+    assert!(output.ends_with("401"), "{output}");
 
-    let stranger = [
+    let invalid_token = [
         "kubectl",
         "--server",
         "https://10.77.0.11:6443",
@@ -212,24 +219,24 @@ pub fn who_shows_no_certificate_of_the_cluster_is_told_unauthorized(world: &Worl
         "pods",
     ];
 
-    let (code, said) = typed(world, &stranger, "");
-    assert!(code == 1 && said.contains("You must be logged in to the server"), "{said}");
+    let (code, output) = typed(world, &invalid_token, "");
+    assert!(code == 1 && output.contains("You must be logged in to the server"), "{output}");
 
-    // Somebody else's CA says that this is the administrator.
-    let make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout /tmp/k -out /tmp/c \
+    // An administrator's certificate from another CA.
+    let generate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout /tmp/k -out /tmp/c \
         -subj /O=system:masters/CN=skein-admin";
-    let (code, said) = typed(world, &["sh", "-c", make], "");
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = typed(world, &["sh", "-c", generate], "");
+    assert_eq!(code, 0, "{output}");
 
-    let shown = ["--cert", "/tmp/c", "--key", "/tmp/k"];
-    for words in [&nobody[..], &post] {
-        let (code, said) = typed(world, &[words, &shown].concat(), "");
-        assert_eq!(code, 0, "{said}");
+    let certificate = ["--cert", "/tmp/c", "--key", "/tmp/k"];
+    for words in [&anonymous[..], &post] {
+        let (code, output) = typed(world, &[words, &certificate].concat(), "");
+        assert_eq!(code, 0, "{output}");
         assert!(
-            said.contains("\"kind\":\"Status\"") && said.contains("\"reason\":\"Unauthorized\""),
-            "{said}"
+            output.contains("\"kind\":\"Status\"") && output.contains("\"reason\":\"Unauthorized\""),
+            "{output}"
         );
-        assert!(said.ends_with("401") && !said.contains("items"), "{said}");
+        assert!(output.ends_with("401") && !output.contains("items"), "{output}");
     }
 
     let forged = [
@@ -245,8 +252,8 @@ pub fn who_shows_no_certificate_of_the_cluster_is_told_unauthorized(world: &Worl
         "pods",
     ];
 
-    let (code, said) = typed(world, &forged, "");
-    assert!(code == 1 && said.contains("You must be logged in to the server"), "{said}");
+    let (code, output) = typed(world, &forged, "");
+    assert!(code == 1 && output.contains("You must be logged in to the server"), "{output}");
     assert_eq!(kubectl(world, &["get", "node", "host1", "-o", "name"], ""), (0, "node/host1\n".to_string()));
 }
 
@@ -263,27 +270,30 @@ pub fn the_socket_is_for_root_alone(world: &World) {
 
     let as_nobody = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"];
     let other: Vec<&str> = as_nobody.iter().chain(&nodes).copied().collect();
-    let (code, said) = typed(world, &other, "");
-    assert!(code != 0 && !said.contains("items"), "{said}");
+    let (code, output) = typed(world, &other, "");
+    assert!(code != 0 && !output.contains("items"), "{output}");
 
-    // Not even where the directory lets others through, and not where somebody has opened the socket itself.
+    // The agent checks the peer, even if the modes of the directory and the socket allow access.
     world.run(0, &["chmod", "0755", "/run/skein"]);
-    let (code, said) = typed(world, &other, "");
-    assert!(code != 0 && !said.contains("items"), "{said}");
+    let (code, output) = typed(world, &other, "");
+    assert!(code != 0 && !output.contains("items"), "{output}");
 
     world.run(0, &["chmod", "0666", "/run/skein/agent.sock"]);
-    let (code, said) = typed(world, &other, "");
-    assert!(code == 0 && said.contains("\"reason\":\"Unauthorized\"") && said.ends_with("401"), "{said}");
+    let (code, output) = typed(world, &other, "");
+    assert!(
+        code == 0 && output.contains("\"reason\":\"Unauthorized\"") && output.ends_with("401"),
+        "{output}"
+    );
 
-    let (code, said) = typed(world, &nodes, "");
-    assert!(code == 0 && said.contains("items") && said.ends_with("200"), "{said}");
+    let (code, output) = typed(world, &nodes, "");
+    assert!(code == 0 && output.contains("items") && output.ends_with("200"), "{output}");
 }
 
 pub fn pages_of_a_list_show_one_moment_whichever_agent_is_asked(world: &World) {
     let maps = world.own_maps("pages");
     let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "pages"}});
 
-    for name in ["a", "c", "e", "g"].iter() {
+    for name in ["a", "c", "e", "g"] {
         world.apply(0, &map(name));
     }
 
@@ -296,26 +306,30 @@ pub fn pages_of_a_list_show_one_moment_whichever_agent_is_asked(world: &World) {
     let first = world.api(0).get(&format!("{maps}?limit=2")).unwrap();
     assert_eq!(names(&first), ["a", "c"]);
 
-    for name in ["b", "f"].iter() {
+    for name in ["b", "f"] {
         world.apply(0, &map(name));
     }
 
     world.run(0, &["skein", "delete", "-n", "pages", "configmap", "e"]);
     let token = first["metadata"]["continue"].as_str().unwrap();
     let second = world.api(1).get(&format!("{maps}?limit=2&continue={token}")).unwrap();
-    assert_eq!(names(&second), ["e", "g"], "as it was when the first page was asked for");
+    assert_eq!(names(&second), ["e", "g"], "the state at the time of the first page");
     assert_eq!(first["metadata"]["resourceVersion"], second["metadata"]["resourceVersion"]);
     assert_eq!(names(&world.api(1).get(&maps).unwrap()), ["a", "b", "c", "f", "g"]);
 
     let version = first["metadata"]["resourceVersion"].as_str().unwrap();
-    let then = format!("{maps}?resourceVersion={version}");
-    assert_eq!(names(&world.api(1).get(&then).unwrap()), ["a", "b", "c", "f", "g"], "no older than that");
+    let at_version = format!("{maps}?resourceVersion={version}");
+    assert_eq!(
+        names(&world.api(1).get(&at_version).unwrap()),
+        ["a", "b", "c", "f", "g"],
+        "not older than the requested version"
+    );
 
-    let then = world.api(1).get(&format!("{then}&resourceVersionMatch=Exact")).unwrap();
-    assert_eq!(names(&then), ["a", "c", "e", "g"]);
-    assert_eq!(then["metadata"]["resourceVersion"], version);
+    let at_version = world.api(1).get(&format!("{at_version}&resourceVersionMatch=Exact")).unwrap();
+    assert_eq!(names(&at_version), ["a", "c", "e", "g"]);
+    assert_eq!(at_version["metadata"]["resourceVersion"], version);
 
-    // What is written back is of an object that is gone, and another one has its name.
+    // An update of a deleted object must not change its successor of the same name.
     let mut before = world.api(0).get(&format!("{maps}/a")).unwrap();
     before["metadata"].as_object_mut().unwrap().remove("resourceVersion");
     world.run(0, &["skein", "delete", "-n", "pages", "configmap", "a"]);
@@ -337,47 +351,49 @@ fn a_read_waits_for_the_resource_version_that_it_names_and_not_for_ever() {
     let now = version(&world.api(0).post(maps, &map).unwrap());
 
     // So far ahead that only the writes below reach it.
-    let wanted = now + 20;
+    let expected = now + 20;
 
     for index in 0..3 {
         let shown = version(&world.api(index).get(&format!("{maps}?resourceVersion={now}")).unwrap());
-        assert!((now..wanted).contains(&shown), "{shown}, {now} was asked for");
+        assert!((now..expected).contains(&shown), "{shown}, requested {now}");
     }
 
-    let begun = &std::sync::Barrier::new(3);
+    let barrier = &std::sync::Barrier::new(3);
     testbed::clock::threads(|scope| {
-        let paths =
-            [format!("{maps}/counts?resourceVersion={wanted}"), format!("{maps}?resourceVersion={wanted}")];
+        let paths = [
+            format!("{maps}/counts?resourceVersion={expected}"),
+            format!("{maps}?resourceVersion={expected}"),
+        ];
         let reads = paths.map(|path| {
             let api = world.api(2);
             scope.spawn(move || {
-                begun.wait();
+                barrier.wait();
                 api.get(&path)
             })
         });
 
-        begun.wait();
+        barrier.wait();
         let mut last = now;
         for n in 0..20 {
             let patch = json!({"data": {"n": n.to_string()}});
             last = version(&world.api(0).merge(&format!("{maps}/counts"), &patch).unwrap());
         }
 
-        assert!(last >= wanted);
+        assert!(last >= expected);
         let [object, list] = reads.map(|read| read.join().unwrap().unwrap());
-        assert!(version(&list) >= wanted, "{list}");
+        assert!(version(&list) >= expected, "{list}");
 
         let n = |object: &serde_json::Value| object["data"]["n"].as_str().unwrap_or("").to_string();
-        // Others may write between, and then it is there a little before the last of these.
+        // Other writes may reach the version shortly before the last patch does.
         assert!(n(&object).parse::<u64>().is_ok_and(|n| n > 3), "{object}");
         assert!(n(&list["items"][0]).parse::<u64>().is_ok_and(|n| n > 3), "{list}");
     });
 
     for path in [format!("{maps}/counts"), maps.to_string()] {
-        let began = testbed::clock::now();
-        let future = format!("{path}?resourceVersion={}", wanted + 1_000_000);
+        let started = testbed::clock::now();
+        let future = format!("{path}?resourceVersion={}", expected + 1_000_000);
         let error = world.api(2).get(&future).unwrap_err().to_string();
         assert!(error.contains("504") && error.contains("Too large resource version"), "{error}");
-        assert!(began.elapsed().as_millis() > 2_500, "it waited {:?}", began.elapsed());
+        assert!(started.elapsed().as_millis() > 2_500, "it waited {:?}", started.elapsed());
     }
 }

@@ -9,7 +9,7 @@ use crate::world::World;
 
 const FILES: [&str; 6] =
     ["guestbook.yaml", "site.yaml", "batch.yaml", "api.yaml", "exporter.yaml", "bundle.json"];
-/// Services with what they answer, each at every machine.
+/// The name, path and expected response of each Service.
 const SERVICES: [(&str, &str, &str); 5] = [
     ("guestbook", "/", "entries"),
     ("site", "/", "A site"),
@@ -33,7 +33,7 @@ fn ask(world: &World, host: usize, url: &str) -> Option<String> {
     output.success().then_some(output.stdout)
 }
 
-/// Applies a file; answers what it is warned of.
+/// Applies a file, and returns its warnings.
 fn apply(world: &World, file: &str) -> String {
     let applied = world.host(0).command(["skein", "apply", "-f", "-"]).stdin(text(file)).run().unwrap();
     assert!(applied.success(), "{file}: {}", applied.stderr);
@@ -49,15 +49,15 @@ fn load_images(world: &World) {
 pub fn six_applications_run_as_their_authors_mean_them(world: &World) {
     load_images(world);
     for file in FILES {
-        let said = apply(world, file);
-        assert!(!said.contains("Warning"), "{file}: {said}");
+        let output = apply(world, file);
+        assert!(!output.contains("Warning"), "{file}: {output}");
     }
 
-    for (name, path, wanted) in SERVICES {
+    for (name, path, expected) in SERVICES {
         let url = format!("http://{}{path}", address(&world.get(0, "service", name)));
         for host in 0..3 {
             world.until(&format!("{name} answers at host{}", host + 1), || {
-                ask(world, host, &url).is_some_and(|page| page.contains(wanted))
+                ask(world, host, &url).is_some_and(|page| page.contains(expected))
             });
         }
     }
@@ -75,14 +75,14 @@ pub fn six_applications_run_as_their_authors_mean_them(world: &World) {
 
 fn a_new_version_loses_no_request(world: &World) {
     let url = format!("http://{}/", address(&world.get(0, "service", "site")));
-    let over = AtomicBool::new(false);
-    let asked = AtomicUsize::new(0);
-
+    let done = AtomicBool::new(false);
+    let sent = AtomicUsize::new(0);
     let lost = AtomicUsize::new(0);
+
     testbed::clock::threads(|scope| {
         scope.spawn(|| {
-            while !over.load(Ordering::Relaxed) {
-                asked.fetch_add(1, Ordering::Relaxed);
+            while !done.load(Ordering::Relaxed) {
+                sent.fetch_add(1, Ordering::Relaxed);
                 lost.fetch_add(usize::from(ask(world, 1, &url).is_none()), Ordering::Relaxed);
             }
         });
@@ -90,7 +90,7 @@ fn a_new_version_loses_no_request(world: &World) {
         let new = text("site.yaml").replace("version: \"1\"", "version: \"2\"");
         world.host(0).command(["skein", "apply", "-f", "-"]).stdin(new).ok().unwrap();
 
-        world.until("all are of the new version", || {
+        world.until("all replicas are updated", || {
             let site = world.get(0, "deployment", "site");
             let status = &site["status"];
             status["observedGeneration"] == site["metadata"]["generation"]
@@ -99,17 +99,17 @@ fn a_new_version_loses_no_request(world: &World) {
                 && status["readyReplicas"] == 3
         });
 
-        over.store(true, Ordering::Relaxed);
+        done.store(true, Ordering::Relaxed);
     });
 
-    assert_eq!(lost.load(Ordering::Relaxed), 0, "of {}", asked.load(Ordering::Relaxed));
+    assert_eq!(lost.load(Ordering::Relaxed), 0, "of {}", sent.load(Ordering::Relaxed));
 }
 
-/// What the pod of this name answers, asked by its own name from another machine's pods.
+/// A file that a database pod serves, fetched by that pod's DNS name from another pod.
 fn member(world: &World, name: &str, file: &str) -> String {
     let url = format!("http://{name}.database:3306/{file}");
-    let asked = world.host(1).run(["skein", "exec", "database-2", "--", "wget", "-q", "-O", "-", &url]);
-    asked.unwrap().stdout
+    let output = world.host(1).run(["skein", "exec", "database-2", "--", "wget", "-q", "-O", "-", &url]);
+    output.unwrap().stdout
 }
 
 pub fn a_database_keeps_its_entries_and_is_copied_by_night(world: &World) {
@@ -132,8 +132,8 @@ pub fn a_database_keeps_its_entries_and_is_copied_by_night(world: &World) {
     assert_eq!(apply(world, "backup.yaml"), "");
 
     let words = ["create", "job", "copied-now", "--from=cronjob/backup"];
-    let (code, said) = crate::api::kubectl(world, &words, "");
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = crate::api::kubectl(world, &words, "");
+    assert_eq!(code, 0, "{output}");
 
     world.until("a copy is made", || world.get(0, "job", "copied-now")["status"]["succeeded"] == 1);
     assert!(world.run(0, &["skein", "logs", "job/copied-now"]).starts_with("first"));
@@ -149,8 +149,8 @@ pub fn a_database_keeps_its_entries_and_is_copied_by_night(world: &World) {
 
 pub fn a_collector_runs_on_every_machine(world: &World) {
     load_images(world);
-    let said = apply(world, "collector.yaml");
-    assert!(!said.contains("no effect"), "{said}");
+    let output = apply(world, "collector.yaml");
+    assert!(!output.contains("no effect"), "{output}");
 
     let set = || {
         let text = world.run(0, &["skein", "get", "ds", "collector", "-n", "collecting", "-o", "json"]);

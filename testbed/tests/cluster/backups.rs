@@ -14,12 +14,13 @@ const CLAIM: &str = "data-db-0";
 const FILES: &str = "echo first >rows; mkdir -m 2750 own; chown 70:71 own .; chmod 710 .; ln rows own/hard; ln -s /etc etc; mkfifo pipe";
 const LISTING: &str = "stat -c '%n %F %a %u:%g %h' . rows own own/hard etc pipe; readlink etc; cat rows";
 
-/// Runs a shell line with time for restic. Returns its exit code and both outputs.
+/// Runs a shell line with a long timeout. Returns its exit code and both outputs.
 pub fn attempt(world: &World, index: usize, line: &str) -> (i32, String) {
     let output = world.host(index).command(["sh", "-c", line]).limit(Duration::from_secs(400)).run().unwrap();
     (output.code().unwrap_or(-1), format!("{}{}", output.stdout, output.stderr))
 }
 
+/// Runs a shell line that must exit with `code` and print `text`. Returns both outputs.
 #[track_caller]
 pub fn expect(world: &World, index: usize, line: &str, code: i32, text: &str) -> String {
     let (actual, output) = attempt(world, index, line);
@@ -32,7 +33,7 @@ pub fn sh(world: &World, index: usize, line: &str) -> String {
     expect(world, index, line, 0, "")
 }
 
-/// Like [`World::until`], with time for restic.
+/// Like [`World::until`], with a timeout that suits restic.
 #[track_caller]
 pub fn until(world: &World, index: usize, what: &str, test: impl Fn() -> bool) {
     let found =
@@ -190,8 +191,8 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     let unused = sh(&world, 0, &format!("{restic} prune --dry-run --max-unused 0 | grep 'total prune'"));
     assert!(!unused.contains(" 0 blobs"), "nothing is pruned while the lost node may write: {unused}");
 
-    let kept = backups(&world, 0);
-    assert_eq!((kept.len(), &kept[0]["id"], &kept[0]["result"]), (1, &last["id"], &json!("partial")));
+    let listed = backups(&world, 0);
+    assert_eq!((listed.len(), &listed[0]["id"], &listed[0]["result"]), (1, &last["id"], &json!("partial")));
 
     expect(&world, spare, "skein cluster status", 0, "lacks the current data");
     let leader = usize::from(world.status(0).unwrap()["leader"] != "host1") * spare;
@@ -223,8 +224,9 @@ fn a_volume_is_restored_in_place_as_a_copy_and_after_its_node_died_during_a_back
     assert_eq!(sh(&world, 0, "skein run --rm -v copy:/data small:1 cat /data/dump"), "first\n");
 
     sh(&world, spare, &format!("skein backup rm {}", last["id"].as_str().unwrap()));
-    let left: Value = serde_json::from_str(&sh(&world, 0, &format!("{restic} snapshots --json"))).unwrap();
-    assert_eq!((&left[0]["tags"], &left[1]), (&json!(["foreign"]), &Value::Null));
+    let snapshots: Value =
+        serde_json::from_str(&sh(&world, 0, &format!("{restic} snapshots --json"))).unwrap();
+    assert_eq!((&snapshots[0]["tags"], &snapshots[1]), (&json!(["foreign"]), &Value::Null));
 
     sh(&world, 0, &format!("{restic} check --read-data"));
     expect(&world, 0, "skein node reset || true", 0, "the backup repository /srv/repository is on");
@@ -248,8 +250,7 @@ fn a_cluster_is_restored_from_a_scheduled_backup_although_the_leader_died_during
     expect(&world, 2, "grep -lx restic /proc/[0-9]*/comm 2>/dev/null | wc -l", 0, "0");
     until(&world, 1, "the backup has ended", || status(&world, 1)["last"]["result"] == "partial");
 
-    let leader = world.status(1).unwrap()["leader"].as_str().unwrap().to_string();
-    let leader = (0..3).find(|index| world.host(*index).name() == leader).unwrap();
+    let leader = world.leader(1).unwrap();
     start_long_backup(&world, 1, 2);
     world.host(leader).kill(Kind::Silent).unwrap();
     let witness = (leader + 1) % 3;

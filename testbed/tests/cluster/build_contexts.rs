@@ -15,12 +15,12 @@ pub fn contexts_come_from_git_archives_and_names(world: &World) {
     let run = |line: &str| sh(world, 0, &format!("cd /srv/contexts && {line}"));
 
     let git = "file:///srv/contexts/web.git";
-    for (context, wanted) in [
+    for (context, expected) in [
         (format!("{git}#v1:web"), "one\n"),
         (format!("{git}#:web"), "two\n"),
         ("- < web.tgz".into(), "two\n"),
     ] {
-        assert_eq!(run(&format!("skein build -q -o - {context} | tar -xO c/file")), wanted, "{context}");
+        assert_eq!(run(&format!("skein build -q -o - {context} | tar -xO c/file")), expected, "{context}");
     }
 
     for (arguments, words) in [

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::services::sh;
 use crate::world::{World, pod};
 
-/// Each after the one that it begins with.
+/// Base images come before the images that use them.
 const DOCKERFILES: [&str; 15] = [
     "base",
     "site",
@@ -28,10 +28,10 @@ const DOCKERFILES: [&str; 15] = [
     "shell",
 ];
 const BUILDAH: &str = "buildah --storage-driver vfs --root /srv/buildah --runroot /srv/buildah-run";
-/// buildah leaves the places of its mounts in images.
+/// buildah leaves its mount points in images.
 const ITS_OWN: [&str; 3] = ["etc/hostname", "etc/hosts", "etc/resolv.conf"];
 
-/// The files of an image as buildah unpacks it, and what its configuration says.
+/// The files of an image as buildah unpacks it, and the settings of its configuration.
 fn facts(world: &World, image: &str, config: &Value) -> BTreeSet<String> {
     let list = r"find . -mindepth 1 -printf '%P %y %m %U:%G %l\n'; find . -type f -links +1 -printf '%P linked\n'; find . -type f -size +0 -exec cksum {} +";
     // 'buildah from' would follow ONBUILD.
@@ -45,7 +45,7 @@ fn facts(world: &World, image: &str, config: &Value) -> BTreeSet<String> {
     );
 
     let files =
-        files.lines().filter(|line| !ITS_OWN.iter().any(|own| line.starts_with(own))).map(String::from);
+        files.lines().filter(|line| !ITS_OWN.iter().any(|path| line.starts_with(path))).map(String::from);
 
     let mut settings = Vec::new();
     for name in [
@@ -102,20 +102,20 @@ fn fifteen_dockerfiles_give_what_buildah_gives() {
             ),
         );
 
-        // By its id it has no name there, and buildah keeps its own.
+        // Saved by ID, the archive has no name that would replace buildah's image.
         sh(world, 0, &format!("id=$(skein build -q {flags}) && skein save -o /srv/{name}.tar $id"));
 
-        let told = |line: String| serde_json::from_str::<Value>(&sh(world, 0, &line)).unwrap();
+        let inspect = |line: String| serde_json::from_str::<Value>(&sh(world, 0, &line)).unwrap();
         let theirs = facts(
             world,
             &image,
-            &told(format!("{BUILDAH} inspect --type image {image}"))["Docker"]["config"],
+            &inspect(format!("{BUILDAH} inspect --type image {image}"))["Docker"]["config"],
         );
 
         let ours = facts(
             world,
             &format!("oci-archive:/srv/{name}.tar"),
-            &told(format!("skein image inspect {image}"))[0]["Config"],
+            &inspect(format!("skein image inspect {image}"))[0]["Config"],
         );
         assert!(ours.len() > 5, "{name}: {ours:?}");
 
@@ -126,7 +126,7 @@ fn fifteen_dockerfiles_give_what_buildah_gives() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-/// Builds in a directory of this name; all that is said.
+/// Builds in a directory of this name. Returns both outputs and the exit code.
 fn build(world: &World, host: usize, name: &str, flags: &str, dockerfile: &str) -> String {
     let line = format!(
         "mkdir -p /srv/{name} && cd /srv/{name} && cat > Dockerfile && skein build -t {name} {flags} . 2>&1; echo \"code $?\""
@@ -138,8 +138,11 @@ pub fn what_one_machine_builds_the_others_run_and_find_in_the_cache(world: &Worl
     let dockerfile = "FROM small:1\nARG WHO=world\nCOPY <<A /a\n'$WHO'\nA\nRUN cat <<B >> /a\n$WHO\nB\nRUN <<C\n#!/bin/sh\nnc kubernetes 443 -e true && echo script >> /a\nC\nCOPY note /\n";
     let built = |host, note: &str, flags| {
         sh(world, host, &format!("mkdir -p /srv/homemade && echo {note} > /srv/homemade/note"));
-        let said = build(world, host, "homemade", flags, dockerfile);
-        (said.matches("CACHED").count(), said.split_once("Built homemade ").expect(&said).1[..71].to_string())
+        let output = build(world, host, "homemade", flags, dockerfile);
+        (
+            output.matches("CACHED").count(),
+            output.split_once("Built homemade ").expect(&output).1[..71].to_string(),
+        )
     };
 
     let (cached, id) = built(0, "one", "");
@@ -182,8 +185,8 @@ pub fn a_build_that_fails_names_its_line_and_reaches_nothing_of_the_machine(worl
         ("COPY --chown=nobody Dockerfile /", "no nobody in /etc/passwd"),
         ("CPOY a b", "unknown instruction CPOY"),
     ] {
-        let said = build(world, 0, "failing", "-q", &format!("FROM small:1\n{step}\n"));
-        assert!(said.contains(words) && said.contains(&format!("2 | {step}\ncode 1")), "{said}");
+        let output = build(world, 0, "failing", "-q", &format!("FROM small:1\n{step}\n"));
+        assert!(output.contains(words) && output.contains(&format!("2 | {step}\ncode 1")), "{output}");
     }
 
     let endless = world
@@ -237,11 +240,14 @@ pub fn a_commit_holds_what_its_container_changed_and_nothing_more(world: &World)
     sh(world, 0, "skein exec worked true && skein stop worked");
     assert_eq!(sh(world, 0, "skein diff worked"), changes, "also once it is stopped");
 
-    // It counts in two files, which a commit reads long after each other.
+    // The container increments two files, which a commit reads at different times.
     let count = "cat /bin/busybox > /m; i=100000; while :; do i=$((i+1)); echo $i 1<> /a; echo $i 1<> /z; busybox usleep 1000; done";
     sh(world, 1, &format!("skein rm worked && skein run -d --name worked small:1 sh -c '{count}'"));
     world.until("it counts", || sh(world, 0, "skein diff worked").contains("A /z"));
     sh(world, 0, "skein commit worked worked:1 && skein rm -f worked");
-    let apart = sh(world, 1, "skein run --rm worked:1 sh -c 'echo $(($(cat /a) - $(cat /z)))'");
-    assert!(["0\n", "1\n"].contains(&apart.as_str()), "it stood still meanwhile: {apart}");
+    let difference = sh(world, 1, "skein run --rm worked:1 sh -c 'echo $(($(cat /a) - $(cat /z)))'");
+    assert!(
+        ["0\n", "1\n"].contains(&difference.as_str()),
+        "the container was paused during the commit: {difference}"
+    );
 }

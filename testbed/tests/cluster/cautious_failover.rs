@@ -165,9 +165,9 @@ fn start_preemptor(world: &World, node: &str, other: &str) {
 
     let mut urgent = preferring("urgent", node);
     urgent["spec"]["template"]["spec"]["priorityClassName"] = json!("high");
-    for (mut workload, place) in [(urgent, node), (with_local_volume(preferring("stored", other)), other)] {
+    for (mut workload, target) in [(urgent, node), (with_local_volume(preferring("stored", other)), other)] {
         workload["spec"]["template"]["spec"]["containers"][0]["resources"] = json!({"limits": {SLOT: "1"}});
-        start(world, &workload, place);
+        start(world, &workload, target);
     }
 }
 

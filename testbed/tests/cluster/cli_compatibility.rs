@@ -3,88 +3,91 @@
 use crate::world::{World, app, pod};
 
 /// Runs `skein` commands in a separate namespace, and returns their output.
-struct Cli<'a>(&'a World, &'static str);
+struct Cli<'a> {
+    world: &'a World,
+    namespace: &'static str,
+}
 
 impl Cli<'_> {
     fn output(&self, line: &str) -> String {
-        let line = format!("skein -n {} {line}", self.1);
-        self.0.run(0, &["sh", "-c", &line])
+        let line = format!("skein -n {} {line}", self.namespace);
+        self.world.run(0, &["sh", "-c", &line])
     }
 
     fn fails(&self, line: &str) -> String {
-        let line = format!("skein -n {} {line}", self.1);
-        self.0.fails(0, &["sh", "-c", &line])
+        let line = format!("skein -n {} {line}", self.namespace);
+        self.world.fails(0, &["sh", "-c", &line])
     }
 }
 
 pub fn objects_are_found_by_name_without_a_kind(world: &World) {
     world.own_maps("alone");
-    let typist = Cli(world, "alone");
-    let typed = |document| {
+    let cli = Cli { world, namespace: "alone" };
+    let apply_manifest = |document| {
         let apply = world.host(0).command(["skein", "apply", "-n", "alone", "-f", "-"]);
         apply.stdin(serde_json::Value::to_string(&document)).ok().unwrap();
     };
-    typed(app("front", 1));
-    typed(pod("lone", "echo one; echo two; exec sleep 1000", "Never"));
+    apply_manifest(app("front", 1));
+    apply_manifest(pod("lone", "echo one; echo two; exec sleep 1000", "Never"));
 
-    let status = typist.output("rollout status front --timeout=1m");
+    let status = cli.output("rollout status front --timeout=1m");
     assert!(status.ends_with("deployment \"front\" successfully rolled out\n"), "{status}");
-    assert_eq!(typist.output("scale front --replicas=2"), "deployment.apps/front scaled\n");
-    assert!(typist.output("describe front").contains("2 desired"));
-    assert!(typist.fails("scale lone --replicas=2").contains("named \"lone\""), "a pod has no replicas");
+    assert_eq!(cli.output("scale front --replicas=2"), "deployment.apps/front scaled\n");
+    assert!(cli.output("describe front").contains("2 desired"));
+    assert!(cli.fails("scale lone --replicas=2").contains("named \"lone\""), "a pod has no replicas");
 
-    world.until("it runs", || typist.output("get pod lone --no-headers").contains("Running"));
-    assert_eq!(typist.output("exec lone echo -n a"), "a", "without --");
-    assert_eq!(typist.output("logs lone --since=1h --tail=1"), "two\n");
+    world.until("it runs", || cli.output("get pod lone --no-headers").contains("Running"));
+    assert_eq!(cli.output("exec lone echo -n a"), "a", "without --");
+    assert_eq!(cli.output("logs lone --since=1h --tail=1"), "two\n");
 
     let name = "jsonpath='{.items[*].metadata.name}'";
     let two = "custom-columns=N:.metadata.name,C:.spec.containers[0].name";
-    assert_eq!(typist.output(&format!("get pods --field-selector metadata.name=lone -o {name}")), "lone");
-    assert_eq!(typist.output(&format!("get pod lone -o '{two}'")), "N      C\nlone   c\n");
+    assert_eq!(cli.output(&format!("get pods --field-selector metadata.name=lone -o {name}")), "lone");
+    assert_eq!(cli.output(&format!("get pod lone -o '{two}'")), "N      C\nlone   c\n");
 
     world.until("both run", || {
-        typist.output("get pods -l app=front --no-headers").matches("Running").count() == 2
+        cli.output("get pods -l app=front --no-headers").matches("Running").count() == 2
     });
-    let both = typist.output("logs -l app=front --prefix");
+    let both = cli.output("logs -l app=front --prefix");
     assert_eq!(both.matches("/c] ready\n").count(), 2, "{both}");
 
-    typed(serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "front"}}));
-    let said = typist.fails("delete front");
-    assert!(said.contains("front is ambiguous: specify configmap/front or deployment/front"), "{said}");
-    assert_eq!(typist.output("delete lone --force"), "pod/lone deleted\n");
+    apply_manifest(
+        serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "front"}}),
+    );
+    let output = cli.fails("delete front");
+    assert!(output.contains("front is ambiguous: specify configmap/front or deployment/front"), "{output}");
+    assert_eq!(cli.output("delete lone --force"), "pod/lone deleted\n");
 
     world.run(0, &["skein", "delete", "namespace", "alone"]);
 }
 
 pub fn imperative_commands_change_existing_objects(world: &World) {
     world.own_maps("changed");
-    let typist = Cli(world, "changed");
+    let cli = Cli { world, namespace: "changed" };
     let apply = world.host(0).command(["skein", "apply", "-n", "changed", "-f", "-"]);
     apply.stdin(app("shop", 1).to_string()).ok().unwrap();
 
-    let shop = |path: &str| typist.output(&format!("get deploy shop -o jsonpath='{{{path}}}'"));
-    typist.output("label shop tier=front");
-    assert_eq!(typist.output("label deploy/shop tier=front"), "deployment.apps/shop unchanged\n");
-    assert!(typist.fails("label shop tier=back").contains("has tier=front: use --overwrite"));
+    let shop = |path: &str| cli.output(&format!("get deploy shop -o jsonpath='{{{path}}}'"));
+    cli.output("label shop tier=front");
+    assert_eq!(cli.output("label deploy/shop tier=front"), "deployment.apps/shop unchanged\n");
+    assert!(cli.fails("label shop tier=back").contains("has tier=front: use --overwrite"));
 
-    typist.output("label shop tier- x/y=z");
-    typist.output("annotate deploy -l x/y=z note='two words'");
+    cli.output("label shop tier- x/y=z");
+    cli.output("annotate deploy -l x/y=z note='two words'");
     assert_eq!(shop(".metadata.labels"), r#"{"x/y":"z"}"#);
     assert_eq!(shop(".metadata.annotations.note"), "two words");
 
-    typist.output("patch shop -p 'spec: {template: {spec: {containers: [{name: c, tty: true}]}}}'");
-    typist.output(
+    cli.output("patch shop -p 'spec: {template: {spec: {containers: [{name: c, tty: true}]}}}'");
+    cli.output(
         "patch shop --type json -p '[{\"op\": \"replace\", \"path\": \"/spec/replicas\", \"value\": 0}]'",
     );
     assert!(
-        typist
-            .fails("set image shop d=small:2")
-            .contains("container \"d\" not found; available containers: c")
+        cli.fails("set image shop d=small:2").contains("container \"d\" not found; available containers: c")
     );
 
-    typist.output("set image shop c=small:2");
-    typist.output("set env shop A=1 B=2");
-    typist.output("set env shop A-");
+    cli.output("set image shop c=small:2");
+    cli.output("set env shop A=1 B=2");
+    cli.output("set env shop A-");
 
     let container = ".spec.template.spec.containers[0]";
     assert_eq!(
@@ -103,40 +106,40 @@ pub fn imperative_commands_change_existing_objects(world: &World) {
 
     let refused = edit("s/replicas: 0/replicas: many/").stderr;
     let (_, file) = refused.split_once("your changes are saved in ").expect(&refused);
-    let kept = world.run(0, &["cat", file.split(':').next().unwrap()]);
-    assert!(kept.contains("replicas: many"), "{kept}");
+    let saved = world.run(0, &["cat", file.split(':').next().unwrap()]);
+    assert!(saved.contains("replicas: many"), "{saved}");
 
     world.run(0, &["skein", "delete", "namespace", "changed"]);
 }
 
 pub fn imperative_commands_create_expose_and_wait_for_objects(world: &World) {
-    let typist = Cli(world, "typed");
-    assert_eq!(typist.output("create namespace typed"), "namespace/typed created\n");
-    assert!(typist.fails("create ns typed").contains("already exists"));
+    let cli = Cli { world, namespace: "typed" };
+    assert_eq!(cli.output("create namespace typed"), "namespace/typed created\n");
+    assert!(cli.fails("create ns typed").contains("already exists"));
 
-    typist.output("create configmap page --from-literal=text=hello --from-file=/etc/hostname");
-    assert_eq!(typist.output("get cm page -o jsonpath='{.data.text}'"), "hello");
+    cli.output("create configmap page --from-literal=text=hello --from-file=/etc/hostname");
+    assert_eq!(cli.output("get cm page -o jsonpath='{.data.text}'"), "hello");
 
-    typist.output("create secret generic key --from-literal=a=b");
-    assert_eq!(typist.output("get secret key -o jsonpath='{.data.a}'"), "Yg==");
+    cli.output("create secret generic key --from-literal=a=b");
+    assert_eq!(cli.output("get secret key -o jsonpath='{.data.a}'"), "Yg==");
 
     let command = "-- sh -c 'httpd -f -p 8080 -h /www'";
-    typist.output(&format!("create deployment door --image=small:1 --port=8080 {command}"));
+    cli.output(&format!("create deployment door --image=small:1 --port=8080 {command}"));
 
-    let shown = typist.output("create deployment other --image=small:1 --dry-run=client -o yaml");
+    let shown = cli.output("create deployment other --image=small:1 --dry-run=client -o yaml");
     let applied =
         world.host(0).command(["skein", "-n", "typed", "apply", "-f", "-"]).stdin(shown).ok().unwrap();
     assert_eq!(applied, "deployment.apps/other created\n");
 
-    let met = typist.output("wait --for=condition=available door --timeout=1m");
+    let met = cli.output("wait --for=condition=available door --timeout=1m");
     assert_eq!(met, "deployment.apps/door condition met\n");
 
-    typist.output("expose deployment door --port=80 --target-port=8080");
-    let address = typist.output("get service door -o jsonpath='{.spec.clusterIP}'");
+    cli.output("expose deployment door --port=80 --target-port=8080");
+    let address = cli.output("get service door -o jsonpath='{.spec.clusterIP}'");
     world.until("the service answers", || {
         world.host(1).run(["curl", "-sf", "-m", "2", &address]).unwrap().stdout == "hello\n"
     });
-    typist.output("create deployment bad --image=127.0.0.1:1/missing:1");
+    cli.output("create deployment bad --image=127.0.0.1:1/missing:1");
 
     let output =
         world.host(0).run(["skein", "-n", "typed", "rollout", "status", "bad", "--timeout=5s"]).unwrap();
@@ -144,10 +147,10 @@ pub fn imperative_commands_create_expose_and_wait_for_objects(world: &World) {
         !output.success() && output.stderr.contains("127.0.0.1:1/missing:1"),
         "the image is named: {output:?}"
     );
-    assert!(typist.fails("wait --for=condition=Ready pod -l app=bad --timeout=1s").contains("missing:1"));
+    assert!(cli.fails("wait --for=condition=Ready pod -l app=bad --timeout=1s").contains("missing:1"));
 
-    typist.output("delete deploy bad --no-wait");
-    assert!(typist.output("wait --for=delete deploy/bad").contains("deleted"));
+    cli.output("delete deploy bad --no-wait");
+    assert!(cli.output("wait --for=delete deploy/bad").contains("deleted"));
 
     // Its servers ignore signals.
     world.run(0, &["skein", "delete", "namespace", "typed", "--no-wait"]);
@@ -176,23 +179,23 @@ pub fn type_lines(world: &World, paragraph: &str, namespace: &str, files: &[(&st
     let directory = world.host(0).srv_path().join(namespace);
     std::fs::create_dir(&directory).unwrap();
 
-    for (name, text) in files.iter() {
+    for (name, text) in files {
         std::fs::write(directory.join(name), text).unwrap();
     }
 
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for line in paragraph.lines().filter(|line| !line.starts_with('#')) {
         let (code, rest) = line.split_once(' ').unwrap();
-        let (typed, expected) = rest.split_once(" => ").unwrap_or((rest, ""));
-        let script = format!("NS={namespace}; cd /srv/$NS {SHELL}\n{typed}");
+        let (command, expected) = rest.split_once(" => ").unwrap_or((rest, ""));
+        let script = format!("NS={namespace}; cd /srv/$NS {SHELL}\n{command}");
         let output = world.host(0).run(["bash", "-c", &script]).unwrap();
-        let said = format!("{}{}", output.stdout, output.stderr);
-        if output.code() != code.parse().ok() || !said.contains(expected) {
-            wrong.push(format!("{line}\n{:?} {said}", output.code()));
+        let text = format!("{}{}", output.stdout, output.stderr);
+        if output.code() != code.parse().ok() || !text.contains(expected) {
+            failures.push(format!("{line}\n{:?} {text}", output.code()));
         }
     }
 
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
     world.run(0, &["skein", "delete", "namespace", namespace, "--no-wait"]);
 }
 

@@ -6,6 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::wire::End;
 
+use crate::cases::{cases, run_in_order};
 use crate::world::{World, app, pod};
 
 const END: Duration = Duration::from_secs(20);
@@ -23,12 +24,12 @@ fn logs_are_followed_across_nodes_until_the_pod_exits(world: &World) {
     world.apply(0, &talker);
     world.until("the pod runs", || world.phase(0, "talker") == "Running");
 
-    let typed = world.host(0).spawn(["skein", "logs", "-f", "talker"]).unwrap();
+    let cli = world.host(0).spawn(["skein", "logs", "-f", "talker"]).unwrap();
     let address = "http://skein/api/v1/namespaces/default/pods/talker/log?follow=true";
     let curl = ["curl", "-sSN", "--unix-socket", "/run/skein/agent.sock", address];
-    let asked = world.host(0).spawn(curl).unwrap();
+    let api_client = world.host(0).spawn(curl).unwrap();
     let both_show = |text: &str| {
-        world.until("both show it", || typed.stdout() == text && asked.stdout() == text);
+        world.until("both show it", || cli.stdout() == text && api_client.stdout() == text);
     };
     both_show("one\n");
 
@@ -37,7 +38,7 @@ fn logs_are_followed_across_nodes_until_the_pod_exits(world: &World) {
     assert_eq!(world.run(0, &["skein", "logs", "talker"]), "one\ntwo\n", "without -f it does not wait");
 
     world.run(0, &["skein", "exec", "talker", "--", "touch", "/tmp/end"]);
-    for process in [typed, asked] {
+    for process in [cli, api_client] {
         let output = process.wait(END).unwrap();
         assert!(output.success() && output.stdout == "one\ntwo\n", "{output:?}");
     }
@@ -50,10 +51,10 @@ fn an_interrupted_log_stream_is_an_error(world: &World) {
     world.apply(0, &steady);
     world.until("the pod runs", || world.phase(0, "steady") == "Running");
 
-    let typed = world.host(0).spawn(["skein", "logs", "-f", "steady"]).unwrap();
-    world.until("it shows it", || typed.stdout() == "one\n");
+    let logs = world.host(0).spawn(["skein", "logs", "-f", "steady"]).unwrap();
+    world.until("it shows it", || logs.stdout() == "one\n");
     world.host(1).kill_agent(Signal::SIGKILL).unwrap();
-    let output = typed.wait(END).unwrap();
+    let output = logs.wait(END).unwrap();
     assert!(output.end == End::Code(1) && output.stderr.contains("c is still running"), "{output:?}");
 }
 
@@ -83,10 +84,11 @@ fn a_watch_shows_what_is_added_changed_and_deleted_until_it_is_interrupted(world
     world.apply(0, &map("new", json!({"a": "1"})));
     expected.push(("new", "1"));
     until_seen(&expected);
-    world.apply(0, &map("new", json!({"a": "1", "b": "2"})));
 
+    world.apply(0, &map("new", json!({"a": "1", "b": "2"})));
     expected.push(("new", "2"));
     until_seen(&expected);
+
     world.run(0, &["skein", "delete", "configmap", "new"]);
     expected.push(("new", "2"));
     until_seen(&expected);
@@ -161,21 +163,22 @@ fn color_is_used_only_on_terminals_that_allow_it(world: &World) {
 
     let cases = [(None, true), (Some(""), true), (Some("1"), false)];
     for (line, word) in lines.into_iter().zip(["error:", "error:", "Warning:"]) {
-        let colour = if word == "error:" { "31" } else { "33" };
-        let coloured = format!("\u{1b}[{colour}m{word}\u{1b}[0m ");
-        for (refused, colours) in cases {
+        let color = if word == "error:" { "31" } else { "33" };
+        let colored = format!("\u{1b}[{color}m{word}\u{1b}[0m ");
+        for (no_color, has_color) in cases {
             let mut command = world.host(0).command(["script", "-qec", line, "/dev/null"]);
-            if let Some(value) = refused {
+            if let Some(value) = no_color {
                 command = command.env("NO_COLOR", value);
             }
 
-            let said = command.run().unwrap().stdout;
-            let lines = said.lines().filter(|line| line.contains(word));
-            let wanted = lines.clone().count() > 0
-                && lines
-                    .clone()
-                    .all(|line| if colours { line.starts_with(&coloured) } else { line.starts_with(word) });
-            assert!(wanted && colours == said.contains('\u{1b}'), "{line}, NO_COLOR {refused:?}: {said:?}");
+            let output = command.run().unwrap().stdout;
+            let lines: Vec<&str> = output.lines().filter(|line| line.contains(word)).collect();
+            let prefix = if has_color { colored.as_str() } else { word };
+            let matches = !lines.is_empty() && lines.iter().all(|line| line.starts_with(prefix));
+            assert!(
+                matches && has_color == output.contains('\u{1b}'),
+                "{line}, NO_COLOR {no_color:?}: {output:?}"
+            );
         }
 
         let output = world.host(0).run(line.split(' ')).unwrap();
@@ -193,7 +196,7 @@ fn patches_of_each_kind_change_what_they_name(world: &World) {
 
     let patch =
         |kind: &str, body: Value| api.ask("PATCH", &path, &format!("application/{kind}"), &body.to_string());
-    let answer = patch(
+    let response = patch(
         "json-patch+json",
         json!([
             {"op": "test", "path": "/data/a", "value": "1"},
@@ -204,27 +207,27 @@ fn patches_of_each_kind_change_what_they_name(world: &World) {
         ]),
     );
 
-    let answer = answer.unwrap();
-    assert_eq!(answer["data"], json!({"a": "3", "c": "3"}));
-    assert_eq!(answer, api.get(&path).unwrap(), "what is answered is what is stored");
+    let response = response.unwrap();
+    assert_eq!(response["data"], json!({"a": "3", "c": "3"}));
+    assert_eq!(response, api.get(&path).unwrap(), "the response is the stored object");
 
     let failed = patch(
         "json-patch+json",
         json!([{"op": "replace", "path": "/data/a", "value": "9"}, {"op": "test", "path": "/data/c", "value": "4"}]),
     );
-    assert!(failed.unwrap_err().to_string().starts_with("422"), "its test does not hold");
-    assert_eq!(data(), json!({"a": "3", "c": "3"}), "none of it was done");
+    assert!(failed.unwrap_err().to_string().starts_with("422"), "the test operation fails");
+    assert_eq!(data(), json!({"a": "3", "c": "3"}), "no operation was applied");
 
-    let answer = patch(
+    let response = patch(
         "merge-patch+json",
         json!({"data": {"a": null, "d": "5"}, "metadata": {"labels": {"x/y": null, "k": "v"}}}),
     );
-    let answer = answer.unwrap();
+    let response = response.unwrap();
     assert_eq!(
-        (&answer["data"], &answer["metadata"]["labels"]),
+        (&response["data"], &response["metadata"]["labels"]),
         (&json!({"c": "3", "d": "5"}), &json!({"k": "v"}))
     );
-    assert_eq!(answer, api.get(&path).unwrap());
+    assert_eq!(response, api.get(&path).unwrap());
 }
 
 /// Two containers, each with an image and variables.
@@ -241,8 +244,7 @@ fn of_two(first: (&str, Value), second: (&str, Value)) -> Value {
 
 fn kubectl_changes_one_of_two_containers(world: &World) {
     world.run(0, &["skein", "image", "load", "--name", "small:2", "/srv/small.tar"]);
-    let kubeconfig = world.run(0, &["skein", "kubeconfig"]);
-    std::fs::write(world.host(0).srv_path().join("kubeconfig"), kubeconfig).unwrap();
+    world.write_kubeconfig();
 
     let apply = |document: &Value| {
         let line =
@@ -253,27 +255,30 @@ fn kubectl_changes_one_of_two_containers(world: &World) {
     let env = |pairs: &[(&str, &str)]| -> Value {
         pairs.iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
     };
-    let own = env(&[("A", "1"), ("B", "2")]);
-    let kept = env(&[("A", "one")]);
-    assert_eq!(apply(&of_two(("small:1", kept.clone()), ("small:1", own))), "deployment.apps/two created\n");
+    let initial = env(&[("A", "1"), ("B", "2")]);
+    let unchanged = env(&[("A", "one")]);
+    assert_eq!(
+        apply(&of_two(("small:1", unchanged.clone()), ("small:1", initial))),
+        "deployment.apps/two created\n"
+    );
 
     // A field of another writer, which kubectl must preserve.
     let path = "/apis/apps/v1/namespaces/default/deployments/two";
     let added = json!([{"op": "add", "path": "/spec/template/spec/containers/0/env/-", "value": {"name": "THEIRS", "value": "3"}}]);
     world.api(1).ask("PATCH", path, "application/json-patch+json", &added.to_string()).unwrap();
-    let second = of_two(("small:1", kept), ("small:2", env(&[("A", "9"), ("C", "4")])));
+    let second = of_two(("small:1", unchanged), ("small:2", env(&[("A", "9"), ("C", "4")])));
     assert_eq!(apply(&second), "deployment.apps/two configured\n");
 
     let containers = world.get(0, "deployment", "two")["spec"]["template"]["spec"]["containers"].clone();
-    let of = |index: usize, field: &str| containers[index][field].clone();
+    let field_of = |index: usize, field: &str| containers[index][field].clone();
     assert_eq!(containers.as_array().unwrap().len(), 2);
-    assert_eq!((of(0, "name"), of(0, "image")), (json!("c"), json!("small:1")));
-    assert_eq!(of(0, "env"), env(&[("A", "one"), ("THEIRS", "3")]));
-    assert_eq!((of(1, "name"), of(1, "image")), (json!("d"), json!("small:2")));
-    assert_eq!(of(1, "command"), json!(["sleep", "1000"]));
-    assert_eq!(of(1, "env"), env(&[("A", "9"), ("C", "4")]));
+    assert_eq!((field_of(0, "name"), field_of(0, "image")), (json!("c"), json!("small:1")));
+    assert_eq!(field_of(0, "env"), env(&[("A", "one"), ("THEIRS", "3")]));
+    assert_eq!((field_of(1, "name"), field_of(1, "image")), (json!("d"), json!("small:2")));
+    assert_eq!(field_of(1, "command"), json!(["sleep", "1000"]));
+    assert_eq!(field_of(1, "env"), env(&[("A", "9"), ("C", "4")]));
 
-    world.until("the new form runs", || {
+    world.until("the new template runs", || {
         let pods = world.get_list(0, "pods");
         let mut pods = pods.iter().filter(|pod| pod["metadata"]["labels"]["app"] == "two");
         pods.next().is_some_and(|pod| {
@@ -292,7 +297,7 @@ fn a_command_exits_quietly_when_its_output_is_closed(world: &World) {
     world.until("the pod runs", || world.phase(0, "chatty") == "Running");
 
     let pipe = "mkfifo /tmp/gone; exec 3<>/tmp/gone 4>/tmp/gone 3<&-; rm /tmp/gone";
-    for typed in [
+    for args in [
         "--help",
         "version",
         "get pods",
@@ -309,16 +314,16 @@ fn a_command_exits_quietly_when_its_output_is_closed(world: &World) {
         "kubeconfig",
         "scale deployment/none --replicas=1",
     ] {
-        let fails = typed.contains("none");
-        for to in [">&4", ">&4 2>&4", "<&- >&- 2>&-"] {
-            if to.contains(">&-") && (typed.contains("-f") || typed.contains("-w")) {
+        let fails = args.contains("none");
+        for redirection in [">&4", ">&4 2>&4", "<&- >&- 2>&-"] {
+            if redirection.contains(">&-") && (args.contains("-f") || args.contains("-w")) {
                 continue;
             }
 
-            let line = format!("{pipe}; timeout 20 skein {typed} {to}");
+            let line = format!("{pipe}; timeout 20 skein {args} {redirection}");
             let output = world.host(0).run(["sh", "-c", &line]).unwrap();
-            assert_eq!(output.success(), !fails, "{typed} {to}: {output:?}");
-            assert!(fails || output.stderr.is_empty(), "{typed} {to}: {output:?}");
+            assert_eq!(output.success(), !fails, "{args} {redirection}: {output:?}");
+            assert!(fails || output.stderr.is_empty(), "{args} {redirection}: {output:?}");
         }
     }
 
@@ -331,15 +336,17 @@ fn a_command_exits_quietly_when_its_output_is_closed(world: &World) {
 #[test]
 fn commands_show_watch_and_change_objects_on_any_node() {
     let world = World::of(2, "commands");
-    logs_are_followed_across_nodes_until_the_pod_exits(&world);
-    a_watch_shows_what_is_added_changed_and_deleted_until_it_is_interrupted(&world);
-    objects_are_shown_in_every_form(&world);
-    a_deployment_is_described_with_its_sets_and_events(&world);
 
-    color_is_used_only_on_terminals_that_allow_it(&world);
-    patches_of_each_kind_change_what_they_name(&world);
-    kubectl_changes_one_of_two_containers(&world);
-    crate::manifest_files::manifests_in_any_encoding_are_applied_read_back_and_deleted(&world);
-    a_command_exits_quietly_when_its_output_is_closed(&world);
-    an_interrupted_log_stream_is_an_error(&world);
+    run_in_order(cases![
+        logs_are_followed_across_nodes_until_the_pod_exits(&world),
+        a_watch_shows_what_is_added_changed_and_deleted_until_it_is_interrupted(&world),
+        objects_are_shown_in_every_form(&world),
+        a_deployment_is_described_with_its_sets_and_events(&world),
+        color_is_used_only_on_terminals_that_allow_it(&world),
+        patches_of_each_kind_change_what_they_name(&world),
+        kubectl_changes_one_of_two_containers(&world),
+        crate::manifest_files::manifests_in_any_encoding_are_applied_read_back_and_deleted(&world),
+        a_command_exits_quietly_when_its_output_is_closed(&world),
+        an_interrupted_log_stream_is_an_error(&world),
+    ]);
 }

@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 use testbed::Kind;
 use testbed::bed::OUTSIDE;
 
-use crate::disk::leader;
 use crate::ports::take;
 use crate::services::{TELL, service, sh};
 use crate::world::World;
@@ -69,7 +68,7 @@ fn own_ranges_and_port_carry_traffic_through_failover_restart_and_restore() {
 
     refused(world, 0, "skein init --vxlan-port 9", &["already a member"]);
 
-    let first = leader(world, 0).unwrap();
+    let first = world.leader(0).unwrap();
     let near = (first + 1) % 3;
     let far = (first + 2) % 3;
     serve(world, near, "client");
@@ -96,7 +95,7 @@ fn own_ranges_and_port_carry_traffic_through_failover_restart_and_restore() {
 
     // Another leader allocates from the same ranges.
     world.host(first).kill(Kind::Silent).unwrap();
-    world.until("a new leader", || leader(world, near).is_some_and(|new| new != first));
+    world.until("a new leader", || world.leader(near).is_some_and(|new| new != first));
 
     let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
     world.apply(
@@ -165,9 +164,9 @@ fn a_machine_that_the_network_does_not_fit_is_refused_before_anything_changes() 
         &["the Service range", "--service-cidr 10.43.0.0/16"],
     );
 
-    let taker = take(world, 0, 4789);
+    let socket = take(world, 0, 4789);
     refused(world, 0, init, &["4789/udp is in use", "--vxlan-port"]);
-    drop(taker);
+    drop(socket);
 
     assert!(
         world
@@ -188,11 +187,11 @@ fn a_machine_that_the_network_does_not_fit_is_refused_before_anything_changes() 
     assert_eq!((state(1), members()), (before, 1));
 
     sh(world, 1, "ip addr flush dev lan");
-    let taker = take(world, 1, 4789);
+    let socket = take(world, 1, 4789);
     refused(world, 1, &join, &["4789/udp is in use"]);
     assert_eq!(members(), 1);
 
-    drop(taker);
+    drop(socket);
     sh(world, 1, &join);
     refused(world, 2, &join, &["10.50.0.0/23 has addresses for 2 node", "--pod-cidr"]);
 

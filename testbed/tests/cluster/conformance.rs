@@ -42,12 +42,12 @@ fn run_to_end(world: &World, pod: &Value) -> String {
 }
 
 pub fn logs_and_hosts_files_have_the_bytes_that_clients_expect(world: &World) {
-    let mut writes = pod("exact-log", "cat /etc/hosts; echo -n abc; exit 1", "Never");
-    writes["spec"]["nodeName"] = json!(world.host(1).name());
-    writes["spec"]["hostAliases"] = json!([{"ip": "192.0.2.1", "hostnames": ["a", "b"]}]);
-    writes["spec"]["containers"][0]["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
+    let mut writer = pod("exact-log", "cat /etc/hosts; echo -n abc; exit 1", "Never");
+    writer["spec"]["nodeName"] = json!(world.host(1).name());
+    writer["spec"]["hostAliases"] = json!([{"ip": "192.0.2.1", "hostnames": ["a", "b"]}]);
+    writer["spec"]["containers"][0]["terminationMessagePolicy"] = json!("FallbackToLogsOnError");
 
-    let log = run_to_end(world, &writes);
+    let log = run_to_end(world, &writer);
     assert!(
         log.starts_with("# Kubernetes-managed hosts file.\n") && log.ends_with("192.0.2.1\ta\tb\nabc"),
         "{log:?}"
@@ -69,13 +69,13 @@ pub fn logs_and_hosts_files_have_the_bytes_that_clients_expect(world: &World) {
 }
 
 pub fn a_pod_that_cannot_start_says_why(world: &World) {
-    let mut waits = pod("bad-sub-path", "true", "Never");
-    waits["spec"]["volumes"] = json!([{"name": "v"}]);
-    waits["spec"]["initContainers"] = json!([{
+    let mut waiting = pod("bad-sub-path", "true", "Never");
+    waiting["spec"]["volumes"] = json!([{"name": "v"}]);
+    waiting["spec"]["initContainers"] = json!([{
         "name": "i", "image": "small:1", "env": [{"name": "X", "value": ".."}],
         "volumeMounts": [{"name": "v", "mountPath": "/v", "subPathExpr": "$(X)"}],
     }]);
-    world.apply(0, &waits);
+    world.apply(0, &waiting);
 
     let status = || world.get(0, "pod", "bad-sub-path")["status"].take();
     world.until("it names the reason", || {

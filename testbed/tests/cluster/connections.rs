@@ -26,8 +26,8 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
         (0..5).partition(|index| voters.contains(&json!(world.host(*index).name())));
     let voter = voters[0];
     let reader = observers[0];
-
     let writer = observers[1];
+
     let mut quiet =
         pod("quiet", "echo first; until [ -e /go ]; do sleep 0.1; done; echo second; sleep 1000", "Never");
     quiet["spec"]["nodeName"] = json!(world.host(writer).name());
@@ -40,15 +40,15 @@ fn idle_connections_close_while_silent_streams_gossip_and_removal_keep_working()
     world.until("the log is followed", || log() == "first\n");
 
     // A node that starts connects to all others. Only some of those connections are needed for long.
-    let all = |name| (0..5).map(|index| metric(&world, index, name)).sum::<usize>();
+    let total = |name| (0..5).map(|index| metric(&world, index, name)).sum::<usize>();
     let followed = testbed::clock::now();
-    let open = all("skein_mesh_connections");
-    let opened = all("skein_mesh_connections_opened_total");
+    let open = total("skein_mesh_connections");
+    let opened = total("skein_mesh_connections_opened_total");
     world.until("connections close, and the log has been silent for longer than that takes", || {
-        followed.elapsed() > Duration::from_secs(28) && all("skein_mesh_connections") < open
+        followed.elapsed() > Duration::from_secs(28) && total("skein_mesh_connections") < open
     });
 
-    let handshakes = (all("skein_mesh_connections_opened_total") - opened) / 2;
+    let handshakes = (total("skein_mesh_connections_opened_total") - opened) / 2;
     assert!(handshakes < 30, "{handshakes} handshakes for more than 500 probes");
 
     world.run(voter, &["skein", "exec", "quiet", "--", "sh", "-c", "echo >/go"]);

@@ -11,6 +11,7 @@ use serde_json::json;
 use testbed::Kind;
 use testbed::bed::OUTSIDE;
 
+use crate::cases::{cases, run_in_order};
 use crate::world::{World, pod};
 
 /// A shell on the first host.
@@ -35,8 +36,8 @@ impl Shell<'_> {
         assert!(text.contains(words), "{line}: {text}");
     }
 
-    fn until(&self, line: &str, wanted: &str) {
-        self.0.until(&format!("{line} prints {wanted}"), || self.attempt(line).as_deref() == Ok(wanted));
+    fn until(&self, line: &str, expected: &str) {
+        self.0.until(&format!("{line} prints {expected}"), || self.attempt(line).as_deref() == Ok(expected));
     }
 
     /// Builds `app:1` with this text in /version, and returns its digest.
@@ -126,9 +127,12 @@ fn a_container_keeps_its_image_and_volumes_through_retagging_reboot_and_reschedu
 #[test]
 fn anonymous_volumes_mount_options_and_port_ranges_follow_docker() {
     let world = &World::of(1, "mounts");
-    anonymous_volumes_outlive_their_container(&Shell(world));
-    mount_options_take_effect(&Shell(world));
-    port_ranges_are_printed_as_ranges(&Shell(world));
+
+    run_in_order(cases![
+        anonymous_volumes_outlive_their_container(&Shell(world)),
+        mount_options_take_effect(&Shell(world)),
+        port_ranges_are_printed_as_ranges(&Shell(world)),
+    ]);
 }
 
 fn anonymous_volumes_outlive_their_container(sh: &Shell<'_>) {
@@ -179,6 +183,7 @@ fn mount_options_take_effect(sh: &Shell<'_>) {
     sh.fails(&run("src=s,dst=/x,readonyl", "true"), "unknown option \"readonyl\"");
     sh.fails(&run("src=n,dst=/x,volume-opt=type=none", "true"), "use a bind mount");
     assert_eq!(sh.run(&run("dst=/www,volume-nocopy", "ls /www")), "");
+
     let tmpfs = "sh -c 'busybox stat -c %a:%u /y; busybox grep \" /y \" /proc/mounts'";
     let shown = sh.run(&run("type=tmpfs,dst=/y,tmpfs-size=1m,tmpfs-mode=1770", tmpfs));
     assert!(shown.starts_with("1770:0") && shown.contains("size=1024k"), "{shown}");
@@ -300,15 +305,15 @@ fn udp_flows_that_began_earlier_reach_a_port_once_it_is_published() {
     let pid = sh.run("busybox pidof sleep");
     let network = File::open(format!("/proc/{init}/root/proc/{pid}/ns/net")).unwrap();
     let bind = || setns(&network, CloneFlags::CLONE_NEWNET).map(|()| UdpSocket::bind("0.0.0.0:514"));
-    let own = world.host(0).within(bind).unwrap().unwrap().unwrap();
+    let in_container = world.host(0).within(bind).unwrap().unwrap().unwrap();
     let peer = outside();
-    own.send_to(b"x", (OUTSIDE, peer.local_addr().unwrap().port())).unwrap();
+    in_container.send_to(b"x", (OUTSIDE, peer.local_addr().unwrap().port())).unwrap();
     peer.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
 
     let (_, sender) = peer.recv_from(&mut [0]).unwrap();
     assert_eq!(sender, (node, 514).into());
 
-    drop((own, network));
+    drop((in_container, network));
     while_sending(&peer, &sender.to_string(), || {
         run("-p 514:514/udp");
         until_received(&sh, "the flow of the previous container");

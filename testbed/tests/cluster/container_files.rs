@@ -5,6 +5,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use testbed::Kind;
 
+use crate::cases::{Stage, cases, run_stages};
 use crate::world::World;
 
 /// Runs lines in a shell in host1's /srv.
@@ -33,14 +34,15 @@ impl Shell<'_> {
     /// Each line prints these words. After `!`, it fails and prints them among others.
     #[track_caller]
     fn check(&self, lines: &[(&str, &str)]) {
-        let wrong =
-            lines.iter().filter_map(|(line, wanted)| match (self.attempt(line), wanted.strip_prefix('!')) {
-                (Ok(text), None) if text == *wanted => None,
-                (Err(text), Some(words)) if text.contains(words) => None,
-                (found, _) => Some(format!("{line}\n  wanted {wanted:?}\n  found {found:?}")),
-            });
+        let mut wrong = Vec::new();
+        for (line, expected) in lines {
+            match (self.attempt(line), expected.strip_prefix('!')) {
+                (Ok(text), None) if text == *expected => {}
+                (Err(text), Some(words)) if text.contains(words) => {}
+                (found, _) => wrong.push(format!("{line}\n  expected {expected:?}\n  found {found:?}")),
+            }
+        }
 
-        let wrong: Vec<String> = wrong.collect();
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     }
 
@@ -72,20 +74,28 @@ fn process_settings_logs_and_copies_work_through_another_node_and_across_failure
     let setup = "cd /srv; mkdir gpu shared; mknod gpu/card c 1 7; echo host > secret; echo old > one";
     world.run(2, &["sh", "-ec", setup]);
 
-    let parts = [process_settings, pod_security, logs, copies_follow_dockers_rules, copies_in_every_state];
-    testbed::clock::threads(|scope| {
-        for part in parts {
-            scope.spawn(move || part(sh));
-        }
-    });
+    run_stages([
+        Stage::concurrent(cases![
+            process_settings(sh),
+            pod_security(sh),
+            logs(sh),
+            copies_follow_dockers_rules(sh),
+            copies_in_every_state(sh)
+        ]),
+        // These use the containers and files of the cases above.
+        Stage::in_order(cases![
+            copies_change_only_mounted_host_files(world),
+            memory_stays_flat(sh),
+            failures(sh)
+        ]),
+    ]);
+}
 
+fn copies_change_only_mounted_host_files(world: &World) {
     assert_eq!(
         world.run(2, &["sh", "-c", "cd /srv; cat secret one shared/file; ls /dev/absent 2>&-; true"]),
         "host\nnew\nnew\n"
     );
-
-    memory_stays_flat(sh);
-    failures(sh);
 }
 
 fn memory_stays_flat(sh: &Shell<'_>) {
@@ -255,6 +265,7 @@ fn failures(sh: &Shell<'_>) {
     node.kill(Kind::Silent).unwrap();
     let _reader = sh.0.host(0).spawn(["sh", "-c", "cat /srv/hold > /dev/null"]).unwrap();
     assert_fails(download, "the copy is incomplete");
+
     node.boot().unwrap();
     node.start_agent().unwrap();
     sh.0.until("the node is back", || sh.attempt("skein cp kept:/www/big again; cmp big again").is_ok());

@@ -16,7 +16,7 @@ fn field(user: &User, name: &str, path: &str) -> String {
     user.ends(&format!("skein inspect -f '{{{{.State.{path}}}}}' {name}")).1
 }
 
-/// Whether a container on the first host is running or frozen, judged by its counter.
+/// Whether a container on the first host runs and is not frozen, judged by its counter.
 fn counts(user: &User, name: &str) -> bool {
     let size = format!("wc -c < /proc/{}/root/count", field(user, name, "Pid"));
     let sizes = user.says(&format!("{size}; sleep 0.5; {size}"));

@@ -296,19 +296,19 @@ fn own_servers_get_the_other_names(world: &World) {
 
     let netns =
         |name| format!("/run/skein/netns/{}", world.get(0, "pod", name)["metadata"]["uid"].as_str().unwrap());
-    let of_hole = format!("/proc/{}/root{}", world.host(1).init_pid().unwrap(), netns("hole"));
+    let hole_netns = format!("/proc/{}/root{}", world.host(1).init_pid().unwrap(), netns("hole"));
     let sockets = [
         world.host(1).within(|| UdpSocket::bind("127.0.0.53:53")).unwrap(),
         world.host(0).within(|| UdpSocket::bind((lan, 53))).unwrap(),
-        netfabric::inside(of_hole.as_ref(), || UdpSocket::bind("127.0.0.1:53")),
+        netfabric::inside(hole_netns.as_ref(), || UdpSocket::bind("127.0.0.1:53")),
     ];
 
     let sockets = sockets.map(|socket| socket.unwrap());
-    for socket in sockets.iter() {
+    for socket in &sockets {
         socket.set_nonblocking(true).unwrap();
     }
 
-    let ask = |line: String| {
+    let run_serving_dns = |line: String| {
         let process = world
             .host(1)
             .spawn(["sh", "-c", &format!("{line} >/srv/part 2>&1; mv /srv/part /srv/answer")])
@@ -329,20 +329,20 @@ fn own_servers_get_the_other_names(world: &World) {
         answer
     };
 
-    let lookup = |from: &str, name: &str| ask(format!("skein exec {from} nslookup {name}"));
+    let lookup = |from: &str, name: &str| run_serving_dns(format!("skein exec {from} nslookup {name}"));
     world.until("the node uses its new server", || lookup("plain", "mirror").contains("192.0.2.1\n"));
 
-    for (from, wanted) in [("client", "192.0.2.2\n"), ("hole", "192.0.2.3\n"), ("locked", "SERVFAIL")] {
+    for (from, expected) in [("client", "192.0.2.2\n"), ("hole", "192.0.2.3\n"), ("locked", "SERVFAIL")] {
         for name in ["mirror", "mirror.lan"] {
             let answer = lookup(from, name);
-            assert!(answer.contains(wanted), "{from} {name}: {answer}");
+            assert!(answer.contains(expected), "{from} {name}: {answer}");
         }
     }
 
     assert!(lookup("client", "hole").contains(&address(world, "hole", "n")));
     assert!(sh(world, 0, "skein exec hole cat /etc/resolv.conf").contains("attempts:1"));
 
-    let first = ask(format!("skein run --rm --dns {lan} small:1 nslookup mirror.lan"));
+    let first = run_serving_dns(format!("skein run --rm --dns {lan} small:1 nslookup mirror.lan"));
     assert!(first.contains("192.0.2.2\n"), "{first}");
 
     drop(sockets);

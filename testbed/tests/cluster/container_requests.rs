@@ -8,11 +8,10 @@ use crate::services::sh;
 use crate::world::World;
 
 /// The outputs of the same command, run on three nodes at once, twice on each. `$I` numbers them.
-#[expect(clippy::disallowed_methods, reason = "the commands run at the same time")]
 fn race(world: &World, line: &str) -> Vec<testbed::Output> {
     let start =
         |index: usize| world.host(index % 3).run(["sh", "-c", &format!("I={index}; {line}")]).unwrap();
-    std::thread::scope(|scope| {
+    testbed::clock::threads(|scope| {
         let runs: Vec<_> = (0..6).map(|index| scope.spawn(move || start(index))).collect();
         runs.into_iter().map(|run| run.join().unwrap()).collect()
     })

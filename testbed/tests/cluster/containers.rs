@@ -4,18 +4,15 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::Kind;
 
+use crate::services::sh;
 use crate::world::{World, app};
 
-fn sh(world: &World, host: usize, line: &str) -> String {
-    world.run(host, &["sh", "-c", line])
-}
-
-/// What a command prints on both outputs, and its exit code.
+/// The exit code and both outputs of a shell line on the first host.
 fn ends(world: &World, line: &str) -> (i32, String) {
     let output = world.host(0).run(["sh", "-c", &format!("{{ {line}; }} 2>&1; echo \"=$?\"")]).unwrap();
     let text = output.stdout;
-    let (said, code) = text.trim_end().rsplit_once('=').unwrap();
-    (code.parse().unwrap(), said.trim_end().to_string())
+    let (output, code) = text.trim_end().rsplit_once('=').unwrap();
+    (code.parse().unwrap(), output.trim_end().to_string())
 }
 
 pub fn docker_s_words_run_stop_start_and_remove_containers(world: &World) {
@@ -26,11 +23,11 @@ pub fn docker_s_words_run_stop_start_and_remove_containers(world: &World) {
         (7, "b /tmp".into())
     );
 
-    let (code, said) = ends(world, "skein run --rm small:1 nothing-of-that-name");
-    assert!(code == 127 && said.contains("nothing-of-that-name"), "{code}: {said}");
+    let (code, output) = ends(world, "skein run --rm small:1 nothing-of-that-name");
+    assert!(code == 127 && output.contains("nothing-of-that-name"), "{code}: {output}");
 
-    let (code, said) = ends(world, "skein run --rm --pull never none:1");
-    assert!(code == 125 && said.contains("skein pull none:1"), "{code}: {said}");
+    let (code, output) = ends(world, "skein run --rm --pull never none:1");
+    assert!(code == 125 && output.contains("skein pull none:1"), "{code}: {output}");
     assert!(!sh(world, 0, "skein ps -a").contains("small-"), "--rm removes it");
 
     let id = sh(world, 0, "skein run -d --name kept small:1 sh -c 'echo x >> /count; sleep 1000'");
@@ -85,30 +82,33 @@ pub fn docker_s_words_run_stop_start_and_remove_containers(world: &World) {
     sh(world, 0, "skein volume rm things");
 }
 
-/// Types lines in a namespace of its own.
-pub struct User<'a>(&'a World, &'a str);
+/// Runs shell lines whose `skein` commands use a separate namespace.
+pub struct User<'a> {
+    world: &'a World,
+    namespace: &'a str,
+}
 
 impl<'a> User<'a> {
     pub fn new(world: &'a World, namespace: &'a str) -> User<'a> {
         world.run(0, &["skein", "create", "namespace", namespace]);
-        User(world, namespace)
+        User { world, namespace }
     }
 
     pub fn ends(&self, line: &str) -> (i32, String) {
-        ends(self.0, &line.replace("skein ", &format!("skein -n {} ", self.1)))
+        ends(self.world, &line.replace("skein ", &format!("skein -n {} ", self.namespace)))
     }
 
     #[track_caller]
     pub fn says(&self, line: &str) -> String {
-        let (code, said) = self.ends(line);
-        assert_eq!(code, 0, "{line}: {said}");
-        said
+        let (code, output) = self.ends(line);
+        assert_eq!(code, 0, "{line}: {output}");
+        output
     }
 
     #[track_caller]
-    pub fn fails(&self, line: &str, wanted: i32, words: &str) {
-        let (code, said) = self.ends(line);
-        assert!(code == wanted && said.contains(words), "{line}: {code}: {said}");
+    pub fn fails(&self, line: &str, expected: i32, words: &str) {
+        let (code, output) = self.ends(line);
+        assert!(code == expected && output.contains(words), "{line}: {code}: {output}");
     }
 }
 
@@ -147,7 +147,9 @@ pub fn docker_s_run_ends_with_the_reason_where_nothing_can_run(world: &World) {
 
     user.fails("skein start first", 1, "belongs to second");
     user.says("skein rm -f second && skein start first");
-    world.until("the port is its own again", || user.ends(&format!("curl -s localhost:{port}")).1 == "hello");
+    world.until("the first container has its port again", || {
+        user.ends(&format!("curl -s localhost:{port}")).1 == "hello"
+    });
     user.says("skein rm -f first");
 }
 
@@ -226,7 +228,7 @@ fn containers_outlast_their_agent_and_move_or_wait_when_their_machine_dies() {
     user.fails("skein start rests", 1, "host3, which is not ready");
     world.host(2).boot().unwrap();
     world.host(2).start_agent().unwrap();
-    world.until("the machine is back", || states() == "running running exited exited");
+    world.until("the node is back", || states() == "running running exited exited");
     world.until("it starts containers", || user.ends("skein start rests ends").0 == 0);
 
     let counts = "for name in moves waits rests ends; do skein exec $name cat /count | wc -l; done | xargs";

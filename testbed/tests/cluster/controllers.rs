@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::cases::{cases, run_in_order};
 use crate::world::{World, app, pod};
 
 const CORE: &str = "/api/v1/namespaces/default";
@@ -10,11 +11,14 @@ const APPS: &str = "/apis/apps/v1/namespaces/default";
 #[test]
 fn rollouts_deletions_and_scaling_spare_what_serves() {
     let world = World::of(1, "controllers");
-    broken_rollouts_keep_the_working_pods(&world);
-    an_ownership_cycle_is_deleted(&world);
-    a_namespace_deletes_its_pods_first(&world);
-    a_job_adopts_its_pod_again(&world);
-    an_unready_stateful_set_does_not_shrink(&world);
+
+    run_in_order(cases![
+        broken_rollouts_keep_the_working_pods(&world),
+        an_ownership_cycle_is_deleted(&world),
+        a_namespace_deletes_its_pods_first(&world),
+        a_job_adopts_its_pod_again(&world),
+        an_unready_stateful_set_does_not_shrink(&world),
+    ]);
 }
 
 fn merge(world: &World, path: &str, patch: &Value) {

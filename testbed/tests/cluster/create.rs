@@ -8,24 +8,25 @@ use crate::world::World;
 const DRY: [&str; 3] = ["--dry-run=server", "-o", "json"];
 
 fn succeeds(world: &World, words: &[&str], stdin: &str) -> String {
-    let (code, said) = kubectl(world, words, stdin);
-    assert_eq!(code, 0, "{words:?}: {said}");
-    said
+    let (code, output) = kubectl(world, words, stdin);
+    assert_eq!(code, 0, "{words:?}: {output}");
+    output
 }
 
-/// The object that was answered, before any warnings.
-fn shown(said: &str) -> Value {
-    serde_json::Deserializer::from_str(said).into_iter().next().unwrap().unwrap()
+/// The object in kubectl's output, which warnings may follow.
+fn shown(output: &str) -> Value {
+    serde_json::Deserializer::from_str(output).into_iter().next().unwrap().unwrap()
 }
 
-/// Without what the server chose.
+/// Removes the fields that the server generates.
 fn meant(object: &Value) -> Value {
     match object {
         Value::Object(map) => {
-            let chosen =
+            let generated =
                 ["uid", "resourceVersion", "creationTimestamp", "clusterIP", "clusterIPs", "nodePort"];
-            let is_chosen = |key: &String| chosen.contains(&key.as_str()) || key.ends_with("controller-uid");
-            let fields = map.iter().filter(|(key, _)| !is_chosen(key));
+            let is_generated =
+                |key: &String| generated.contains(&key.as_str()) || key.ends_with("controller-uid");
+            let fields = map.iter().filter(|(key, _)| !is_generated(key));
             fields.map(|(key, value)| (key.clone(), meant(value))).collect()
         }
         Value::Array(items) => items.iter().map(meant).collect(),
@@ -71,26 +72,24 @@ pub fn what_kubectl_creates_by_words_is_what_it_creates_of_a_document(world: &Wo
 
     for words in all {
         let line = [&["create"], words].concat();
-        let (end, flags) = line
-            .iter()
-            .position(|word| *word == "--")
-            .map_or((&[][..], &line[..]), |at| (&line[at..], &line[..at]));
-        let create = |how: &[&str]| succeeds(world, &[flags, how, end].concat(), "");
+        let separator = line.iter().position(|word| *word == "--").unwrap_or(line.len());
+        let (flags, command) = line.split_at(separator);
+        let create = |dry_run: &[&str]| succeeds(world, &[flags, dry_run, command].concat(), "");
 
         let document = create(&["--dry-run=client", "-o", "json"]);
-        let of_document = succeeds(world, &[&["create", "-f", "-"], &DRY[..]].concat(), &document);
-        assert_eq!(meant(&shown(&create(&DRY))), meant(&shown(&of_document)), "{words:?}");
+        let from_document = succeeds(world, &[&["create", "-f", "-"], &DRY[..]].concat(), &document);
+        assert_eq!(meant(&shown(&create(&DRY))), meant(&shown(&from_document)), "{words:?}");
     }
 }
 
 pub fn what_nothing_acts_upon_is_kept_as_it_was_applied(world: &World) {
     let file = include_str!("../applications/rules.yaml");
     let apply = || succeeds(world, &["apply", "-f", "-"], file);
-    let said = apply();
+    let output = apply();
     let warning = "Warning: CSIDriver is stored but";
     assert!(
-        said.contains(warning) && said.contains("networkpolicy.networking.k8s.io/rules created"),
-        "{said}"
+        output.contains(warning) && output.contains("networkpolicy.networking.k8s.io/rules created"),
+        "{output}"
     );
 
     let read = || -> Value {
@@ -107,45 +106,48 @@ pub fn what_nothing_acts_upon_is_kept_as_it_was_applied(world: &World) {
 }
 
 pub fn kubectl_creates_exposes_runs_and_deletes(world: &World) {
-    let made = |words: &[&str]| succeeds(world, words, "");
-    assert_eq!(made(&["create", "namespace", "made"]), "namespace/made created\n");
+    let run = |words: &[&str]| succeeds(world, words, "");
+    assert_eq!(run(&["create", "namespace", "made"]), "namespace/made created\n");
 
-    let within = |words: &[&str]| made(&[&["-n", "made"], words].concat());
-    assert_eq!(within(&["create", "configmap", "c", "--from-literal=a=b"]), "configmap/c created\n");
-    assert_eq!(within(&["get", "configmap", "c", "-o", "jsonpath={.data.a}"]), "b");
+    let in_namespace = |words: &[&str]| run(&[&["-n", "made"], words].concat());
+    assert_eq!(in_namespace(&["create", "configmap", "c", "--from-literal=a=b"]), "configmap/c created\n");
+    assert_eq!(in_namespace(&["get", "configmap", "c", "-o", "jsonpath={.data.a}"]), "b");
 
     let web = ["create", "deployment", "web", "--image=small:1", "--replicas=1", "--", "sleep", "1000"];
-    assert_eq!(within(&web), "deployment.apps/web created\n");
-    assert_eq!(within(&["expose", "deployment", "web", "--port=80"]), "service/web exposed\n");
+    assert_eq!(in_namespace(&web), "deployment.apps/web created\n");
+    assert_eq!(in_namespace(&["expose", "deployment", "web", "--port=80"]), "service/web exposed\n");
 
-    let said = within(&["autoscale", "deployment", "web", "--max=3", "--cpu-percent=80"]);
-    assert!(said.contains("horizontalpodautoscaler.autoscaling/web autoscaled"), "{said}");
+    let output = in_namespace(&["autoscale", "deployment", "web", "--max=3", "--cpu-percent=80"]);
+    assert!(output.contains("horizontalpodautoscaler.autoscaling/web autoscaled"), "{output}");
 
     let target = "jsonpath={.spec.metrics[0].resource.target.averageUtilization}";
-    assert_eq!(within(&["get", "hpa", "web", "-o", target]), "80");
+    assert_eq!(in_namespace(&["get", "hpa", "web", "-o", target]), "80");
     assert_eq!(
-        within(&["run", "one", "--image=small:1", "--restart=Never", "--", "true"]),
+        in_namespace(&["run", "one", "--image=small:1", "--restart=Never", "--", "true"]),
         "pod/one created\n"
     );
-    assert_eq!(within(&["create", "job", "j", "--image=small:1", "--", "true"]), "job.batch/j created\n");
+    assert_eq!(
+        in_namespace(&["create", "job", "j", "--image=small:1", "--", "true"]),
+        "job.batch/j created\n"
+    );
 
-    within(&["wait", "--for=condition=complete", "job/j", "--timeout=30s"]);
-    within(&["rollout", "status", "deployment/web", "--timeout=30s"]);
-    let (code, said) = kubectl(world, &["-n", "made", "create", "configmap", "c"], "");
-    assert!(code == 1 && said.contains("configmaps \"c\" already exists"), "{said}");
+    in_namespace(&["wait", "--for=condition=complete", "job/j", "--timeout=30s"]);
+    in_namespace(&["rollout", "status", "deployment/web", "--timeout=30s"]);
+    let (code, output) = kubectl(world, &["-n", "made", "create", "configmap", "c"], "");
+    assert!(code == 1 && output.contains("configmaps \"c\" already exists"), "{output}");
 
-    let (code, said) = kubectl(world, &["-n", "made", "create", "configmap", "C"], "");
-    assert!(code == 1 && said.contains("ConfigMap \"C\" is invalid"), "{said}");
+    let (code, output) = kubectl(world, &["-n", "made", "create", "configmap", "C"], "");
+    assert!(code == 1 && output.contains("ConfigMap \"C\" is invalid"), "{output}");
 
     for (words, why) in [
         (&["create", "token", "none"][..], "serviceaccounts \"none\" not found"),
         (&["create", "job", "k", "--from=cronjob/k"], "cronjobs.batch \"k\" not found"),
     ] {
-        let (code, said) = kubectl(world, words, "");
-        assert!(code == 1 && said.contains(why), "{said}");
+        let (code, output) = kubectl(world, words, "");
+        assert!(code == 1 && output.contains(why), "{output}");
     }
 
-    made(&["delete", "namespace", "made", "--wait=false"]);
+    run(&["delete", "namespace", "made", "--wait=false"]);
 }
 
 pub fn a_body_that_cannot_be_read_is_answered_with_why(world: &World) {
@@ -165,21 +167,21 @@ pub fn a_body_that_cannot_be_read_is_answered_with_why(world: &World) {
 
 pub fn kubectl_auth_says_who_asks_and_what_is_allowed(world: &World) {
     let auth = |words: &[&str]| kubectl(world, &[&["auth"], words].concat(), "");
-    let (code, said) = auth(&["whoami", "-o", "json"]);
-    let review: Value = serde_json::from_str(&said).unwrap();
+    let (code, output) = auth(&["whoami", "-o", "json"]);
+    let review: Value = serde_json::from_str(&output).unwrap();
     let groups = json!(["system:masters", "system:authenticated"]);
-    assert_eq!((code, &review["status"]["userInfo"]["groups"]), (0, &groups), "{said}");
+    assert_eq!((code, &review["status"]["userInfo"]["groups"]), (0, &groups), "{output}");
 
     for words in
         [&["create", "pods"][..], &["get", "pods", "--subresource=log"], &["*", "*"], &["get", "/version"]]
     {
-        let (code, said) = auth(&[&["can-i"], words].concat());
-        assert!(code == 0 && said.contains("yes"), "{words:?}: {said}");
+        let (code, output) = auth(&[&["can-i"], words].concat());
+        assert!(code == 0 && output.contains("yes"), "{words:?}: {output}");
     }
 
-    let (code, said) = auth(&["can-i", "create", "componentstatuses"]);
-    assert!(code == 1 && said.contains("no"), "{said}");
+    let (code, output) = auth(&["can-i", "create", "componentstatuses"]);
+    assert!(code == 1 && output.contains("no"), "{output}");
 
-    let (code, said) = auth(&["can-i", "--list"]);
-    assert!(code == 0 && said.contains("*.*"), "{said}");
+    let (code, output) = auth(&["can-i", "--list"]);
+    assert!(code == 0 && output.contains("*.*"), "{output}");
 }

@@ -46,8 +46,8 @@ pub fn commands_handle_custom_kinds(world: &World) {
         definitions.push(definition(GROUP, "v1", kind, plural));
     }
 
-    for one in definitions[..3].iter_mut() {
-        one["spec"]["names"]["categories"] = json!(["toys"]);
+    for definition in &mut definitions[..3] {
+        definition["spec"]["names"]["categories"] = json!(["toys"]);
     }
 
     let mut large = definition(GROUP, "v1", "Large", "larges");
@@ -55,7 +55,8 @@ pub fn commands_handle_custom_kinds(world: &World) {
         json!({"spec": {"type": "string", "description": "x".repeat(300_000)}});
 
     let conflict = [definition(GROUP, "v2", "Widget", "gadgets"), object("v2", "Widget")];
-    let text = |documents: &[Value]| documents.iter().map(|one| format!("{one}\n")).collect::<String>();
+    let text =
+        |documents: &[Value]| documents.iter().map(|document| format!("{document}\n")).collect::<String>();
     let files = [
         ("widgets.yaml", text(&[objects, definitions].concat())),
         ("large.yaml", text(&[large])),

@@ -133,20 +133,24 @@ fn a_definition_of_cert_manager_takes_over_the_stored_issuers_and_their_ingresse
     let vault = json!({"metadata": {"name": "new"}, "spec": {"vault": {}}});
     assert!(api.post(issuers, &vault).is_err());
 
-    let mut theirs = definition("cert-manager.io", "v1", "ClusterIssuer", "clusterissuers");
-    let wrong_scope = api.post(DEFINITIONS, &theirs).unwrap_err().to_string();
+    let mut upstream = definition("cert-manager.io", "v1", "ClusterIssuer", "clusterissuers");
+    let wrong_scope = api.post(DEFINITIONS, &upstream).unwrap_err().to_string();
     assert!(wrong_scope.contains("built-in kind"), "{wrong_scope}");
 
-    theirs["spec"]["scope"] = json!("Cluster");
-    let applied =
-        world.host(0).command(["sh", "-c", "skein apply -f - 2>&1"]).stdin(theirs.to_string()).ok().unwrap();
+    upstream["spec"]["scope"] = json!("Cluster");
+    let applied = world
+        .host(0)
+        .command(["sh", "-c", "skein apply -f - 2>&1"])
+        .stdin(upstream.to_string())
+        .ok()
+        .unwrap();
     assert!(applied.contains("cert-manager must now renew"), "{applied}");
     assert_eq!(api.get(&format!("{issuers}/old")).unwrap(), before);
     assert_eq!(api.post(issuers, &vault).unwrap()["spec"], vault["spec"]);
 
     let resources = api.get("/apis/cert-manager.io/v1").unwrap();
     let names: Vec<&Value> =
-        resources["resources"].as_array().unwrap().iter().map(|one| &one["name"]).collect();
+        resources["resources"].as_array().unwrap().iter().map(|resource| &resource["name"]).collect();
     assert_eq!(
         json!(names),
         json!([

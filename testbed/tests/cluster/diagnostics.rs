@@ -4,13 +4,11 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 
+use crate::cases::{cases, run_in_order};
+use crate::services::sh;
 use crate::world::{World, pod};
 
 const KEPT: &str = "/var/lib/skein/pods/.deleted";
-
-fn sh(world: &World, host: usize, line: &str) -> String {
-    world.run(host, &["sh", "-c", line])
-}
 
 /// The output of a command that may fail.
 fn attempt(world: &World, host: usize, line: &str) -> String {
@@ -108,23 +106,29 @@ fn a_node_that_was_away_keeps_the_logs_of_replaced_pods(world: &World, host: usi
 
 #[test]
 fn the_logs_of_deleted_pods_are_readable_from_any_node_until_they_expire() {
-    let world = World::of(3, "deleted");
+    let world = &World::of(3, "deleted");
     let host = world.follower();
-    a_reused_name_has_the_logs_of_each_pod(&world, host);
-    a_new_namespace_does_not_get_the_old_logs(&world, host);
-    a_node_that_was_away_keeps_the_logs_of_replaced_pods(&world, host);
 
-    logged(&world, host, "default", "off", "erased");
-    restart(&world, host, &["--keep-deleted-logs", "0"]);
-    sh(&world, 0, "skein delete pod off");
-    world.until("nothing is left", || {
-        attempt(&world, host, "find /var/lib/skein/pods -name '*.log'").is_empty()
+    run_in_order(cases![
+        a_reused_name_has_the_logs_of_each_pod(world, host),
+        a_new_namespace_does_not_get_the_old_logs(world, host),
+        a_node_that_was_away_keeps_the_logs_of_replaced_pods(world, host),
+        retention_flag_disables_or_expires_logs(world, host),
+    ]);
+}
+
+fn retention_flag_disables_or_expires_logs(world: &World, host: usize) {
+    logged(world, host, "default", "off", "erased");
+    restart(world, host, &["--keep-deleted-logs", "0"]);
+    sh(world, 0, "skein delete pod off");
+    world.until("no log remains", || {
+        attempt(world, host, "find /var/lib/skein/pods -name '*.log'").is_empty()
     });
 
-    restart(&world, host, &["--keep-deleted-logs", "5s"]);
-    logged(&world, host, "default", "brief", "expires");
-    delete(&world, "default", "brief", "expires");
-    until_erased(&world, host, "expires");
+    restart(world, host, &["--keep-deleted-logs", "5s"]);
+    logged(world, host, "default", "brief", "expires");
+    delete(world, "default", "brief", "expires");
+    until_erased(world, host, "expires");
 }
 
 #[test]
@@ -229,7 +233,6 @@ fn a_bundle_has_no_secrets_and_is_written_without_a_quorum_or_an_agent() {
     has("cluster/history.json", "LeaderElected");
     has("objects/events.json", "Successfully assigned");
     has("metrics/host2.txt", "skein_raft_is_leader");
-
     has("node/agent.log", "starting the controllers");
     has("node/nftables-skein.txt", "chain");
     assert!(
@@ -251,15 +254,19 @@ fn a_bundle_has_no_secrets_and_is_written_without_a_quorum_or_an_agent() {
 #[test]
 fn the_history_records_a_quorum_loss() {
     let world = World::of(3, "no-quorum");
-    (1..3).for_each(|host| _ = world.host(host).stop_agent(Signal::SIGKILL).unwrap());
+    for host in 1..3 {
+        world.host(host).stop_agent(Signal::SIGKILL).unwrap();
+    }
     world.until("there is no leader", || world.status(0).is_some_and(|status| status["leader"].is_null()));
 
     // Each read waits 3 seconds for a leader, so the outage is longer than an election.
     for _ in 0..2 {
-        drop(world.fails(0, &["skein", "get", "pods"]));
+        world.fails(0, &["skein", "get", "pods"]);
     }
 
-    (1..3).for_each(|host| _ = world.host(host).start_agent().unwrap());
+    for host in 1..3 {
+        world.host(host).start_agent().unwrap();
+    }
     world.until("it is recorded", || {
         let history = attempt(&world, 0, "skein cluster history");
         history

@@ -14,10 +14,10 @@ use crate::world::{World, app, pod};
 pub const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 pub const STORE: &str = "/var/lib/skein/store";
 
-/// The deadline of a request, and some for a busy machine.
+/// The deadline of a request, plus a margin for a busy machine.
 const LONGEST: Duration = Duration::from_millis(3_900);
 
-/// Hosts that keep the store on a small disk of its own, in one cluster.
+/// A cluster in which each host has its store on a small, separate disk.
 pub fn with_small_disks(hosts: usize, name: &str) -> World {
     let world = World::untouched(hosts, name);
     for index in 0..hosts {
@@ -33,7 +33,7 @@ pub fn with_small_disks(hosts: usize, name: &str) -> World {
     }
 
     let voters = raft_store::autopilot::wanted_voters(hosts, None);
-    world.until("the voters vote", || {
+    world.until("every host knows the voters and a leader", || {
         (0..hosts).all(|index| {
             world.status(index).is_some_and(|status| {
                 status["voters"].as_array().map_or(0, Vec::len) == voters && status["leader"].is_string()
@@ -44,7 +44,6 @@ pub fn with_small_disks(hosts: usize, name: &str) -> World {
     world
 }
 
-/// Leaves no byte.
 pub fn fill(world: &World, index: usize) {
     let line = format!("cat /dev/zero > {STORE}/filler 2>/dev/null; true");
     world.run(index, &["sh", "-c", &line]);
@@ -54,7 +53,7 @@ pub fn free(world: &World, index: usize) {
     world.run(index, &["rm", &format!("{STORE}/filler")]);
 }
 
-/// A big write; the error's words if it is refused.
+/// Creates a large ConfigMap. Returns the error message if that is refused.
 pub fn write(world: &World, index: usize, name: &str) -> Result<(), String> {
     let body = json!({"metadata": {"name": name}, "data": {"v": "x".repeat(700_000), "name": name}});
     world.api(index).post(MAPS, &body).map(drop).map_err(|error| error.to_string())
@@ -63,11 +62,6 @@ pub fn write(world: &World, index: usize, name: &str) -> Result<(), String> {
 pub fn has(world: &World, index: usize, name: &str) -> bool {
     let map = world.api(index).get(&format!("{MAPS}/{name}")).unwrap_or(Value::Null);
     map["data"]["name"] == name
-}
-
-pub fn leader(world: &World, seen_by: usize) -> Option<usize> {
-    let name = world.status(seen_by)?["leader"].as_str()?.to_owned();
-    (0..world.bed.hosts().len()).find(|index| world.host(*index).name() == name)
 }
 
 pub fn log(world: &World, index: usize) -> String {
@@ -92,22 +86,22 @@ fn a_full_disk_refuses_writes_loses_nothing_and_goes_on_when_there_is_room() {
     assert!(refused.contains("disk is full"), "{refused}");
     assert!(!written.is_empty());
 
-    let all = |world: &World| written.iter().all(|name| has(world, 0, name));
-    assert!(all(&world), "reads go on, and all that was acknowledged is there");
+    let has_all = |world: &World| written.iter().all(|name| has(world, 0, name));
+    assert!(has_all(&world), "every acknowledged write is readable");
 
     free(&world, 0);
-    world.until("writes go on", || write(&world, 0, "between").is_ok() || has(&world, 0, "between"));
+    world.until("writes succeed again", || write(&world, 0, "between").is_ok() || has(&world, 0, "between"));
 
     for _ in 0..2 {
         fill(&world, 0);
         world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-        world.until("it starts on a full disk, and answers", || all(&world));
+        world.until("the agent starts on a full disk, and serves reads", || has_all(&world));
     }
 
     free(&world, 0);
-    world.until("all that was acknowledged is there after a kill on a full disk", || all(&world));
-    world.until("writes go on", || write(&world, 0, "after").is_ok() || has(&world, 0, "after"));
-    assert!(all(&world));
+    world.until("every acknowledged write survives a kill on a full disk", || has_all(&world));
+    world.until("writes succeed again", || write(&world, 0, "after").is_ok() || has(&world, 0, "after"));
+    assert!(has_all(&world));
 }
 
 #[test]
@@ -117,19 +111,19 @@ fn a_machine_whose_whole_disk_is_full_starts_again() {
     world.run(0, &["mkdir", "-p", data]);
     world.run(0, &["mount", "-t", "tmpfs", "-o", "size=96m,mode=700", "small", data]);
     world.host(0).start_agent().unwrap();
-
     world.until_told_nothing(0);
+
     world.run(0, &["skein", "init"]);
     write(&world, 0, "first").unwrap();
     world.run(0, &["sh", "-c", &format!("cat /dev/zero > {data}/filler 2>/dev/null; true")]);
 
     for _ in 0..2 {
         world.host(0).kill_agent(Signal::SIGKILL).unwrap();
-        world.until("it starts on a full disk, and answers", || has(&world, 0, "first"));
+        world.until("the agent starts on a full disk, and serves reads", || has(&world, 0, "first"));
     }
 
     world.run(0, &["rm", &format!("{data}/filler")]);
-    world.until("writes go on", || write(&world, 0, "after").is_ok() || has(&world, 0, "after"));
+    world.until("writes succeed again", || write(&world, 0, "after").is_ok() || has(&world, 0, "after"));
 }
 
 #[test]
@@ -155,14 +149,14 @@ fn pods_go_elsewhere_while_a_disk_is_full_and_those_that_wait_there_begin_when_t
     let filler = format!("{data}/filler");
     world.run(1, &["sh", "-c", &format!("cat /dev/zero > {filler} 2>/dev/null; true")]);
 
-    world.until("the node says so and keeps pods away", tainted);
+    world.until("the node is tainted", tainted);
     let mut bound = pod("bound", "sleep 1000", "Always");
     bound["spec"]["nodeName"] = json!("host2");
     world.apply(0, &bound);
     world.apply(0, &app("web", 4));
 
     world.until("all pods of a deployment run elsewhere", || world.running(0, "web") == ["host1"; 4]);
-    world.until("the one that waits is told why", || {
+    world.until("the waiting pod reports the reason", || {
         world
             .run(0, &["skein", "describe", "pod", "bound"])
             .contains("host2 has too little disk space to start the pod")
@@ -171,72 +165,73 @@ fn pods_go_elsewhere_while_a_disk_is_full_and_those_that_wait_there_begin_when_t
     assert_ne!(world.phase(0, "bound"), "Running");
 
     world.run(1, &["rm", &filler]);
-    world.until("all of it goes away, and the pod begins", || {
+    world.until("the taint is removed, and the pod starts", || {
         !tainted() && world.phase(0, "bound") == "Running"
     });
 }
 
-/// What a write that cannot be done is told, and that it is told in time.
+/// The error of a write that must fail, and fail in time.
 fn refused(world: &World, index: usize, name: &str) -> String {
-    let began = testbed::clock::now();
-    let told = write(world, index, name).expect_err("no majority can take it");
-    assert!(began.elapsed() < LONGEST, "told after {:?}: {told}", began.elapsed());
-    told
+    let started = testbed::clock::now();
+    let error = write(world, index, name).expect_err("no majority can store it");
+    assert!(started.elapsed() < LONGEST, "failed after {:?}: {error}", started.elapsed());
+    error
 }
 
 #[test]
 fn two_full_disks_of_three_are_named_to_whoever_writes_and_writes_go_on_when_there_is_room() {
     let world = with_small_disks(3, "full2");
-    let leading = leader(&world, 0).unwrap();
+    let leader_index = world.leader(0).unwrap();
 
-    let full: Vec<usize> = (0..3).filter(|index| *index != leading).collect();
-    for index in full.iter() {
-        fill(&world, *index);
+    let full: Vec<usize> = (0..3).filter(|index| *index != leader_index).collect();
+    for &index in &full {
+        fill(&world, index);
     }
 
     let mut written = Vec::new();
-    let mut told = String::new();
-    while told.is_empty() {
+    let mut error = String::new();
+    while error.is_empty() {
         let name = format!("m{}", written.len());
-        let began = testbed::clock::now();
+        let started = testbed::clock::now();
 
-        match write(&world, leading, &name) {
+        match write(&world, leader_index, &name) {
             Ok(()) => written.push(name),
-            Err(why) => told = why,
+            Err(why) => error = why,
         }
 
-        assert!(began.elapsed() < LONGEST, "told after {:?}: {told}", began.elapsed());
+        assert!(started.elapsed() < LONGEST, "failed after {:?}: {error}", started.elapsed());
         assert!(written.len() < 60, "the disks never fill");
     }
 
     let names: Vec<&str> = full.iter().map(|index| world.host(*index).name()).collect();
-    let names_them =
+    let names_full_nodes =
         |text: &str| names.iter().all(|name| text.contains(name)) && text.contains("disk is full");
-    assert!(names_them(&told), "{told}");
-    assert!(told.contains("may or may not") || told.contains("Nothing was written"), "{told}");
+    assert!(names_full_nodes(&error), "{error}");
+    assert!(error.contains("may or may not") || error.contains("Nothing was written"), "{error}");
 
     for index in 0..3 {
-        let told = refused(&world, index, "later");
-        assert!(names_them(&told) && told.contains("Nothing was written"), "{told}");
+        let error = refused(&world, index, "later");
+        assert!(names_full_nodes(&error) && error.contains("Nothing was written"), "{error}");
 
         let text = world.run(index, &["skein", "cluster", "status"]);
-        let line = |name: &&str| {
-            text.lines().any(|line| line.starts_with(*name) && line.contains("alive, disk full"))
+        let is_listed = |name: &&str| {
+            text.lines()
+                .any(|is_listed| is_listed.starts_with(*name) && is_listed.contains("alive, disk full"))
         };
-        assert!(names.iter().all(line) && names_them(&text), "{text}");
+        assert!(names.iter().all(is_listed) && names_full_nodes(&text), "{text}");
     }
 
     free(&world, full[0]);
-    world.until("writes go on by themselves", || {
+    world.until("writes succeed again without intervention", || {
         (0..3).all(|index| {
             write(&world, index, &format!("after{index}")).is_ok()
                 || has(&world, index, &format!("after{index}"))
         })
     });
 
-    assert!(!has(&world, leading, "later"), "what was called not written is not there");
+    assert!(!has(&world, leader_index, "later"), "a write that was reported as not written does not exist");
     free(&world, full[1]);
-    world.until("all that was acknowledged is at every agent", || {
+    world.until("every agent has all acknowledged writes", || {
         (0..3).all(|index| written.iter().all(|name| has(&world, index, name)))
     });
 }
@@ -248,7 +243,7 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
     fill(&world, full);
 
     let mut written: Vec<String> = Vec::new();
-    let mut write_on = |world: &World, by: usize, count: usize| {
+    let mut write_maps = |world: &World, by: usize, count: usize| {
         for _ in 0..count {
             let name = format!("m{}", written.len());
             world.until("a write succeeds", || write(world, by, &name).is_ok() || has(world, by, &name));
@@ -257,39 +252,39 @@ fn a_full_follower_does_not_hurt_and_a_full_leader_hands_over() {
         written.clone()
     };
 
-    // More than its segment and its reserve take.
-    write_on(&world, 0, 26);
+    // More than its segment and its reserve can hold.
+    write_maps(&world, 0, 26);
 
-    let asked = (full + 1) % 3;
-    let says = |what: &str| {
-        let text = world.run(asked, &["skein", "cluster", "status"]);
+    let observer = (full + 1) % 3;
+    let status_shows = |what: &str| {
+        let text = world.run(observer, &["skein", "cluster", "status"]);
         text.lines().any(|line| line.starts_with(world.host(full).name()) && line.contains(what))
     };
-    world.until("everybody is told of the full disk", || says("alive, disk full"));
+    world.until("other nodes report the full disk", || status_shows("alive, disk full"));
     free(&world, full);
-    world.until("and that there is room again", || !says("disk full"));
+    world.until("they report that it has space again", || !status_shows("disk full"));
 
-    let last = write_on(&world, 0, 1).pop().unwrap();
+    let last = write_maps(&world, 0, 1).pop().unwrap();
     world.until("it has caught up", || {
         world.api(full).get(&format!("{MAPS}/{last}?resourceVersion=0")).is_ok()
     });
 
-    let old = leader(&world, 0).unwrap();
+    let old = world.leader(0).unwrap();
     fill(&world, old);
 
     let witness = (0..3).find(|index| *index != old).unwrap();
     let mut count = 0;
-    while leader(&world, witness) == Some(old) {
+    while world.leader(witness) == Some(old) {
         count += 1;
         assert!(count < 60, "host{} never hands over", old + 1);
-        write_on(&world, witness, 1);
+        write_maps(&world, witness, 1);
     }
 
-    let all = write_on(&world, witness, 2);
+    let all = write_maps(&world, witness, 2);
     assert!(log(&world, old).contains("transferring leadership"));
 
     free(&world, old);
-    world.until("all that was acknowledged is at every agent", || {
+    world.until("every agent has all acknowledged writes", || {
         (0..3).all(|index| all.iter().all(|name| has(&world, index, name)))
     });
 }
@@ -311,11 +306,11 @@ fn an_init_that_fails_for_want_of_room_can_be_tried_again() {
 
     world.run(0, &["mount", "-o", "remount,size=64m", STORE]);
 
-    world.until("it can be told again", || {
+    world.until("init succeeds", || {
         let output = world.host(0).run(["skein", "init"]).unwrap();
         assert!(
             !output.stderr.contains("in use"),
-            "nothing of the first try is in the way: {}",
+            "the first attempt left nothing behind: {}",
             output.stderr
         );
 
@@ -328,7 +323,7 @@ fn an_init_that_fails_for_want_of_room_can_be_tried_again() {
 #[test]
 fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and_says_so() {
     let world = with_small_disks(2, "no-room");
-    let voter = leader(&world, 0).unwrap();
+    let voter = world.leader(0).unwrap();
     let other = 1 - voter;
     let lost = world.host(voter).name();
     let recover = ["skein", "cluster", "recover", "--lost", lost];
@@ -338,13 +333,13 @@ fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and
     fill(&world, other);
     world.run(other, &["truncate", "-s", "-4M", &format!("{STORE}/filler")]);
 
-    let really: Vec<&str> = recover.into_iter().chain(["--yes"]).collect();
-    world.until("it is refused for want of room", || {
-        world.fails(other, &really).contains("free up space there")
+    let confirmed: Vec<&str> = recover.into_iter().chain(["--yes"]).collect();
+    world.until("the recovery is refused for lack of space", || {
+        world.fails(other, &confirmed).contains("free up space there")
     });
     assert!(!world.run(other, &["ls", STORE]).contains("new-epoch"));
 
-    // As if the room had gone after that.
+    // As if the disk had filled up after that check.
     world.host(other).stop_agent(Signal::SIGTERM).unwrap();
     fill(&world, other);
 
@@ -354,14 +349,14 @@ fn a_recovery_looks_for_room_first_and_one_that_ran_out_of_it_leaves_nothing_and
     world.host(other).start_agent().unwrap();
 
     let shown = || world.host(other).run(recover).unwrap().stdout;
-    world.until("it runs on and says why", || {
+    world.until("the agent keeps running and reports the error", || {
         let text = shown();
         text.contains("could not start the recovery") && text.contains("No space left on device")
     });
-    assert!(!world.run(other, &["ls", STORE]).contains("epoch"), "what was half made is gone");
+    assert!(!world.run(other, &["ls", STORE]).contains("epoch"), "the partial store is removed");
 
     free(&world, other);
-    world.run(other, &really);
+    world.run(other, &confirmed);
     world.until("a new epoch", || {
         world.status(other).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
     });
@@ -394,18 +389,18 @@ fn a_store_of_another_cluster_is_refused_by_name() {
     fs::rename(store_of(&world, 0), &aside).unwrap();
     copy(&store_of(&world, 1), &store_of(&world, 0));
     world.host(0).start_agent().unwrap();
-    world.until("the operator is told", || log(&world, 0).contains("belongs to cluster"));
+    world.until("the error is logged", || log(&world, 0).contains("belongs to cluster"));
     assert!(world.fails(0, &["skein", "get", "nodes"]).contains("agent"));
 
     fs::remove_dir_all(store_of(&world, 0)).unwrap();
     fs::rename(&aside, store_of(&world, 0)).unwrap();
-    world.until("its own store is taken", || {
+    world.until("the agent opens its own store", || {
         world.status(0).is_some_and(|status| status["leader"] == "host1")
     });
 }
 
 /// CRC32C, bit by bit.
-fn crc32c(bytes: &[u8]) -> u32 {
+pub fn crc32c(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0u32, |crc, byte| {
         (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg()))
     })
@@ -433,10 +428,10 @@ fn a_store_of_a_newer_version_is_refused_and_left_as_it_is() {
     fs::write(&segment, &bytes).unwrap();
     world.host(0).start_agent().unwrap();
 
-    let said = format!(
+    let message = format!(
         "has format version {newer}, which this binary does not support; run the skein version that wrote it"
     );
-    world.until("the operator is told", || log(&world, 0).contains(&said));
+    world.until("the error is logged", || log(&world, 0).contains(&message));
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     assert!(fs::read(&segment).unwrap() == bytes, "nothing was changed");
 }
@@ -452,40 +447,38 @@ fn one_disk_in_two_machines_is_detected_and_both_are_refused() {
     world.run(0, &["skein", "init"]);
     world.join(0, 1);
     world.join(0, 2);
-    world.until("three vote", || {
-        world.status(0).is_some_and(|status| status["voters"].as_array().map_or(0, Vec::len) == 3)
-    });
+    world.wait_for_voters(3);
 
-    let doubled = world.follower();
-    let name = world.host(doubled).name().to_owned();
-    world.host(doubled).kill(Kind::Silent).unwrap();
-    copy(&world.host(doubled).data_path().join("member"), &world.host(3).data_path().join("member"));
-    copy(&store_of(&world, doubled), &store_of(&world, 3));
-    world.host(doubled).boot().unwrap();
+    let cloned = world.follower();
+    let name = world.host(cloned).name().to_owned();
+    world.host(cloned).kill(Kind::Silent).unwrap();
+    copy(&world.host(cloned).data_path().join("member"), &world.host(3).data_path().join("member"));
+    copy(&store_of(&world, cloned), &store_of(&world, 3));
+    world.host(cloned).boot().unwrap();
 
-    for index in [doubled, 3] {
+    for index in [cloned, 3] {
         world.host(index).start_agent().unwrap();
     }
 
     // One may be stopped first because the other has acknowledged what it lacks (docs/decisions/0104).
-    let told = format!("two machines are running as node {name}: ");
+    let error = format!("two machines are running as node {name}: ");
     let refused = |index: usize| {
         let text = log(&world, index);
-        text.contains(&told) || text.contains("its log ends at")
+        text.contains(&error) || text.contains("its log ends at")
     };
-    world.until("both are refused", || refused(doubled) && refused(3));
+    world.until("both are refused", || refused(cloned) && refused(3));
 
-    let texts = [doubled, 3].map(|index| log(&world, index));
-    let text = texts.iter().find(|text| text.contains(&told)).expect("somebody is told of two machines");
-    let address = world.host(doubled).address();
+    let texts = [cloned, 3].map(|index| log(&world, index));
+    let text = texts.iter().find(|text| text.contains(&error)).expect("one of them reports the clone");
+    let address = world.host(cloned).address();
     assert!(text.contains("host4 (10.77.0.14)") && text.contains(&format!("{name} ({address})")), "{text}");
 
-    world.until("the others go on without either", || {
+    world.until("the other nodes accept writes", || {
         write(&world, 0, "after").is_ok() || has(&world, 0, "after")
     });
 
-    // The way back that was told.
-    for index in [doubled, 3] {
+    // Follows the remedy that the error names.
+    for index in [cloned, 3] {
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
     }
 
@@ -493,12 +486,14 @@ fn one_disk_in_two_machines_is_detected_and_both_are_refused() {
         world.host(0).run(["skein", "node", "rm", &name]).is_ok_and(|output| output.success())
     });
 
-    for index in [doubled, 3] {
+    for index in [cloned, 3] {
         world.run(index, &["skein", "node", "reset", "--yes"]);
         world.host(index).start_agent().unwrap();
         world.until_told_nothing(index);
         world.join(0, index);
     }
 
-    world.until("both are members of their own", || has(&world, doubled, "after") && has(&world, 3, "after"));
+    world.until("both have joined as separate members", || {
+        has(&world, cloned, "after") && has(&world, 3, "after")
+    });
 }

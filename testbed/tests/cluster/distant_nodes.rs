@@ -18,9 +18,11 @@ fn public(index: usize) -> String {
 /// do not reach their own.
 fn translate(world: &World) {
     let pairs = || (0..3).map(|index| (world.host(index).address(), public(index)));
-    let inwards: String =
-        pairs().map(|(own, public)| format!("ip daddr {public} ip saddr != {own} dnat to {own};")).collect();
-    let outwards: String = pairs().map(|(own, public)| format!("ip saddr {own} snat to {public};")).collect();
+    let inwards: String = pairs()
+        .map(|(local, public)| format!("ip daddr {public} ip saddr != {local} dnat to {local};"))
+        .collect();
+    let outwards: String =
+        pairs().map(|(local, public)| format!("ip saddr {local} snat to {public};")).collect();
     let script = format!(
         "cd /proc/sys/net/ipv4; echo 1 >ip_forward; echo 0 >conf/all/send_redirects; echo 0 >conf/eth0/send_redirects
          nft 'table ip nat {{
@@ -37,8 +39,8 @@ fn until_three_voters(world: &World) {
     world.until("three voters", || world.status(0).unwrap()["voters"].as_array().unwrap().len() == 3);
 }
 
-fn until_ready(world: &World, asked: usize, index: usize, status: &str) {
-    let ready = || condition(&world.get(asked, "node", world.host(index).name()), "Ready");
+fn until_ready(world: &World, seen_by: usize, index: usize, status: &str) {
+    let ready = || condition(&world.get(seen_by, "node", world.host(index).name()), "Ready");
     world.until(&format!("Ready is {status}"), || ready()["status"] == status);
 }
 
@@ -174,14 +176,13 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
     let suspicions = count("suspected nodes changed");
 
     for round in 0..45 {
-        drop(write(round % 3).unwrap());
+        write(round % 3).unwrap();
     }
 
     assert_eq!(count("suspected nodes changed"), suspicions);
 
     // At factor 1, this outage would cause an election and a death.
-    let leader =
-        (0..3).find(|index| world.status(0).unwrap()["leader"] == world.host(*index).name()).unwrap();
+    let leader = world.leader(0).unwrap();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     world
         .bed
@@ -191,7 +192,7 @@ fn the_timeout_factor_applies_at_once_and_keeps_distant_nodes_together() {
     world.bed.heal().unwrap();
 
     for index in 0..3 {
-        drop(write(index).unwrap());
+        write(index).unwrap();
     }
 
     assert_eq!(world.status(0).unwrap()["term"], term);

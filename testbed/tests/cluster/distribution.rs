@@ -13,38 +13,38 @@ const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const EMPTY: &str = "application/vnd.oci.empty.v1+json";
 const MIB: usize = 1 << 20;
 
-/// Asks, and notes each answer that is not as the specification wants it.
+/// Sends requests, and collects every response that violates the specification.
 struct Checks<'a> {
     client: Client<'a>,
     wrong: RefCell<Vec<String>>,
 }
 
 impl Checks<'_> {
-    fn is(&self, what: &str, found: impl std::fmt::Debug + PartialEq<&'static str>, wanted: &'static str) {
-        self.holds(&format!("{what}: {found:?} instead of {wanted:?}"), found == wanted);
+    fn is(&self, what: &str, found: impl std::fmt::Debug + PartialEq<&'static str>, expected: &'static str) {
+        self.holds(&format!("{what}: {found:?} instead of {expected:?}"), found == expected);
     }
 
-    fn holds(&self, what: &str, is: bool) {
-        if !is {
+    fn holds(&self, what: &str, passed: bool) {
+        if !passed {
             self.wrong.borrow_mut().push(what.into());
         }
     }
 
-    /// `wanted` is a status, and the code of an error.
-    fn ask(&self, method: &str, target: &str, headers: &str, body: &[u8], wanted: (u16, &str)) -> Answer {
-        let answer = self.client.ask(method, target, headers, body);
-        // An answer to HEAD has no body.
-        let code = if method == "HEAD" { wanted.1.into() } else { answer.code() };
-        let found = (answer.status, code.as_str());
+    /// `expected` is the status and the error code.
+    fn ask(&self, method: &str, target: &str, headers: &str, body: &[u8], expected: (u16, &str)) -> Answer {
+        let response = self.client.ask(method, target, headers, body);
+        // A response to HEAD has no body.
+        let code = if method == "HEAD" { expected.1.into() } else { response.code() };
+        let found = (response.status, code.as_str());
 
-        let text = String::from_utf8_lossy(&answer.body);
+        let text = String::from_utf8_lossy(&response.body);
         let text: String = text.chars().take(200).collect();
         self.holds(
-            &format!("{method} {target} {headers:?}: {found:?} {text}, not {wanted:?}"),
-            found == wanted,
+            &format!("{method} {target} {headers:?}: {found:?} {text}, not {expected:?}"),
+            found == expected,
         );
 
-        answer
+        response
     }
 
     fn put(&self, repository: &str, name: &str, kind: &str, manifest: &Value) -> Digest {
@@ -54,15 +54,15 @@ impl Checks<'_> {
         let digest = Digest::of(text.as_bytes());
         self.holds(&format!("{target}: {put:?}"), put.header("docker-content-digest") == digest.to_string());
 
-        let got = self.ask("GET", put.header("location"), "", b"", (200, ""));
-        self.holds(&format!("{target} is given out as it came, with its type"), {
-            got.body == text.as_bytes() && got.header("content-type") == kind
+        let response_to_get = self.ask("GET", put.header("location"), "", b"", (200, ""));
+        self.holds(&format!("{target} is served unchanged, with its type"), {
+            response_to_get.body == text.as_bytes() && response_to_get.header("content-type") == kind
         });
 
         digest
     }
 
-    /// Begins an upload; where it goes on.
+    /// Starts an upload, and returns its location.
     fn begin(&self, repository: &str) -> String {
         let begun = self.ask("POST", &format!("/v2/{repository}/blobs/uploads/"), "", b"", (202, ""));
         begun.header("location").into()
@@ -85,21 +85,21 @@ fn artifact(kind: &str, layer: &[u8]) -> Value {
     })
 }
 
-fn who_asks_and_for_what(checks: &Checks, stranger: &Client) {
+fn who_asks_and_for_what(checks: &Checks, anonymous: &Client) {
     let ping = checks.ask("GET", "/v2/", "", b"", (200, ""));
     checks.is("the API's version", ping.header("docker-distribution-api-version"), "registry/2.0");
 
-    let refused = stranger.get("/v2/");
-    checks.is("a stranger", (refused.status, refused.code()).1.as_str(), "UNAUTHORIZED");
+    let refused = anonymous.get("/v2/");
+    checks.is("an anonymous request", refused.code().as_str(), "UNAUTHORIZED");
     checks.is("how to log in", refused.header("www-authenticate"), "Basic realm=\"skein\"");
 
     let url = "https://10.77.0.12:5000/v2/spec/none/manifests/1";
     let curl = ["curl", "-skI", "--http2", "-u", "spec:secret", "-w", "%{http_version} %{http_code}", url];
-    let said = checks.client.world.run(0, &curl);
-    checks.holds(&format!("over HTTP/2: {said}"), said.ends_with("\n2 404"));
+    let output = checks.client.world.run(0, &curl);
+    checks.holds(&format!("over HTTP/2: {output}"), output.ends_with("\n2 404"));
 
     let sha512 = format!("sha512:{}", "0".repeat(128));
-    for (method, target, wanted) in [
+    for (method, target, expected) in [
         ("GET", "/v2/spec/UPPER/manifests/1", (400, "NAME_INVALID")),
         ("GET", "/v2/spec/a..b/tags/list", (400, "NAME_INVALID")),
         ("POST", "/v2/spec/-/blobs/uploads/", (400, "NAME_INVALID")),
@@ -122,22 +122,22 @@ fn who_asks_and_for_what(checks: &Checks, stranger: &Client) {
         ("PATCH", "/v2/spec/none/blobs/uploads/none", (404, "BLOB_UPLOAD_UNKNOWN")),
         ("DELETE", "/v2/spec/none/blobs/uploads/none", (404, "BLOB_UPLOAD_UNKNOWN")),
     ] {
-        let refused = checks.ask(method, target, "", b"", wanted);
+        let refused = checks.ask(method, target, "", b"", expected);
         if target.contains("sha512") {
             let text = refused.json()["errors"][0]["message"].to_string();
-            checks.holds(&format!("{target} says what is taken: {text}"), text.contains("sha256"));
+            checks.holds(&format!("{target} names the supported algorithm: {text}"), text.contains("sha256"));
         }
     }
 }
 
 fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
-    let at = |digest: &Digest| format!("/v2/spec/a/blobs/{digest}");
-    let is_there = |bytes: &[u8]| {
+    let blob_path = |digest: &Digest| format!("/v2/spec/a/blobs/{digest}");
+    let check_stored = |bytes: &[u8]| {
         let digest = Digest::of(bytes);
-        let got = checks.ask("GET", &at(&digest), "", b"", (200, ""));
-        let head = checks.ask("HEAD", &at(&digest), "", b"", (200, ""));
-        checks.holds(&format!("{digest} is given out: {head:?}"), {
-            got.body == bytes
+        let response_to_get = checks.ask("GET", &blob_path(&digest), "", b"", (200, ""));
+        let head = checks.ask("HEAD", &blob_path(&digest), "", b"", (200, ""));
+        checks.holds(&format!("{digest} is served: {head:?}"), {
+            response_to_get.body == bytes
                 && head.header("content-length") == bytes.len().to_string()
                 && head.header("docker-content-digest") == digest.to_string()
         });
@@ -145,7 +145,7 @@ fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
 
     for bytes in [b"at once".as_slice(), b"", b"{}"] {
         checks.client.push_blob("spec/a", bytes);
-        is_there(bytes);
+        check_stored(bytes);
     }
 
     let finish = |upload: &str, digest: &Digest| {
@@ -155,41 +155,42 @@ fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
     for bytes in [b"in two".as_slice(), b"", &vec![7; 3 * MIB]] {
         let put = finish(&checks.begin("spec/a"), &Digest::of(bytes));
         let done = checks.ask("PUT", &put, "", bytes, (201, ""));
-        checks.holds("where it is", done.header("location") == at(&Digest::of(bytes)));
-        is_there(bytes);
+        checks.holds("the blob's location", done.header("location") == blob_path(&Digest::of(bytes)));
+        check_stored(bytes);
     }
 
     let bytes = b"0123456789";
     let digest = Digest::of(b"0123456789");
-    let from = |first: usize, last: usize| format!("content-range: {first}-{last}\r\n");
+    let content_range = |first: usize, last: usize| format!("content-range: {first}-{last}\r\n");
     let upload = checks.begin("spec/a");
-    let first = checks.ask("PATCH", &upload, &from(0, 3), &bytes[..4], (202, ""));
+    let first = checks.ask("PATCH", &upload, &content_range(0, 3), &bytes[..4], (202, ""));
     checks.is("bytes so far", first.header("range"), "0-3");
 
-    for headers in [from(5, 9), from(0, 3), "content-range: 4\r\n".into()] {
+    for headers in [content_range(5, 9), content_range(0, 3), "content-range: 4\r\n".into()] {
         let gap = checks.ask("PATCH", &upload, &headers, &bytes[5..], (416, "BLOB_UPLOAD_INVALID"));
-        checks.is("where to go on", gap.header("range"), "0-3");
-        checks.holds("and at what", gap.header("location") == upload);
+        checks.is("the offset to resume from", gap.header("range"), "0-3");
+        checks.holds("the location to resume at", gap.header("location") == upload);
     }
 
     let status = checks.ask("GET", &upload, "", b"", (204, ""));
     checks.is("its state", status.header("range"), "0-3");
 
-    let wrong = from(4, 7);
+    let wrong = content_range(4, 7);
     checks.ask("PATCH", &upload, &wrong, &bytes[4..6], (400, "SIZE_INVALID"));
 
-    let second = checks.ask("PATCH", status.header("location"), &from(4, 5), &bytes[4..6], (202, ""));
+    let second =
+        checks.ask("PATCH", status.header("location"), &content_range(4, 5), &bytes[4..6], (202, ""));
     checks.is("bytes so far", second.header("range"), "0-5");
 
     let put = finish(second.header("location"), &digest);
-    checks.ask("PUT", &put, &from(7, 9), &bytes[7..], (416, "BLOB_UPLOAD_INVALID"));
-    checks.ask("PUT", &put, &from(6, 9), &bytes[6..], (201, ""));
-    is_there(bytes);
+    checks.ask("PUT", &put, &content_range(7, 9), &bytes[7..], (416, "BLOB_UPLOAD_INVALID"));
+    checks.ask("PUT", &put, &content_range(6, 9), &bytes[6..], (201, ""));
+    check_stored(bytes);
 
     let streamed = checks.begin("spec/a");
     checks.ask("PATCH", &streamed, "", b"streamed", (202, ""));
     checks.ask("PUT", &finish(&streamed, &Digest::of(b"streamed")), "", b"", (201, ""));
-    is_there(b"streamed");
+    check_stored(b"streamed");
 
     let other = finish(&checks.begin("spec/a"), &Digest::of(b"other"));
     checks.ask("PUT", &other, "", b"bytes", (400, "DIGEST_INVALID"));
@@ -210,10 +211,11 @@ fn blobs_come_at_once_and_in_chunks(checks: &Checks) {
         ("5-2", 416, ""),
         ("10-", 416, ""),
     ] {
-        let got = checks.client.ask("GET", &at(&digest), &format!("range: bytes={range}\r\n"), b"");
-        let text = String::from_utf8_lossy(&got.body);
-        let is = got.status == status && (status == 416 || text == part);
-        checks.holds(&format!("bytes {range}: {} {text}", got.status), is);
+        let response_to_get =
+            checks.client.ask("GET", &blob_path(&digest), &format!("range: bytes={range}\r\n"), b"");
+        let text = String::from_utf8_lossy(&response_to_get.body);
+        let passed = response_to_get.status == status && (status == 416 || text == part);
+        checks.holds(&format!("bytes {range}: {} {text}", response_to_get.status), passed);
     }
 }
 
@@ -223,7 +225,8 @@ fn blobs_are_had_of_other_repositories(checks: &Checks, eve: &Client) {
 
     for from in ["&from=spec%2Fa", ""] {
         let mounted = checks.ask("POST", &format!("{mount}{from}"), "", b"", (201, ""));
-        checks.holds("where it is", mounted.header("location") == format!("/v2/spec/b/blobs/{digest}"));
+        checks
+            .holds("the blob's location", mounted.header("location") == format!("/v2/spec/b/blobs/{digest}"));
         checks.ask("DELETE", mounted.header("location"), "", b"", (202, ""));
     }
 
@@ -231,9 +234,9 @@ fn blobs_are_had_of_other_repositories(checks: &Checks, eve: &Client) {
     checks.ask("DELETE", missing.header("location"), "", b"", (204, ""));
 
     for from in ["&from=spec/a", ""] {
-        let hers = eve.ask("POST", &format!("/v2/eva/b/blobs/uploads/?mount={digest}{from}"), "", b"");
-        checks.holds("nobody has it of a repository that he may not read", hers.status == 202);
-        eve.ask("DELETE", hers.header("location"), "", b"");
+        let response = eve.ask("POST", &format!("/v2/eva/b/blobs/uploads/?mount={digest}{from}"), "", b"");
+        checks.holds("a blob is not mounted from an unreadable repository", response.status == 202);
+        eve.ask("DELETE", response.header("location"), "", b"");
     }
 }
 
@@ -253,8 +256,8 @@ fn manifests_need_their_blobs_and_are_named(checks: &Checks) {
         head.header("content-length") == length && head.header("docker-content-digest") == digest
     });
 
-    let put = |name: &str, body: &[u8], wanted: (u16, &str)| {
-        checks.ask("PUT", &format!("/v2/spec/a/manifests/{name}"), &of_type(MANIFEST), body, wanted)
+    let put = |name: &str, body: &[u8], expected: (u16, &str)| {
+        checks.ask("PUT", &format!("/v2/spec/a/manifests/{name}"), &of_type(MANIFEST), body, expected)
     };
     let lacking = artifact("text/x", b"lacking").to_string();
     let refused = put("two", lacking.as_bytes(), (400, "MANIFEST_BLOB_UNKNOWN"));
@@ -277,7 +280,7 @@ fn manifests_need_their_blobs_and_are_named(checks: &Checks) {
     no_layers["unknown"] = json!({"field": [1, 2]});
     checks.put("spec/a", "no-layers", MANIFEST, &no_layers);
 
-    let of = |digest: &Digest, platform: &str| {
+    let index_entry = |digest: &Digest, platform: &str| {
         let size = checks.client.get(&format!("/v2/spec/a/manifests/{digest}")).body.len();
         json!({"mediaType": MANIFEST, "digest": digest, "size": size, "platform": {"os": "linux", "architecture": platform}})
     };
@@ -290,7 +293,7 @@ fn manifests_need_their_blobs_and_are_named(checks: &Checks) {
             &artifact("text/x", platform.as_bytes()),
         );
 
-        of(&digest, platform)
+        index_entry(&digest, platform)
     });
 
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": parts});
@@ -309,16 +312,22 @@ fn manifests_need_their_blobs_and_are_named(checks: &Checks) {
 fn tags_are_listed_page_by_page(checks: &Checks) {
     let all = ["index", "long", "nested", "no-layers", "nothing", "one"];
     let tags = |target: &str| {
-        let got = checks.ask("GET", target, "", b"", (200, ""));
-        let next = got.header("link").trim_start_matches('<').trim_end_matches(">; rel=\"next\"").to_string();
-        (got.json()["tags"].clone(), next)
+        let response_to_get = checks.ask("GET", target, "", b"", (200, ""));
+        let next = response_to_get
+            .header("link")
+            .trim_start_matches('<')
+            .trim_end_matches(">; rel=\"next\"")
+            .to_string();
+        (response_to_get.json()["tags"].clone(), next)
     };
 
     let list = "/v2/spec/a/tags/list";
-    let found = |target: &str, wanted: &[&str], more: bool| {
+    let found = |target: &str, expected: &[&str], more: bool| {
         let (found, next) = tags(target);
-        checks
-            .holds(&format!("{target}: {found} {next:?}"), found == json!(wanted) && next.is_empty() != more);
+        checks.holds(
+            &format!("{target}: {found} {next:?}"),
+            found == json!(expected) && next.is_empty() != more,
+        );
         next
     };
 
@@ -338,15 +347,15 @@ fn what_is_about_a_manifest_is_found(checks: &Checks) {
 
     let target = format!("/v2/spec/a/referrers/{digest}");
     let listed = |query: &str| {
-        let got = checks.ask("GET", &format!("{target}{query}"), "", b"", (200, ""));
-        checks.is("the list is an index", got.header("content-type"), INDEX);
-        let applied = got.header("oci-filters-applied").to_string();
-        (got.json()["manifests"].as_array().cloned().unwrap_or_default(), applied)
+        let response_to_get = checks.ask("GET", &format!("{target}{query}"), "", b"", (200, ""));
+        checks.is("the list is an index", response_to_get.header("content-type"), INDEX);
+        let applied = response_to_get.header("oci-filters-applied").to_string();
+        (response_to_get.json()["manifests"].as_array().cloned().unwrap_or_default(), applied)
     };
 
-    checks.holds("nothing is about it yet", listed("").0.is_empty());
+    checks.holds("it has no referrers yet", listed("").0.is_empty());
 
-    let about = |kind: &str, subject: &[u8]| {
+    let push_referrer = |kind: &str, subject: &[u8]| {
         let mut manifest = artifact(kind, b"layer");
         manifest["subject"] = descriptor(MANIFEST, subject);
         manifest["annotations"] = json!({"of": kind});
@@ -355,8 +364,8 @@ fn what_is_about_a_manifest_is_found(checks: &Checks) {
         let digest = Digest::of(manifest.to_string().as_bytes());
         let at = format!("/v2/spec/a/manifests/{digest}");
         let put = checks.ask("PUT", &at, &of_type(MANIFEST), text.as_bytes(), (201, ""));
-        let said = put.header("oci-subject") == Digest::of(subject).to_string();
-        checks.holds("the subject is understood", said);
+        let has_subject = put.header("oci-subject") == Digest::of(subject).to_string();
+        checks.holds("the subject is understood", has_subject);
 
         let mut descriptor = descriptor(MANIFEST, text.as_bytes());
         descriptor["artifactType"] = json!(kind);
@@ -365,19 +374,19 @@ fn what_is_about_a_manifest_is_found(checks: &Checks) {
         descriptor
     };
 
-    let signature = about("text/signature", subject.as_bytes());
-    let bill = about("text/bill", subject.as_bytes());
-    about("text/early", b"a manifest that comes later");
+    let signature = push_referrer("text/signature", subject.as_bytes());
+    let bill = push_referrer("text/bill", subject.as_bytes());
+    push_referrer("text/early", b"a manifest that comes later");
 
     let (both, _) = listed("");
     checks.holds(&format!("both: {both:?}"), both.len() == 2 && both.contains(&bill));
 
-    let (some, applied) = listed("?artifactType=text%2Fsignature");
-    checks.holds(&format!("{some:?}"), some == [signature]);
+    let (filtered, applied) = listed("?artifactType=text%2Fsignature");
+    checks.holds(&format!("{filtered:?}"), filtered == [signature]);
     checks.is("the filter", applied.as_str(), "artifactType");
     checks.holds("none of that type", listed("?artifactType=text/none").0.is_empty());
 
-    // An index may bring them along: they stay what they are.
+    // They remain referrers when an index includes them.
     let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [bill]});
     checks.put("spec/a", "bill", INDEX, &index);
     checks.holds("still both", listed("").0.len() == 2);
@@ -416,7 +425,7 @@ fn what_no_machine_has_is_pushed_again(checks: &Checks, world: &World) {
     checks.put("spec/a", "lost", MANIFEST, &artifact("text/x", b"lost"));
 }
 
-/// Deletes all that the repository has, until it is none.
+/// Removes all of a user's images, and thereby the repositories.
 fn emptied(world: &World, user: &str) {
     for image in world.get_list(0, "images") {
         let reference = image["spec"]["reference"].as_str().unwrap();

@@ -7,6 +7,7 @@ use testbed::Kind;
 
 use crate::admission::server::Server;
 use crate::admission::{configure, webhook};
+use crate::cases::{cases, run_in_order};
 use crate::services::sh;
 use crate::world::{World, app, pod};
 
@@ -19,14 +20,16 @@ fn operations_spare_what_is_in_use_also_under_concurrent_writes() {
     let world = &World::of(3, "operations");
     let server = &Server::start(world);
 
-    both_clients_see_the_same_objects_within_their_scope(world);
-    a_volume_that_is_taken_into_use_or_recreated_is_kept(world, server);
-    a_network_or_container_that_is_taken_into_use_is_kept(world, server);
-    a_container_gets_no_volume_or_network_that_was_just_removed(world, server);
-    nothing_new_starts_on_a_claim_that_is_being_deleted(world);
-    each_deletion_needs_its_permission_and_is_audited(world);
-    a_stack_and_its_compose_project_never_write_together(world);
-    the_containers_of_a_dead_node_still_count(world);
+    run_in_order(cases![
+        both_clients_see_the_same_objects_within_their_scope(world),
+        a_volume_that_is_taken_into_use_or_recreated_is_kept(world, server),
+        a_network_or_container_that_is_taken_into_use_is_kept(world, server),
+        a_container_gets_no_volume_or_network_that_was_just_removed(world, server),
+        nothing_new_starts_on_a_claim_that_is_being_deleted(world),
+        each_deletion_needs_its_permission_and_is_audited(world),
+        a_stack_and_its_compose_project_never_write_together(world),
+        the_containers_of_a_dead_node_still_count(world),
+    ]);
 }
 
 #[track_caller]
@@ -52,7 +55,6 @@ struct Held<'a> {
 
 impl Held<'_> {
     /// Runs `rival` on another node during the delay, and returns the output of the held command.
-    #[expect(clippy::disallowed_methods, reason = "the thread ends with its scope")]
     fn overtaken_by(&self, world: &World, server: &Server, rival: &str) -> String {
         let mut hook = webhook(server, "gate", self.resource, "held");
         hook["rules"][0]["operations"] = json!([self.operation]);
@@ -60,7 +62,7 @@ impl Held<'_> {
         configure(world, 0, "validating", &[hook]);
         server.forget();
 
-        std::thread::scope(|scope| {
+        testbed::clock::threads(|scope| {
             let gate = server.gate.lock();
             let held = scope.spawn(|| sh(world, 0, &format!("{} 2>&1 || true", self.line)));
             world.until("the request has passed its checks", || !server.reviews("/gate").is_empty());

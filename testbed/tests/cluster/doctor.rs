@@ -10,7 +10,7 @@ use crate::world::{World, pod};
 #[test]
 fn what_is_in_the_way_is_named_with_a_line_that_mends_it() {
     let world = &World::bare(2, "doctor");
-    // How fast the disk is, is not ours to say.
+    // Faults about the disk's speed depend on the test machine, and are ignored.
     let faults = |words: &str| {
         sh(
             world,
@@ -32,8 +32,9 @@ fn what_is_in_the_way_is_named_with_a_line_that_mends_it() {
         );
     };
 
-    let mend =
-        |host, said: &str| sh(world, host, said.split('\'').find(|part| part.starts_with("nft ")).unwrap());
+    let apply_fix = |host, output: &str| {
+        sh(world, host, output.split('\'').find(|part| part.starts_with("nft ")).unwrap())
+    };
     sh(world, 0, "skein init");
     assert_eq!(faults("https://10.77.0.11:6443"), "");
     assert!(faults("localhost:7000").contains("127.0.0.1 does not respond on 6443/tcp or 7000/udp"));
@@ -42,19 +43,20 @@ fn what_is_in_the_way_is_named_with_a_line_that_mends_it() {
     world.until("a taken port is named", || faults("").contains("6443/tcp is in use"));
     drop(other);
     firewall(0, "udp dport 7443 drop");
-    let said = faults("10.77.0.11");
-    assert!(said.contains("port 7443/udp of 10.77.0.11 is closed"), "{said}");
+    let output = faults("10.77.0.11");
+    assert!(output.contains("port 7443/udp of 10.77.0.11 is closed"), "{output}");
 
-    mend(0, &said);
+    apply_fix(0, &output);
 
     firewall(1, "tcp dport 6443 drop");
-    let said = sh(world, 1, &format!("{} 2>&1", world.join_words(0).join(" ")));
+    let output = sh(world, 1, &format!("{} 2>&1", world.join_words(0).join(" ")));
     assert!(
-        said.contains("seen from host1: port 6443/tcp of host2 is closed") && !said.contains("from host2"),
-        "{said}"
+        output.contains("seen from host1: port 6443/tcp of host2 is closed")
+            && !output.contains("from host2"),
+        "{output}"
     );
 
-    mend(1, &said);
+    apply_fix(1, &output);
     assert_eq!(faults(""), "");
 
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
@@ -66,13 +68,13 @@ fn what_is_in_the_way_is_named_with_a_line_that_mends_it() {
         "port 80/tcp of host1 is closed\n"
     );
 
-    for (rule, told) in [
+    for (rule, expected) in [
         ("udp dport 4789 drop", "4789/udp is closed to or from host1"),
         ("udp length > 1470 drop", "mtu 1490'"),
     ] {
         firewall(0, rule);
-        let said = faults("");
-        assert!(said.contains(told), "{said}");
+        let output = faults("");
+        assert!(output.contains(expected), "{output}");
     }
 
     firewall(
@@ -105,7 +107,7 @@ fn apply_advice(world: &World, host: usize, report: &str) {
 
 #[track_caller]
 fn assert_contains(report: &str, parts: &[&str]) {
-    for part in parts.iter() {
+    for part in parts {
         assert!(report.contains(part), "{part:?} is not in:\n{report}");
     }
 }
@@ -133,12 +135,11 @@ fn wait_until_nothing_is_left(world: &World) {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the checks run at the same time")]
 fn pod_traffic_reveals_firewalls_and_the_printed_commands_fix_them() {
     let world = &empty_cluster("doctor-firewalls");
     let spec = json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"]});
     world.apply(0, &json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"}, "spec": spec}));
-    std::thread::scope(|scope| {
+    testbed::clock::threads(|scope| {
         for host in [0, 1, 1] {
             scope.spawn(move || assert_healthy(&sh(world, host, "skein doctor | grep -v 'to sync a write'")));
         }

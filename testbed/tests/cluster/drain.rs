@@ -139,7 +139,7 @@ fn refuse_blobs(world: &World, host: usize, refuses: bool) {
         world.run(host, &["mount", "-t", "tmpfs", "-o", "ro", "none", STAGING]);
     } else {
         world.run(host, &["umount", STAGING]);
-    };
+    }
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn retiring_two_of_three_nodes_keeps_every_acknowledged_image() {
         assert!(!output.contains("last copy") && !output.contains("could not"), "{output}");
     }
 
-    for layer in layers.iter() {
+    for layer in &layers {
         assert_pullable(&clients[0], layer.as_bytes());
     }
 
@@ -277,9 +277,9 @@ fn database_runs(world: &World) -> bool {
 
 /// How often an event with this reason was written about the image.
 fn events(world: &World, reason: &str, image: &str) -> i64 {
-    let is_meant =
+    let is_match =
         |event: &&Value| event["reason"] == reason && event["message"].as_str().unwrap().contains(image);
-    world.get_list(0, "events").iter().filter(is_meant).filter_map(|event| event["count"].as_i64()).sum()
+    world.get_list(0, "events").iter().filter(is_match).filter_map(|event| event["count"].as_i64()).sum()
 }
 
 #[test]
@@ -381,6 +381,7 @@ fn a_restore_reports_lost_images_and_saved_archives_bring_them_back() {
     succeeds(world, 0, "load /srv/images.tar");
     assert_eq!(image_health(world)["lost"], json!(["docker.io/library/kept:1"]));
     assert_eq!(Client::new(world, 0, "jane:secret").get("/v2/jane/app/manifests/1").status, 200);
+
     // Blobs that are put back by hand are found.
     world.run(0, &["cp", "-an", "/srv/blobs/.", "/var/lib/skein/blobs/"]);
     succeeds(world, 0, "cordon host1");

@@ -268,8 +268,7 @@ fn kill_and_stop_agent_last_their_time_and_can_be_stopped_from_any_node() {
     let world = &World::of(3, "kill");
     world.until("drills are enabled", || world.host(0).run(["skein", "chaos", "enable"]).unwrap().success());
 
-    let leader = world.status(0).unwrap()["leader"].clone();
-    let victim = (0..3).find(|host| leader == world.host(*host).name()).unwrap();
+    let victim = world.leader(0).unwrap();
     let node = world.host(victim).name();
     let witness = (victim + 1) % 3;
     let bystanders = Bystanders::on(world, victim);

@@ -10,10 +10,7 @@ use crate::world::{World, pod};
 const NO_MODULE: &str = "this kernel has no WireGuard: load the module (modprobe wireguard)";
 
 fn start_agent(world: &World, host: usize) {
-    let parent = world.host(host).cgroup_parent();
-    let words =
-        ["/usr/local/bin/testbed", "without-wireguard", "--", "skein", "agent", "--cgroup-parent", &parent];
-    world.host(host).start_program_as_agent(words.map(str::to_owned).to_vec(), false).unwrap();
+    world.start_agent_under(host, &["without-wireguard"]);
 }
 
 fn encryption(world: &World) -> Value {
@@ -21,8 +18,8 @@ fn encryption(world: &World) -> Value {
 }
 
 fn fails(world: &World, host: usize, line: &str, expected: &[&str]) {
-    let said = world.fails(host, &["sh", "-c", line]);
-    assert!(expected.iter().all(|part| said.contains(part)), "{line}: {said}");
+    let output = world.fails(host, &["sh", "-c", line]);
+    assert!(expected.iter().all(|part| output.contains(part)), "{line}: {output}");
 }
 
 /// Sends segments of the largest size from host2 to host1, on a connection that is never reopened.
@@ -130,7 +127,9 @@ fn a_change_that_cannot_complete_is_explained_and_cancelled_without_breaking_a_c
     assert!(!sh(world, 1, "ip route; nft list table inet skein").contains("247.114."));
 
     // A node that restarts without a quorum, and has confirmed a newer setting than its store holds.
-    (0..2).for_each(|host| _ = world.host(host).stop_agent(Signal::SIGKILL).unwrap());
+    for host in 0..2 {
+        world.host(host).stop_agent(Signal::SIGKILL).unwrap();
+    }
 
     let to = json!({"id": 3, "firstPort": 7444, "isSecond": false});
     let saved = json!({"setting": {"serial": 5, "phase": "only", "to": to}, "keys": {"3": "11".repeat(32)}});

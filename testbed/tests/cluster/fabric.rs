@@ -55,8 +55,9 @@ fn a_machine_without_nft_is_told_what_to_install_and_joins_once_it_has_it() {
     world.run(0, &["skein", "init"]);
 
     let nft = world.run(1, &["sh", "-c", "command -v nft"]);
-    let (nft, away) = (nft.trim(), format!("{}.away", nft.trim()));
-    world.run(1, &["mv", nft, &away]);
+    let nft = nft.trim();
+    let hidden = format!("{nft}.away");
+    world.run(1, &["mv", nft, &hidden]);
 
     let join = world.join_words(0);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
@@ -65,8 +66,8 @@ fn a_machine_without_nft_is_told_what_to_install_and_joins_once_it_has_it() {
         assert!(text.contains("cannot run nft") && text.contains("apt-get install nftables"), "{text}");
     }
 
-    assert_eq!(members(&world, 0), 1, "nobody has joined");
-    world.run(1, &["mv", &away, nft]);
+    assert_eq!(members(&world, 0), 1, "no node has joined");
+    world.run(1, &["mv", &hidden, nft]);
     world.run(1, &join);
     world.until("both are members", || members(&world, 1) == 2);
 }
@@ -74,11 +75,7 @@ fn a_machine_without_nft_is_told_what_to_install_and_joins_once_it_has_it() {
 #[test]
 fn a_kernel_without_nf_tables_is_named_and_one_that_has_it_is_taken() {
     let world = World::untouched(1, "no-nf-tables");
-    let parent = world.host(0).cgroup_parent();
-    let agent = ["skein", "agent", "--cgroup-parent", &parent];
-    let lacking = ["/usr/local/bin/testbed", "without-netfilter", "--"];
-    let words = lacking.iter().chain(&agent).map(|word| (*word).to_owned()).collect();
-    world.host(0).start_program_as_agent(words, false).unwrap();
+    world.start_agent_under(0, &["without-netfilter"]);
     world.until_told_nothing(0);
 
     let text = world.fails(0, &["skein", "init"]);
@@ -86,7 +83,7 @@ fn a_kernel_without_nf_tables_is_named_and_one_that_has_it_is_taken() {
         text.contains("this kernel does not support skein's nftables rules") && text.contains("nf_tables"),
         "{text}"
     );
-    assert!(text.contains("Protocol not supported"), "the kernel's own words: {text}");
+    assert!(text.contains("Protocol not supported"), "the kernel's error: {text}");
 
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     world.host(0).start_agent().unwrap();
@@ -100,18 +97,15 @@ fn a_kernel_without_vxlan_is_named_and_one_that_has_it_is_taken() {
     let world = World::untouched(2, "no-vxlan");
     world.host(0).start_agent().unwrap();
 
-    let parent = world.host(1).cgroup_parent();
-    let words =
-        ["/usr/local/bin/testbed", "without-vxlan", "--", "skein", "agent", "--cgroup-parent", &parent];
-    world.host(1).start_program_as_agent(words.map(str::to_owned).to_vec(), false).unwrap();
+    world.start_agent_under(1, &["without-vxlan"]);
 
     for index in 0..2 {
         world.until_told_nothing(index);
     }
 
     world.run(0, &["skein", "init"]);
-    let join = world.join_words(0);
 
+    let join = world.join_words(0);
     let join: Vec<&str> = join.iter().map(String::as_str).collect();
     for words in [vec!["skein", "init"], join.clone()] {
         let text = world.fails(1, &words);
@@ -119,10 +113,10 @@ fn a_kernel_without_vxlan_is_named_and_one_that_has_it_is_taken() {
             text.contains("this kernel cannot create VXLAN devices") && text.contains("modprobe vxlan"),
             "{text}"
         );
-        assert!(text.contains("Operation not supported"), "the kernel's own words: {text}");
+        assert!(text.contains("Operation not supported"), "the kernel's error: {text}");
     }
 
-    assert_eq!(members(&world, 0), 1, "nobody has joined");
+    assert_eq!(members(&world, 0), 1, "no node has joined");
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
     world.host(1).start_agent().unwrap();
     world.until_told_nothing(1);
@@ -130,7 +124,7 @@ fn a_kernel_without_vxlan_is_named_and_one_that_has_it_is_taken() {
     world.until("both are members", || members(&world, 1) == 2);
 }
 
-/// The node's word about its network, as `skein get node` has it.
+/// The status and message of the node's `NetworkBlocked` condition.
 fn blocked(world: &World, node: &str) -> Option<(String, String)> {
     let node = world.get(0, "node", node);
     let conditions = node["status"]["conditions"].as_array()?.clone();
@@ -142,14 +136,14 @@ fn blocked(world: &World, node: &str) -> Option<(String, String)> {
 #[test]
 fn a_foreign_firewall_is_a_condition_of_the_node_until_its_line_is_taken() {
     let world = serving(2, "firewall");
-    assert_eq!(blocked(&world, "host2"), None, "nothing is in the way yet");
+    assert_eq!(blocked(&world, "host2"), None, "nothing is blocked yet");
 
     let chain =
         "table inet theirs { chain forwarding { type filter hook forward priority 0; policy drop; }; }";
     world.host(1).command(["nft", "-f", "-"]).stdin(format!("{chain}\n")).ok().unwrap();
 
-    let is = |wanted: &str| blocked(&world, "host2").is_some_and(|(status, _)| status == wanted);
-    world.until("the node says that it is blocked", || is("True"));
+    let has_status = |expected: &str| blocked(&world, "host2").is_some_and(|(status, _)| status == expected);
+    world.until("the node says that it is blocked", || has_status("True"));
     let described = world.run(0, &["skein", "describe", "node", "host2"]);
     assert!(
         described.contains("NetworkBlocked") && described.contains("inet theirs forwarding"),
@@ -158,8 +152,8 @@ fn a_foreign_firewall_is_a_condition_of_the_node_until_its_line_is_taken() {
     assert!(world.run(0, &["skein", "cluster", "status"]).contains("a firewall on host2"));
 
     let (_, message) = blocked(&world, "host2").unwrap();
-    let line = message.split_once("with: ").unwrap_or_else(|| panic!("no line that helps: {message}")).1;
-    assert_eq!(blocked(&world, "host1"), None, "the other node is not concerned");
+    let line = message.split_once("with: ").unwrap_or_else(|| panic!("no suggested command: {message}")).1;
+    assert_eq!(blocked(&world, "host1"), None, "the other node is not affected");
     assert!(!answers(&world, 1), "nothing passes through the node");
 
     // One of the two web servers is behind the firewall.
@@ -168,24 +162,24 @@ fn a_foreign_firewall_is_a_condition_of_the_node_until_its_line_is_taken() {
             && (0..20).all(|_| answers(&world, 0))
     });
     world.run(1, &["sh", "-c", line]);
-    world.until("the condition is taken back", || is("False"));
+    world.until("the condition is cleared", || has_status("False"));
 
     for _ in 0..10 {
-        assert!(answers(&world, 0) && answers(&world, 1), "the line lets everything through");
+        assert!(answers(&world, 0) && answers(&world, 1), "the suggested command lets all traffic through");
     }
 }
 
-/// All that a machine shows of somebody's presence: interfaces, addresses, routes, rules, processes, mounts, cgroups, files.
+/// A host's interfaces, addresses, routes, rules, processes, mounts, cgroups and files.
 fn presence(world: &World, index: usize) -> BTreeSet<String> {
     let parent = world.host(index).cgroup_parent();
-    let look = format!(
+    let script = format!(
         "ip -o link | cut -d: -f2 | cut -d@ -f1; ip -4 -o addr | sed 's/^[0-9]*: //'; ip -4 route show table all; \
          ip -4 rule; ip neigh show nud permanent; bridge fdb show | grep -vE '^(33:33|01:00:5e)'; nft -s list ruleset; \
          ps -eo comm= | grep -vxE 'ps|sh|grep'; cut -d' ' -f5 /proc/self/mountinfo; \
          find /sys/fs/cgroup -type d -path '*{parent}/*'; find /var/lib/skein /run -mindepth 1 | grep -vx /run/skein"
     );
 
-    world.run(index, &["sh", "-c", &look]).lines().map(str::to_owned).collect()
+    world.run(index, &["sh", "-c", &script]).lines().map(str::to_owned).collect()
 }
 
 #[test]
@@ -207,13 +201,13 @@ fn reset_removes_every_trace_and_nothing_else_and_the_machine_can_join_again() {
     world.until("both are members", || members(&world, 1) == 2);
     world.load_image(0);
 
-    let mut stays = pod("p", "httpd -f -p 8080 -h /www", "Always");
-    stays["metadata"]["labels"] = json!({"app": "web"});
-    stays["spec"]["nodeName"] = json!("host2");
-    stays["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
-    stays["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
+    let mut server = pod("p", "httpd -f -p 8080 -h /www", "Always");
+    server["metadata"]["labels"] = json!({"app": "web"});
+    server["spec"]["nodeName"] = json!("host2");
+    server["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
+    server["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
 
-    world.apply(0, &stays);
+    world.apply(0, &server);
     world.apply(0, &service());
     world.until("the pod runs and answers", || world.phase(0, "p") == "Running" && answers(&world, 1));
     assert_ne!(presence(&world, 1), before);
@@ -229,16 +223,16 @@ fn reset_removes_every_trace_and_nothing_else_and_the_machine_can_join_again() {
     world.host(1).stop_agent(Signal::SIGTERM).unwrap();
     world.run(1, &reset);
     let after = presence(&world, 1);
-    assert_eq!(after.difference(&before).collect::<Vec<_>>(), [] as [&String; 0], "left of ours");
-    assert_eq!(before.difference(&after).collect::<Vec<_>>(), [] as [&String; 0], "gone of others");
+    assert_eq!(after.difference(&before).collect::<Vec<_>>(), [] as [&String; 0], "left behind");
+    assert_eq!(before.difference(&after).collect::<Vec<_>>(), [] as [&String; 0], "wrongly removed");
 
-    let left = world.run(
+    let directories = world.run(
         1,
         &["sh", "-c", &format!("find /sys/fs/cgroup -type d -path '*{parent}'; ls -d /run/skein || true")],
     );
-    assert_eq!(left, "", "nor the places in which it was");
+    assert_eq!(directories, "", "skein's directories are removed too");
 
-    world.until("the others miss its agent", || {
+    world.until("its agent is reported as away", || {
         let members = world.status(0).unwrap_or_default()["members"].clone();
         members.as_array().is_some_and(|members| members.iter().any(|member| member["state"] == "agent-away"))
     });
@@ -250,13 +244,13 @@ fn reset_removes_every_trace_and_nothing_else_and_the_machine_can_join_again() {
     world.join(0, 1);
     world.until("both are members again", || members(&world, 1) == 2);
     world.until("the old pod is gone", || world.get(0, "pod", "p").is_null());
-    world.apply(0, &stays);
+    world.apply(0, &server);
     world.until("a pod runs and answers there again", || {
         world.phase(0, "p") == "Running" && answers(&world, 1)
     });
 }
 
-/// The web server as people run one: ready when it answers, and gone at once when it is told to stop.
+/// A web server with a readiness probe, which exits at once on SIGTERM.
 fn probed(version: u32) -> Value {
     let mut app = app("web", 3);
     let line = "trap 'exit 0' TERM; httpd -f -p 8080 -h /www & wait";
@@ -285,23 +279,23 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
     let world = serving_with(3, "agentless", &probed(0));
     world.until("all are ready", || updated(&world));
 
-    let over = AtomicBool::new(false);
-    let asked = AtomicUsize::new(0);
+    let done = AtomicBool::new(false);
+    let sent = AtomicUsize::new(0);
     let lost = Mutex::new(Vec::new());
-
     let step = Mutex::new(String::new());
     let begin = |name: String| *step.lock() = name;
+
     testbed::clock::threads(|scope| {
         for host in 0..3 {
             let world = &world;
-            let over = &over;
-            let asked = &asked;
-
+            let done = &done;
+            let sent = &sent;
             let lost = &lost;
             let step = &step;
+
             scope.spawn(move || {
-                while !over.load(Ordering::Relaxed) {
-                    asked.fetch_add(1, Ordering::Relaxed);
+                while !done.load(Ordering::Relaxed) {
+                    sent.fetch_add(1, Ordering::Relaxed);
                     let response = world.try_http(&node_port(host));
                     if !response.as_ref().is_ok_and(|text| text.ends_with("hello\n")) {
                         let step = step.lock();
@@ -317,8 +311,8 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
                 host.stop_agent(signal).unwrap();
             }
 
-            let begun = asked.load(Ordering::Relaxed);
-            world.until("requests go on", || asked.load(Ordering::Relaxed) > begun + 300);
+            let sent_before = sent.load(Ordering::Relaxed);
+            world.until("requests continue", || sent.load(Ordering::Relaxed) > sent_before + 300);
             begin(format!("starting the agents after {signal}"));
 
             for host in world.bed.hosts() {
@@ -329,8 +323,8 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
                 world.status(0).is_some_and(|status| status["leader"].is_string())
             });
 
-            let begun = asked.load(Ordering::Relaxed);
-            world.until("requests go on", || asked.load(Ordering::Relaxed) > begun + 100);
+            let sent_before = sent.load(Ordering::Relaxed);
+            world.until("requests continue", || sent.load(Ordering::Relaxed) > sent_before + 100);
         }
 
         begin("rolling update".into());
@@ -343,19 +337,19 @@ fn requests_are_answered_while_every_agent_is_away_and_while_pods_are_replaced()
             world.until("another pod is ready", || updated(&world));
         }
 
-        over.store(true, Ordering::Relaxed);
+        done.store(true, Ordering::Relaxed);
     });
 
     let lost = lost.into_inner();
-    assert!(lost.is_empty(), "of {} requests, these failed: {lost:#?}", asked.into_inner());
+    assert!(lost.is_empty(), "of {} requests, these failed: {lost:#?}", sent.into_inner());
 }
 
-/// Our rules, routes and entries, without packet counts, and without slots' numbers: which endpoint has which is history.
+/// skein's rules, routes and neighbor entries. Packet counts and slot numbers depend on history, and are omitted.
 fn carried(world: &World, host: usize) -> Vec<String> {
     // The DNS server's heartbeats fill one set, not the plan.
-    let look = "nft -s list table inet skein | sed '/elements = { 10.43.0.10 timeout/d; s/0x[0-9a-f]*/MARK/g; s/elements = {//; s/[ ,}]*$//; s/^[ \t]*//'; \
+    let script = "nft -s list table inet skein | sed '/elements = { 10.43.0.10 timeout/d; s/0x[0-9a-f]*/MARK/g; s/elements = {//; s/[ ,}]*$//; s/^[ \t]*//'; \
                 ip -4 route | grep 'proto 83'; ip neigh show nud permanent; bridge fdb show dev skx1";
-    let mut lines: Vec<String> = world.run(host, &["sh", "-c", look]).lines().map(str::to_owned).collect();
+    let mut lines: Vec<String> = world.run(host, &["sh", "-c", script]).lines().map(str::to_owned).collect();
     lines.sort();
     lines
 }
@@ -384,14 +378,14 @@ fn an_agent_killed_amid_updates_comes_to_the_same_network_as_one_that_starts_fro
     let endpoints = || slots().matches(" . 8080").count();
     world.until("the rules lead to three", || endpoints() == 3 && answers(&world, 1));
 
-    // What the pods that went leave behind goes a little later.
-    let mut grown = carried(&world, 1);
-    let mut looks = 0;
-    world.until("the network is at rest", || {
+    // The state of deleted pods is removed a little later.
+    let mut incremental = carried(&world, 1);
+    let mut unchanged_polls = 0;
+    world.until("the network state is stable", || {
         let now = carried(&world, 1);
-        looks = if now == grown { looks + 1 } else { 0 };
-        grown = now;
-        looks == 20
+        unchanged_polls = if now == incremental { unchanged_polls + 1 } else { 0 };
+        incremental = now;
+        unchanged_polls == 20
     });
 
     world.run(1, &["nft", "delete", "table", "inet", "skein"]);
@@ -399,11 +393,14 @@ fn an_agent_killed_amid_updates_comes_to_the_same_network_as_one_that_starts_fro
         world.host(1).run(["nft", "list", "table", "inet", "skein"]).unwrap().success()
     });
 
-    let anew = carried(&world, 1);
-    let only = |one: &[String], other: &[String]| -> Vec<String> {
-        one.iter().filter(|line| !other.contains(line)).cloned().collect()
+    let rebuilt = carried(&world, 1);
+    let only = |lines: &[String], other: &[String]| -> Vec<String> {
+        lines.iter().filter(|line| !other.contains(line)).cloned().collect()
     };
-    assert_eq!((only(&grown, &anew), only(&anew, &grown), grown.len()), (vec![], vec![], anew.len()));
+    assert_eq!(
+        (only(&incremental, &rebuilt), only(&rebuilt, &incremental), incremental.len()),
+        (vec![], vec![], rebuilt.len())
+    );
 
     for _ in 0..10 {
         assert!(answers(&world, 1));

@@ -14,8 +14,7 @@ use crate::disk::{MAPS, STORE, has, log, write};
 use crate::ports;
 use crate::world::World;
 
-/// Hosts whose stores are on an ext4 each, with what `mkfs` leaves there. Its image is a file of the host's; the kernel lets the loop device go
-/// with the host's mounts.
+/// A cluster in which each store is on its own ext4 file system. The loop devices are released with the hosts' mounts.
 fn on_ext4(hosts: usize, name: &str) -> World {
     let world = World::untouched(hosts, name);
     for index in 0..hosts {
@@ -37,7 +36,7 @@ fn on_ext4(hosts: usize, name: &str) -> World {
     world
 }
 
-/// Ends the agent for another program that is started once: what the agent was just beginning may have its port for a moment.
+/// Kills the agent, and waits until its port is free: a child that it was starting may hold the port briefly.
 fn kill(world: &World, index: usize) {
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     drop(ports::take(world, index, 6443));
@@ -47,7 +46,7 @@ fn mount(world: &World, index: usize) {
     world.run(index, &["mount", "-o", "loop,errors=remount-ro", "/srv/disk", STORE]);
 }
 
-/// As an operator does it: the agent is stopped, the filesystem is looked at and mounted again.
+/// Stops the agent, checks the file system and mounts it again, as an operator would.
 fn mend(world: &World, index: usize) {
     world.host(index).stop_agent(Signal::SIGTERM).unwrap();
     world.run(index, &["umount", STORE]);
@@ -56,7 +55,7 @@ fn mend(world: &World, index: usize) {
     world.host(index).start_agent().unwrap();
 }
 
-/// The store's directory as the machine sees it.
+/// The store's directory in the host's mount namespace.
 fn store(world: &World, index: usize) -> PathBuf {
     PathBuf::from(format!("/proc/{}/root{STORE}", world.host(index).init_pid().unwrap()))
 }
@@ -73,16 +72,16 @@ fn until_all_vote(world: &World) {
     world.until("all vote", || (0..all).all(|index| votes(world, index)));
 }
 
-/// Writes at all other hosts before, while and after this one's disk is broken, and answers what was acknowledged. `broken` answers when the
-/// host has noticed; the others start no agent anew.
-fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Vec<String> {
+/// Writes through all other hosts before, during and after a fault of one host's disk, and returns the acknowledged
+/// names. `inject_fault` returns once that host has noticed the fault. No other agent may restart.
+fn written_meanwhile(world: &World, failing: usize, inject_fault: impl FnOnce()) -> Vec<String> {
     const MORE: usize = 100;
 
     let others: Vec<usize> = (0..world.bed.hosts().len()).filter(|index| *index != failing).collect();
     let stop = AtomicBool::new(false);
-
     let acknowledged = Mutex::new(Vec::new());
-    let write_on = |by: usize| {
+
+    let keep_writing = |by: usize| {
         for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
             let body = json!({"metadata": {"name": format!("m{by}-{number}")}, "data": {"v": "x"}});
             if world.api(by).post(MAPS, &body).is_ok() {
@@ -100,21 +99,21 @@ fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Ve
     let before = starts();
 
     testbed::clock::threads(|scope| {
-        for by in others.iter() {
-            drop(scope.spawn(|| write_on(*by)));
+        for by in &others {
+            scope.spawn(|| keep_writing(*by));
         }
 
-        // Writers are told to stop whatever happens, or a failed test would never end.
-        let seen = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        // The writers must also stop after a failure, or the test would never end.
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             until_more("writes succeed");
             assert!(world.host(failing).agent_pid().unwrap().is_some(), "its disk works until now");
-            broken();
-            until_more("the others go on");
-            assert_eq!(starts(), before, "nobody else's agent has ended");
+            inject_fault();
+            until_more("the other nodes continue");
+            assert_eq!(starts(), before, "no other agent has restarted");
         }));
 
         stop.store(true, Ordering::Relaxed);
-        seen.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
 
     acknowledged.into_inner()
@@ -122,7 +121,7 @@ fn written_meanwhile(world: &World, failing: usize, broken: impl FnOnce()) -> Ve
 
 fn until_all_have(world: &World, written: &[String]) {
     for index in 0..world.bed.hosts().len() {
-        world.until("all that was acknowledged is here", || {
+        world.until("the host has all acknowledged writes", || {
             let list = world.api(index).get(&format!("{MAPS}?resourceVersion=0")).unwrap_or_default();
             let items = list["items"].as_array().cloned().unwrap_or_default();
             let names: BTreeSet<&str> =
@@ -139,21 +138,15 @@ fn a_disk_that_fails_to_sync_ends_the_agent_and_nothing_is_answered() {
     write(&world, 0, "before").unwrap();
     kill(&world, 0);
 
-    let parent = world.host(0).cgroup_parent();
-    let words =
-        ["/usr/local/bin/testbed", "without-sync", "--", "skein", "agent", "--cgroup-parent", &parent];
-    world
-        .host(0)
-        .start_program_as_agent(words.iter().map(|word| (*word).to_owned()).collect(), false)
-        .unwrap();
-    world.until("it has ended by itself", || world.host(0).agent_pid().unwrap().is_none());
+    world.start_agent_under(0, &["without-sync"]);
+    world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
 
     let text = log(&world, 0);
     assert!(text.contains("Input/output error") && text.contains("sync"), "{text}");
     assert!(write(&world, 0, "meanwhile").is_err());
 
     world.host(0).start_agent().unwrap();
-    world.until("with a good disk all is there", || has(&world, 0, "before"));
+    world.until("the data is intact on a working disk", || has(&world, 0, "before"));
     assert!(!has(&world, 0, "meanwhile"));
 }
 
@@ -170,16 +163,12 @@ fn a_voter_whose_syncs_begin_to_fail_ends_alone_and_comes_back_with_all_that_was
     let failing = world.follower();
     kill(&world, failing);
 
-    let parent = world.host(failing).cgroup_parent();
-    let bad_disk = ["/usr/local/bin/testbed", "without-sync", "--once", "/srv/bad-disk", "--"];
-    let agent = ["skein", "agent", "--cgroup-parent", &parent];
-    let words = bad_disk.iter().chain(&agent).map(|word| (*word).to_owned()).collect();
-    world.host(failing).start_program_as_agent(words, false).unwrap();
+    world.start_agent_under(failing, &["without-sync", "--once", "/srv/bad-disk"]);
     world.until("it votes again", || votes(&world, failing));
 
     let written = written_meanwhile(&world, failing, || {
         fs::write(world.host(failing).srv_path().join("bad-disk"), "").unwrap();
-        world.until("it has ended by itself", || world.host(failing).agent_pid().unwrap().is_none());
+        world.until("the agent has exited", || world.host(failing).agent_pid().unwrap().is_none());
     });
     let text = log(&world, failing);
     assert!(text.contains("Input/output error") && text.contains("sync"), "{text}");
@@ -189,35 +178,28 @@ fn a_voter_whose_syncs_begin_to_fail_ends_alone_and_comes_back_with_all_that_was
     world.until("it votes again", || votes(&world, failing));
 }
 
-/// A new segment is nothing without its name in the directory.
+/// A new segment is durable only once its directory is synced.
 #[test]
 fn a_directory_that_fails_to_sync_ends_the_agent_and_what_was_acknowledged_is_there() {
     ends_with_a_segment("names", "sync of");
 }
 
-/// What is left of a segment's room is cut off when the next one begins.
+/// A segment's unused space is truncated when the next segment begins.
 #[test]
 fn a_length_that_fails_to_sync_ends_the_agent_and_what_was_acknowledged_is_there() {
     ends_with_a_segment("lengths", "truncation of log-");
 }
 
-/// Fills the log's first segment, of 8 MiB, on a disk that can no longer sync this.
-fn ends_with_a_segment(of: &str, what: &str) {
+/// Fills the log's first segment, of 8 MiB, while syncs of `target` fail. The agent must log `operation` as the cause.
+fn ends_with_a_segment(target: &str, operation: &str) {
     const LONG: usize = 900 << 10;
 
-    let world = World::bare(1, of);
+    let world = World::bare(1, target);
     world.run(0, &["skein", "init"]);
     kill(&world, 0);
 
-    let parent = world.host(0).cgroup_parent();
-    let words = ["/usr/local/bin/testbed", "without-sync", "--of", of, "--once", "/srv/bad-disk", "--"]
-        .iter()
-        .chain(&["skein", "agent", "--cgroup-parent", &parent])
-        .map(|word| (*word).to_owned())
-        .collect();
-
-    world.host(0).start_program_as_agent(words, false).unwrap();
-    world.until("it leads", || crate::disk::leader(&world, 0).is_some());
+    world.start_agent_under(0, &["without-sync", "--of", target, "--once", "/srv/bad-disk"]);
+    world.until("it leads", || world.leader(0).is_some());
     fs::write(world.host(0).srv_path().join("bad-disk"), "").unwrap();
 
     let body = |number| json!({"metadata": {"name": format!("m{number}")}, "data": {"v": "x".repeat(LONG)}});
@@ -227,9 +209,9 @@ fn ends_with_a_segment(of: &str, what: &str) {
         .collect();
     assert!((1..20).contains(&written.len()), "{written:?}");
 
-    world.until("it has ended by itself", || world.host(0).agent_pid().unwrap().is_none());
+    world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
     let text = log(&world, 0);
-    assert!(text.contains(&format!("the store's log failed: {what}")), "{text}");
+    assert!(text.contains(&format!("the store's log failed: {operation}")), "{text}");
     assert!(text.contains("Input/output error"), "{text}");
 
     world.host(0).start_agent().unwrap();
@@ -247,25 +229,20 @@ fn a_leader_whose_disk_becomes_slow_hands_over_and_stays_a_voter() {
 
     until_all_vote(&world);
 
-    // Each has a disk that may become slow; the leader's does.
+    // Every disk can be made slow, because the next leader is not known yet.
     for index in 0..3 {
         kill(&world, index);
-        let parent = world.host(index).cgroup_parent();
-        let slow =
-            ["/usr/local/bin/testbed", "slow-sync", "--there", "/srv/slow", "--milliseconds", "400", "--"];
-        let agent = ["skein", "agent", "--cgroup-parent", &parent];
-        let words = slow.iter().chain(&agent).map(|word| (*word).to_owned()).collect();
-        world.host(index).start_program_as_agent(words, false).unwrap();
+        world.start_agent_under(index, &["slow-sync", "--there", "/srv/slow", "--milliseconds", "400"]);
     }
 
     until_all_vote(&world);
-    let slow = crate::disk::leader(&world, 0).unwrap();
+    let slow = world.leader(0).unwrap();
     let written = written_meanwhile(&world, slow, || {
         fs::write(world.host(slow).srv_path().join("slow"), "").unwrap();
-        world.until("another one leads", || crate::disk::leader(&world, slow).is_some_and(|one| one != slow));
+        world.until("another one leads", || world.leader(slow).is_some_and(|leader| leader != slow));
     });
 
-    world.until("it votes on", || votes(&world, slow));
+    world.until("it is still a voter", || votes(&world, slow));
     fs::remove_file(world.host(slow).srv_path().join("slow")).unwrap();
     until_all_have(&world, &written);
 }
@@ -278,20 +255,20 @@ fn a_read_only_disk_is_named_and_the_store_is_whole_when_it_is_writable_again() 
     world.run(0, &["mount", "-o", "remount,ro", STORE]);
 
     world.host(0).start_agent().unwrap();
-    world.until("the operator is told", || log(&world, 0).contains("Read-only file system"));
+    world.until("the error is logged", || log(&world, 0).contains("Read-only file system"));
     world.run(0, &["mount", "-o", "remount,rw", STORE]);
     world.until("it is back", || has(&world, 0, "before"));
     write(&world, 0, "after").unwrap();
 }
 
-/// What ext4 does when it finds itself damaged (`errors=remount-ro`), by its own option for trying it.
+/// The mount option `abort` simulates what ext4 does when it detects corruption (`errors=remount-ro`).
 #[test]
 fn a_disk_that_turns_read_only_under_a_leader_ends_it_alone_and_says_so() {
     let world = on_ext4(3, "remount");
-    let failing = crate::disk::leader(&world, 0).unwrap();
+    let failing = world.leader(0).unwrap();
     let written = written_meanwhile(&world, failing, || {
         world.run(failing, &["mount", "-o", "remount,abort", STORE]);
-        world.until("the operator is told", || log(&world, failing).contains("Read-only file system"));
+        world.until("the error is logged", || log(&world, failing).contains("Read-only file system"));
     });
     assert!(
         log(&world, failing).contains("the store has failed"),
@@ -311,17 +288,17 @@ fn a_disk_that_is_gone_is_no_damage_of_the_store() {
 
     let written = written_meanwhile(&world, failing, || {
         testbed::lacking::pull_out(&store(&world, failing)).unwrap();
-        world.until("the operator is told", || log(&world, failing).contains("Input/output error"));
-        // It starts again and again, and cannot read.
+        world.until("the error is logged", || log(&world, failing).contains("Input/output error"));
+        // The agent keeps restarting, because it cannot read.
         world.until("reading fails", || world.host(failing).agent().unwrap().starts > 2);
     });
 
     let text = log(&world, failing);
-    assert!(!text.contains("is corrupted"), "an unreadable disk says nothing of what is on it:\n{text}");
+    assert!(!text.contains("is corrupted"), "an unreadable disk is not a corrupt one:\n{text}");
 
     mend(&world, failing);
     until_all_have(&world, &written);
     world.until("it votes again", || votes(&world, failing));
     let after = fs::read(world.host(failing).data_path().join("member/identity.json")).unwrap();
-    assert_eq!(before, after, "under its own name");
+    assert_eq!(before, after, "the node keeps its identity");
 }

@@ -23,7 +23,7 @@ fn ready(world: &World, except: &str) -> BTreeMap<String, u64> {
     let mut counts = BTreeMap::new();
     for pod in world.get_list(0, "pods").iter().filter(|pod| pod["spec"]["nodeName"] != except) {
         let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-        if conditions.any(|one| one["type"] == "Ready" && one["status"] == "True") {
+        if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
             let name = pod["metadata"]["name"].as_str().unwrap().split('-').next().unwrap();
             *counts.entry(name.to_string()).or_default() += 1;
         }
@@ -69,7 +69,7 @@ fn the_prediction_matches_a_real_failure() {
     assert!(matches!(check(&world, &["host9"]), (Some(1), text) if text.contains("not a node")));
     assert_eq!(check(&world, &["--fail-on", "rain"]).0, Some(2));
 
-    for workload in workloads(node).iter() {
+    for workload in &workloads(node) {
         world.apply(0, workload);
     }
 

@@ -37,8 +37,8 @@ pub fn last_beat(world: &World, index: usize, name: &str) -> f64 {
 fn cluster(name: &str, workloads: impl Fn(&str) -> Vec<Value>) -> (World, usize) {
     let world = World::of(3, name);
     let victim = world.follower();
-
     let node = world.host(victim).name().to_string();
+
     for workload in workloads(&node) {
         let name = workload["metadata"]["name"].as_str().unwrap();
         world.apply(0, &workload);
@@ -78,8 +78,8 @@ fn a_partitioned_pod_is_frozen_before_its_replacement_starts_and_never_runs_agai
     world.run(victim, &["kill", "-CONT", &agent]);
     world.bed.heal().unwrap();
     world.until("the old pods and the guard are gone", || {
-        let left = "ls /run/skein/pods; cat /proc/[0-9]*/comm 2>/dev/null | grep skein-guard; true";
-        world.run(victim, &["sh", "-c", left]).is_empty()
+        let remaining = "ls /run/skein/pods; cat /proc/[0-9]*/comm 2>/dev/null | grep skein-guard; true";
+        world.run(victim, &["sh", "-c", remaining]).is_empty()
     });
 
     for (name, start) in ["db", "work"].into_iter().zip(starts) {

@@ -8,16 +8,16 @@ use crate::world::{World, app};
 
 const BALANCER: &str = "10.77.0.230";
 
-fn holder(world: &World, asked: usize) -> Option<usize> {
-    let service = world.get(asked, "service", "web");
+fn holder(world: &World, seen_by: usize) -> Option<usize> {
+    let service = world.get(seen_by, "service", "web");
     let name = &service["metadata"]["annotations"]["skein.dev/holder"];
 
     world.bed.hosts().iter().position(|host| *name == host.name())
 }
 
 /// The nodes with a ready endpoint of the Service.
-fn serving_nodes(world: &World, asked: usize, service: &str) -> Vec<Value> {
-    let slices = world.get_list(asked, "endpointslices");
+fn serving_nodes(world: &World, seen_by: usize, service: &str) -> Vec<Value> {
+    let slices = world.get_list(seen_by, "endpointslices");
     let own =
         slices.iter().filter(|slice| slice["metadata"]["labels"]["kubernetes.io/service-name"] == service);
     let endpoints = own.flat_map(|slice| slice["endpoints"].as_array().into_iter().flatten());
@@ -35,6 +35,7 @@ fn a_node_with_a_full_store_loses_its_address_endpoints_and_vote_until_it_has_sp
     let world = &with_small_disks(3, "unfit");
     world.load_image(0);
     world.run(0, &["skein", "address-pool", "add", BALANCER]);
+
     // Without a grace period, a deleted pod does not wait for its node.
     let mut web = app("web", 3);
     web["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = json!(1);
@@ -44,50 +45,52 @@ fn a_node_with_a_full_store_loses_its_address_endpoints_and_vote_until_it_has_sp
 
     let full = holder(world, 0).unwrap();
     let name = world.host(full).name();
-    let asked = (full + 1) % 3;
-    let says = |words: &[&str], text: &str| world.run(asked, words).contains(text);
+    let observer = (full + 1) % 3;
+    let prints = |words: &[&str], text: &str| world.run(observer, words).contains(text);
 
     fill(world, full);
     let mut count = 0;
     world.until("the store is full", || {
         count += 1;
         // A write can fail while a full leader hands over.
-        let _ = write(world, asked, &format!("m{count}"));
-        says(&["skein", "node", "ls"], "disk full")
+        let _ = write(world, observer, &format!("m{count}"));
+        prints(&["skein", "node", "ls"], "disk full")
     });
 
     world.until("the node is unfit", || {
-        condition(&world.get(asked, "node", name), "Ready")["reason"] == "StoreFull"
+        condition(&world.get(observer, "node", name), "Ready")["reason"] == "StoreFull"
     });
-    assert!(says(&["skein", "get", "nodes"], "NotReady,StoreFull"));
-    assert!(says(&["skein", "node", "ls"], "alive, disk full, unfit (StoreFull)"));
-    assert!(says(&["skein", "cluster", "status"], &format!("{name} is unfit: its store's disk is full")));
-    world.until("an event names the cause", || says(&["skein", "events"], "is unfit (StoreFull)"));
+    assert!(prints(&["skein", "get", "nodes"], "NotReady,StoreFull"));
+    assert!(prints(&["skein", "node", "ls"], "alive, disk full, unfit (StoreFull)"));
+    assert!(prints(&["skein", "cluster", "status"], &format!("{name} is unfit: its store's disk is full")));
+    world.until("an event names the cause", || prints(&["skein", "events"], "is unfit (StoreFull)"));
     world.until("the node has no endpoints and no address", || {
-        let serves = |service| serving_nodes(world, asked, service).contains(&json!(name));
-        !serves("web") && !serves("kubernetes") && holder(world, asked) != Some(full)
+        let serves = |service| serving_nodes(world, observer, service).contains(&json!(name));
+        !serves("web") && !serves("kubernetes") && holder(world, observer) != Some(full)
     });
 
     // The node never learns that it has lost the address, or that the pods in its rules are gone.
-    world.run(asked, &["skein", "rollout", "restart", "deployment/web"]);
-    world.run(asked, &["skein", "rollout", "status", "deployment/web"]);
+    world.run(observer, &["skein", "rollout", "restart", "deployment/web"]);
+    world.run(observer, &["skein", "rollout", "status", "deployment/web"]);
     world.until("the address leads to the new pods", || answers(world));
     world.until("the node has released the address", || {
         !world.run(full, &["ip", "address"]).contains(BALANCER)
     });
     world.until("the old pod says what it waits for", || {
-        says(&["skein", "events"], "confirms that it has stopped")
+        prints(&["skein", "events"], "confirms that it has stopped")
     });
 
     let other = world.host((full + 2) % 3).name();
-    let check =
-        world.host(asked).run(["skein", "cluster", "check-failover", other, "--fail-on", "quorum"]).unwrap();
+    let check = world
+        .host(observer)
+        .run(["skein", "cluster", "check-failover", other, "--fail-on", "quorum"])
+        .unwrap();
     assert_eq!(check.code(), Some(3), "{}", check.stdout);
-    assert!(world.fails(asked, &["skein", "node", "rm", name]).contains("--force"));
+    assert!(world.fails(observer, &["skein", "node", "rm", name]).contains("--force"));
 
     free(world, full);
     world.until("the node is ready, and has stopped the old pod", || {
-        condition(&world.get(asked, "node", name), "Ready")["status"] == "True"
-            && world.pods(asked, "web").len() == 3
+        condition(&world.get(observer, "node", name), "Ready")["status"] == "True"
+            && world.pods(observer, "web").len() == 3
     });
 }

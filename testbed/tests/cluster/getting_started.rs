@@ -111,11 +111,7 @@ fn the_commands_of_the_guide_work_and_print_what_it_shows() {
     let mut loaded = false;
     for step in steps() {
         if step.command == "poweroff -f" {
-            world.until("all three nodes are voters", || {
-                world
-                    .status(0)
-                    .is_some_and(|status| status["voters"].as_array().is_some_and(|all| all.len() == 3))
-            });
+            world.wait_for_voters(3);
 
             assert!(world.running(0, "hello").contains(&world.host(step.host).name().to_owned()));
             world.host(step.host).kill(Kind::Silent).unwrap();

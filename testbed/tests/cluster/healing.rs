@@ -35,7 +35,6 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "a client or command runs during the failure")]
 fn replicas_return_to_a_node_without_losing_a_request() {
     let world = World::of(3, "rebalance");
     let index = world.follower();
@@ -68,10 +67,10 @@ fn replicas_return_to_a_node_without_losing_a_request() {
     assert_eq!((planned()["moves"][0]["to"].as_str(), on_node(&world, &name)), (Some(name.as_str()), 0));
 
     let stop = AtomicBool::new(false);
-    std::thread::scope(|scope| {
+    testbed::clock::threads(|scope| {
         let client = scope.spawn(|| {
-            let answers = std::iter::repeat_with(|| world.try_http("10.77.0.11:30080"));
-            let paced = answers.inspect(|_| std::thread::sleep(std::time::Duration::from_millis(10)));
+            let responses = std::iter::repeat_with(|| world.try_http("10.77.0.11:30080"));
+            let paced = responses.inspect(|_| std::thread::sleep(std::time::Duration::from_millis(10)));
             paced.take_while(|_| !stop.load(Ordering::Relaxed)).collect::<Vec<_>>()
         });
 
@@ -82,12 +81,12 @@ fn replicas_return_to_a_node_without_losing_a_request() {
         });
         drop(stop);
 
-        let answers = client.join().unwrap();
-        let failed: Vec<_> = answers
+        let responses = client.join().unwrap();
+        let failed: Vec<_> = responses
             .iter()
-            .filter(|answer| !answer.as_ref().is_ok_and(|text| text.contains("hello")))
+            .filter(|response| !response.as_ref().is_ok_and(|text| text.contains("hello")))
             .collect();
-        assert!(answers.len() > 20 && failed.is_empty(), "{} requests: {failed:?}", answers.len());
+        assert!(responses.len() > 20 && failed.is_empty(), "{} requests: {failed:?}", responses.len());
     });
 
     // On request, while the leader's agent is killed.
@@ -102,9 +101,8 @@ fn replicas_return_to_a_node_without_losing_a_request() {
     skein(&world, 0, &format!("uncordon {name}"));
     world.until("two moves are planned again", || planned()["moves"].as_array().unwrap().len() == 2);
 
-    let leader = world.status(0).unwrap()["leader"].clone();
-    let leader = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
-    std::thread::scope(|scope| {
+    let leader = world.leader(0).unwrap();
+    testbed::clock::threads(|scope| {
         let command = scope.spawn(|| skein(&world, (leader + 1) % 3, "rebalance"));
         world.until("a move has started", || world.pods(0, "web").len() == 7);
         world.host(leader).stop_agent(Signal::SIGKILL).unwrap();
@@ -117,7 +115,6 @@ fn replicas_return_to_a_node_without_losing_a_request() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "a client or command runs during the failure")]
 fn a_failed_rollout_is_rolled_back_even_if_the_leader_dies() {
     let world = World::of(3, "rollback");
     let index = world.follower();
@@ -131,9 +128,8 @@ fn a_failed_rollout_is_rolled_back_even_if_the_leader_dies() {
     broken["spec"]["progressDeadlineSeconds"] = json!(6);
     broken["spec"]["template"]["spec"]["containers"][0]["command"] = json!(["sleep", "1000"]);
 
-    let leader = world.status(0).unwrap()["leader"].clone();
-    let leader = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
-    let outcome = std::thread::scope(|scope| {
+    let leader = world.leader(0).unwrap();
+    let outcome = testbed::clock::threads(|scope| {
         let command = scope.spawn(|| apply(&broken));
         world.until("the rollout has started", || world.pods(index, "web").len() == 3);
         world.host(leader).stop_agent(Signal::SIGKILL).unwrap();

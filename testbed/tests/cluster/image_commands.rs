@@ -14,8 +14,8 @@ fn skein(world: &World, host: usize, line: &str) -> String {
 }
 
 fn refuses(world: &World, line: &str, words: &str) {
-    let said = world.fails(0, &["sh", "-c", &format!("export DOCKER_CONFIG=/srv/docker; {line}")]);
-    assert!(said.contains(words), "{line}: {said}");
+    let output = world.fails(0, &["sh", "-c", &format!("export DOCKER_CONFIG=/srv/docker; {line}")]);
+    assert!(output.contains(words), "{line}: {output}");
 }
 
 pub fn docker_style_commands_push_pull_save_and_load_images(world: &World) {
@@ -40,12 +40,14 @@ pub fn docker_style_commands_push_pull_save_and_load_images(world: &World) {
     assert!(pushed.contains(": Pushed\n"), "{pushed}");
     let last = pushed.lines().last().unwrap().to_string();
     assert!(last.starts_with("1: digest: sha256:") && last.contains(" size: "), "{last}");
+
     let again = skein(world, 0, &format!("skein push {app}"));
     assert!(again.contains(": Layer already exists\n") && again.ends_with(&format!("{last}\n")), "{again}");
+
     let seen = format!("skopeo inspect --tls-verify=false --creds user:secret docker://{app}");
     let seen: Value = serde_json::from_str(&world.run(1, &["sh", "-c", &seen])).unwrap();
     let digest = last.split(' ').nth(2).unwrap();
-    assert_eq!(seen["Digest"], digest, "the registry knows it by the digest that was told");
+    assert_eq!(seen["Digest"], digest, "the registry has the digest that push printed");
 
     skein(world, 0, &format!("skein rmi {app} verbs:1"));
     refuses(world, &format!("DOCKER_CONFIG=/srv/none skein pull {app}"), "requires authentication for");
@@ -54,9 +56,11 @@ pub fn docker_style_commands_push_pull_save_and_load_images(world: &World) {
         pulled.contains(&format!("Digest: {digest}\nStatus: Downloaded newer image for {app}")),
         "{pulled}"
     );
+
     a_mirror_login_applies_to_the_mirrored_registry(world, &name);
     mistyped_image_names_are_explained(world);
     a_push_from_the_built_in_registry_includes_all_platforms(world, &name);
+
     assert_eq!(
         skein(world, 0, &format!("skein logout {name}")),
         format!("Removing login credentials for {name}\n")
@@ -69,30 +73,29 @@ pub fn docker_style_commands_push_pull_save_and_load_images(world: &World) {
 /// The archive, with its manifest replaced by an index of two platforms.
 fn for_two_platforms(archive: &[u8]) -> (Vec<u8>, String) {
     let mut files = files(archive);
-    let at = files.iter().position(|(path, _)| path == "index.json").unwrap();
-    let index: Value = serde_json::from_slice(&files.remove(at).1).unwrap();
-    let own = &index["manifests"][0];
+    let position = files.iter().position(|(path, _)| path == "index.json").unwrap();
+    let index: Value = serde_json::from_slice(&files.remove(position).1).unwrap();
+    let native = &index["manifests"][0];
 
-    let hex =
-        |bytes: &[u8]| Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let hex = |bytes: &[u8]| hex::encode(Sha256::digest(bytes));
     let path = |hex: &str| format!("blobs/sha256/{hex}");
-    let own_path = path(&own["digest"].as_str().unwrap()["sha256:".len()..]);
+    let native_path = path(&native["digest"].as_str().unwrap()["sha256:".len()..]);
     let mut other: Value =
-        serde_json::from_slice(&files.iter().find(|(path, _)| *path == own_path).unwrap().1).unwrap();
+        serde_json::from_slice(&files.iter().find(|(path, _)| *path == native_path).unwrap().1).unwrap();
     other["annotations"] = json!({"for": "s390x"});
 
     let entry = |digest: &str, size: usize, architecture: &str| {
         let platform = json!({"os": "linux", "architecture": architecture});
-        json!({"mediaType": own["mediaType"], "digest": digest, "size": size, "platform": platform})
+        json!({"mediaType": native["mediaType"], "digest": digest, "size": size, "platform": platform})
     };
     let other = other.to_string().into_bytes();
-    let here = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let native_architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 
-    let own_size = usize::try_from(own["size"].as_u64().unwrap()).unwrap();
+    let native_size = usize::try_from(native["size"].as_u64().unwrap()).unwrap();
     let kind = "application/vnd.oci.image.index.v1+json";
 
     let both = [
-        entry(own["digest"].as_str().unwrap(), own_size, here),
+        entry(native["digest"].as_str().unwrap(), native_size, native_architecture),
         entry(&format!("sha256:{}", hex(&other)), other.len(), "s390x"),
     ];
     let both = json!({"schemaVersion": 2, "mediaType": kind, "manifests": both}).to_string().into_bytes();
@@ -111,23 +114,23 @@ fn a_push_from_the_built_in_registry_includes_all_platforms(world: &World, name:
     std::fs::write(world.host(0).srv_path().join("two.tar"), archive).unwrap();
     skein(world, 0, "echo secret | skein user add verbs --password-stdin; skein registry trust");
 
-    let own = "registry.skein:5000/verbs/two:1";
+    let built_in = "registry.skein:5000/verbs/two:1";
     let copy = "skopeo --insecure-policy copy --all --preserve-digests --dest-creds verbs:secret oci-archive:/srv/two.tar";
-    skein(world, 0, &format!("{copy} docker://{own}"));
+    skein(world, 0, &format!("{copy} docker://{built_in}"));
     assert_eq!(
         skein(world, 0, "echo secret | skein login -u verbs --password-stdin registry.skein:5000"),
         "Login Succeeded\n"
     );
 
     let pushed =
-        skein(world, 0, &format!("skein tag {own} {name}/verbs/two:1; skein push {name}/verbs/two:1"));
+        skein(world, 0, &format!("skein tag {built_in} {name}/verbs/two:1; skein push {name}/verbs/two:1"));
     assert!(pushed.contains(&format!("\n1: digest: {digest} size: ")), "{pushed}");
 
     let raw =
         format!("skopeo inspect --raw --tls-verify=false --creds user:secret docker://{name}/verbs/two:1");
     assert!(skein(world, 0, &raw).contains("s390x"));
 
-    skein(world, 0, &format!("skein rmi {own} {name}/verbs/two:1; skein user rm verbs"));
+    skein(world, 0, &format!("skein rmi {built_in} {name}/verbs/two:1; skein user rm verbs"));
 }
 
 /// The mirrored registry does not exist.
@@ -174,9 +177,9 @@ fn archives_are_interchangeable_with_other_tools(world: &World, app: &str, diges
         assert_eq!(loaded, format!("Loaded image: verbs-{to}:1\n"));
     }
 
-    let mut runs = pod("verbs", "cat /www/verbs", "Never");
-    runs["spec"]["containers"][0]["image"] = json!("verbs-old:1");
-    world.apply(0, &runs);
+    let mut reader = pod("verbs", "cat /www/verbs", "Never");
+    reader["spec"]["containers"][0]["image"] = json!("verbs-old:1");
+    world.apply(0, &reader);
     world.until("an image of docker's archive runs", || world.phase(0, "verbs") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "verbs"]), "verbs\n");
 
@@ -184,8 +187,8 @@ fn archives_are_interchangeable_with_other_tools(world: &World, app: &str, diges
 
     // By ID, from another node, without a name.
     let id = &digest["sha256:".len()..][..12];
-    let said = skein(world, 2, &format!("skein save {id} | skein load --name by-id:1"));
-    assert_eq!(said, "Loaded image: by-id:1\n");
+    let output = skein(world, 2, &format!("skein save {id} | skein load --name by-id:1"));
+    assert_eq!(output, "Loaded image: by-id:1\n");
 
     refuses(world, "skein save nothing:1 >/srv/none.tar", "nothing:1");
 }
@@ -205,9 +208,9 @@ fn images_can_be_inspected(world: &World, app: &str, digest: &str) {
 
     refuses(world, &format!("skein rmi {id}"), "has several names");
     skein(world, 0, &format!("skein tag {id} registry.skein:5000/verbs:1"));
-    let own = skein(world, 0, "skein push registry.skein:5000/verbs:1");
-    assert!(own.contains(&format!("1: digest: {digest} size: ")), "{own}");
+    let pushed = skein(world, 0, "skein push registry.skein:5000/verbs:1");
+    assert!(pushed.contains(&format!("1: digest: {digest} size: ")), "{pushed}");
 
-    let gone = skein(world, 0, &format!("skein rmi -f {id}"));
-    assert!(gone.ends_with(&format!("Deleted: {digest}\n")), "{gone}");
+    let removed = skein(world, 0, &format!("skein rmi -f {id}"));
+    assert!(removed.ends_with(&format!("Deleted: {digest}\n")), "{removed}");
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 use testbed::Kind;
 
+use crate::cases::{cases, run_in_order};
 use crate::images::image_with;
 use crate::world::{World, pod};
 
@@ -18,32 +19,32 @@ fn load(world: &World, index: usize, name: &str) {
     world.run(index, &["skein", "image", "load", &format!("/srv/{name}.tar")]);
 }
 
-/// A pod on that host that prints the name from its image.
-fn reader(world: &World, asked: usize, name: &str, index: usize) {
+/// Runs a pod on host `index`, which must print the name from its image.
+fn reader(world: &World, seen_by: usize, name: &str, index: usize) {
     let mut reader = pod(name, "cat /www/name", "Never");
     reader["spec"]["containers"][0]["image"] = json!(format!("{name}:1"));
     reader["spec"]["nodeName"] = json!(world.host(index).name());
-    world.apply(asked, &reader);
-    world.until("the image runs there", || world.phase(asked, name) == "Succeeded");
-    assert_eq!(world.run(asked, &["skein", "logs", name]), format!("{name}\n"));
+    world.apply(seen_by, &reader);
+    world.until("the image runs there", || world.phase(seen_by, name) == "Succeeded");
+    assert_eq!(world.run(seen_by, &["skein", "logs", name]), format!("{name}\n"));
 }
 
-fn record(world: &World, asked: usize, name: &str) -> Option<Value> {
+fn record(world: &World, seen_by: usize, name: &str) -> Option<Value> {
     let reference = format!("docker.io/library/{name}:1");
-    world.get_list(asked, "images").into_iter().find(|image| image["spec"]["reference"] == reference)
+    world.get_list(seen_by, "images").into_iter().find(|image| image["spec"]["reference"] == reference)
 }
 
 /// Indices of the hosts that hold the image, in the order in which they are tried.
-fn holders(world: &World, asked: usize, name: &str) -> Vec<usize> {
-    let image = record(world, asked, name).unwrap_or_default();
+fn holders(world: &World, seen_by: usize, name: &str) -> Vec<usize> {
+    let image = record(world, seen_by, name).unwrap_or_default();
     let named = image["status"]["holders"].as_array().cloned().unwrap_or_default();
     let index = |name: &Value| (0..world.bed.hosts().len()).find(|index| world.host(*index).name() == name);
     named.iter().filter_map(index).collect()
 }
 
 /// The file of the image's largest blob.
-fn layer(world: &World, asked: usize, index: usize, name: &str) -> PathBuf {
-    let image = record(world, asked, name).unwrap();
+fn layer(world: &World, seen_by: usize, index: usize, name: &str) -> PathBuf {
+    let image = record(world, seen_by, name).unwrap();
     let blobs = image["spec"]["blobs"].as_array().unwrap();
     let largest = blobs.iter().max_by_key(|blob| blob["size"].as_u64()).unwrap();
     let digest = largest["digest"].as_str().unwrap().replace("sha256:", "");
@@ -56,11 +57,11 @@ fn an_image_is_removed_by_name_and_its_pods_report_it(world: &World) {
     assert!(listed().contains("docker.io/library/gone:1"), "{}", listed());
     assert_eq!(world.run(1, &["skein", "image", "rm", "gone:1"]), "image/gone:1 removed\n");
 
-    let left = world.run(0, &["skein", "image", "ls"]);
-    assert!(!left.contains("gone:1") && left.contains("docker.io/library/small:1"), "{left}");
+    let remaining = world.run(0, &["skein", "image", "ls"]);
+    assert!(!remaining.contains("gone:1") && remaining.contains("docker.io/library/small:1"), "{remaining}");
 
-    let said = world.fails(0, &["skein", "image", "rm", "gone:1"]);
-    assert!(said.starts_with("error: ") && said.contains("\"gone:1\" not found"), "{said}");
+    let output = world.fails(0, &["skein", "image", "rm", "gone:1"]);
+    assert!(output.starts_with("error: ") && output.contains("\"gone:1\" not found"), "{output}");
 
     let mut orphan = pod("orphan", "true", "Never");
     orphan["spec"]["containers"][0]["image"] = json!("gone:1");
@@ -80,10 +81,10 @@ fn a_load_that_cannot_be_replicated_is_not_acknowledged(world: &World) {
         world.run(index, &["mount", "-t", "tmpfs", "-o", "ro", "none", staging]);
     }
 
-    let said = world.fails(0, &["skein", "image", "load", "/srv/second.tar"]);
+    let output = world.fails(0, &["skein", "image", "load", "/srv/second.tar"]);
     let words =
         "docker.io/library/second:1 is on this node only: the image could not be copied to a second node";
-    assert!(said.contains(words) && said.contains("load it again"), "{said}");
+    assert!(output.contains(words) && output.contains("load it again"), "{output}");
     assert_eq!(record(world, 0, "second"), None, "nothing is recorded");
 
     for index in [1, 2] {
@@ -95,37 +96,37 @@ fn a_load_that_cannot_be_replicated_is_not_acknowledged(world: &World) {
 }
 
 fn a_holder_with_a_corrupt_blob_is_skipped(world: &World) {
-    let kept = holders(world, 0, "second");
-    assert_eq!((kept.len(), kept[0]), (2, 0), "the first is asked first");
+    let copies = holders(world, 0, "second");
+    assert_eq!((copies.len(), copies[0]), (2, 0), "the first holder is tried first");
 
-    let other = (0..3).find(|index| !kept.contains(index)).unwrap();
-    let good = layer(world, 0, kept[1], "second");
+    let other = (0..3).find(|index| !copies.contains(index)).unwrap();
+    let good = layer(world, 0, copies[1], "second");
     let bad = layer(world, 0, 0, "second");
     let mut bytes = std::fs::read(&bad).unwrap();
-    let whole = bytes.clone();
-    bytes[whole.len() / 2] ^= 1;
+    let intact = bytes.clone();
+    bytes[intact.len() / 2] ^= 1;
     std::fs::write(&bad, &bytes).unwrap();
     reader(world, 0, "second", other);
 
     let fetched = std::fs::read(layer(world, 0, other, "second")).unwrap();
-    assert!(fetched == whole && fetched == std::fs::read(good).unwrap(), "the second holder's bytes");
+    assert!(fetched == intact && fetched == std::fs::read(good).unwrap(), "the second holder's bytes");
 
-    let mut there = pod("repaired", "true", "Never");
-    there["spec"]["containers"][0]["image"] = json!("second:1");
-    there["spec"]["nodeName"] = json!("host1");
-    world.apply(0, &there);
+    let mut repaired = pod("repaired", "true", "Never");
+    repaired["spec"]["containers"][0]["image"] = json!("second:1");
+    repaired["spec"]["nodeName"] = json!("host1");
+    world.apply(0, &repaired);
     world.until("a pod runs where the bad bytes were", || world.phase(0, "repaired") == "Succeeded");
-    assert!(std::fs::read(&bad).unwrap() == whole, "they were fetched again");
+    assert!(std::fs::read(&bad).unwrap() == intact, "they were fetched again");
 }
 
 fn a_dead_holder_is_skipped(world: &World) {
     let first = world.follower();
     archive(world, first, "third");
     load(world, first, "third");
-    let kept = holders(world, 0, "third");
-    assert_eq!((kept.len(), kept[0]), (2, first));
+    let copies = holders(world, 0, "third");
+    assert_eq!((copies.len(), copies[0]), (2, first));
 
-    let other = (0..3).find(|index| !kept.contains(index)).unwrap();
+    let other = (0..3).find(|index| !copies.contains(index)).unwrap();
     assert!(!layer(world, 0, other, "third").exists());
 
     world.host(first).kill(Kind::Silent).unwrap();
@@ -135,10 +136,13 @@ fn a_dead_holder_is_skipped(world: &World) {
 #[test]
 fn images_are_replicated_fetched_from_any_holder_and_removed() {
     let world = World::of(3, "holders");
-    an_image_is_removed_by_name_and_its_pods_report_it(&world);
-    a_load_that_cannot_be_replicated_is_not_acknowledged(&world);
-    a_holder_with_a_corrupt_blob_is_skipped(&world);
-    a_dead_holder_is_skipped(&world);
+
+    run_in_order(cases![
+        an_image_is_removed_by_name_and_its_pods_report_it(&world),
+        a_load_that_cannot_be_replicated_is_not_acknowledged(&world),
+        a_holder_with_a_corrupt_blob_is_skipped(&world),
+        a_dead_holder_is_skipped(&world),
+    ]);
 }
 
 #[test]

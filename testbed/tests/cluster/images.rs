@@ -7,7 +7,7 @@ use testbed::small_image;
 
 use crate::world::{World, pod};
 
-/// An archive of an image whose blobs no machine has yet: the small one with a file of its own.
+/// An archive of the small image with one more file, so that no node has its blobs yet.
 pub fn image_with(path: &str, bytes: &[u8], name: &str) -> Vec<u8> {
     let mut layer = small_image::layer().unwrap();
     layer.truncate(layer.len() - 1024);
@@ -37,7 +37,7 @@ pub fn packed(files: &[(String, Vec<u8>)]) -> Vec<u8> {
     tar.into_inner().unwrap()
 }
 
-/// With the path as it is: the crate's own way refuses those that lead out.
+/// Writes the path into the header directly, because the `tar` crate refuses paths with `..`.
 fn add(tar: &mut tar::Builder<Vec<u8>>, path: &str, bytes: &[u8]) {
     let mut header = tar::Header::new_gnu();
     header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
@@ -109,22 +109,22 @@ fn bad_archives(good: &[u8]) -> Vec<(&'static str, Vec<u8>, &'static str)> {
 #[test]
 fn bad_archives_are_refused_with_the_reason_and_the_store_keeps_what_it_had() {
     let world = World::of(1, "archive");
-    let held = || {
+    let store_state = || {
         let line = "cd /var/lib/skein && find blobs staging | sort";
         (world.get_list(0, "images"), world.run(0, &["sh", "-c", line]))
     };
-    let before = held();
+    let before = store_state();
 
-    // Blobs that the store does not have: what it has need not come again.
+    // The blobs must be new, because the store skips those that it has.
     let fresh = image_with("www/other", b"other\n", "other:1");
     let file = world.host(0).srv_path().join("bad.tar");
 
     for (what, bytes, words) in bad_archives(&fresh) {
         std::fs::write(&file, bytes).unwrap();
-        let said = world.fails(0, &["skein", "image", "load", "/srv/bad.tar"]);
-        assert!(said.starts_with("error: ") && said.contains(words), "{what}: {said}");
-        assert_eq!(said.trim().lines().count(), 1, "{what}: {said}");
-        assert_eq!(held(), before, "{what}");
+        let output = world.fails(0, &["skein", "image", "load", "/srv/bad.tar"]);
+        assert!(output.starts_with("error: ") && output.contains(words), "{what}: {output}");
+        assert_eq!(output.trim().lines().count(), 1, "{what}: {output}");
+        assert_eq!(store_state(), before, "{what}");
     }
 
     std::fs::write(&file, &fresh).unwrap();
@@ -133,7 +133,7 @@ fn bad_archives_are_refused_with_the_reason_and_the_store_keeps_what_it_had() {
     let mut other = pod("o", "cat /www/other", "Never");
     other["spec"]["containers"][0]["image"] = json!("other:1");
     world.apply(0, &other);
-    world.until("the whole archive is an image that runs", || world.phase(0, "o") == "Succeeded");
+    world.until("the intact archive runs", || world.phase(0, "o") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "o"]), "other\n");
 
     prune_leaves_what_is_used(&world);
@@ -145,17 +145,17 @@ fn prune_leaves_what_is_used(world: &World) {
 
     let digest = world.run(0, &["skein", "image", "inspect", "-f", "{{.Id}}", "other:1"]);
     world.run(0, &["skein", "tag", "other:1", &format!("dangling@{}", digest.trim())]);
-    let asked = prune("echo n | skein image prune -a");
-    assert!(asked.contains("[y/N]") && !asked.contains("Untagged"), "{asked}");
+    let declined = prune("echo n | skein image prune -a");
+    assert!(declined.contains("[y/N]") && !declined.contains("Untagged"), "{declined}");
 
-    let said = prune("echo y | skein image prune");
-    assert!(said.contains("Untagged: dangling@sha256:") && !said.contains("unused:1"), "{said}");
+    let output = prune("echo y | skein image prune");
+    assert!(output.contains("Untagged: dangling@sha256:") && !output.contains("unused:1"), "{output}");
 
-    let said = prune("skein image prune -a -f");
-    assert!(said.contains("Untagged: unused:1") && said.contains("Total reclaimed space: "), "{said}");
+    let output = prune("skein image prune -a -f");
+    assert!(output.contains("Untagged: unused:1") && output.contains("Total reclaimed space: "), "{output}");
 
-    let left = prune("skein images --format '{{.Repository}}'");
-    assert!(left.contains("other") && !left.contains("unused"), "{left}");
+    let remaining = prune("skein images --format '{{.Repository}}'");
+    assert!(remaining.contains("other") && !remaining.contains("unused"), "{remaining}");
 }
 
 pub fn layers_that_lead_out_of_their_image_are_named_and_write_nothing(world: &World) {
@@ -197,15 +197,15 @@ pub fn a_missing_image_is_a_reason_that_kubernetes_users_know_and_its_arrival_st
     world.until("the pod has run", || world.phase(0, "late") == "Succeeded");
 }
 
-/// Debian's registry on the second host, with what is in `/srv/registry`. All hosts know how to ask it. A private one knows `user` with
-/// the password `secret`.
+/// Starts Debian's registry on the second host, and configures all hosts for it. Returns its process and its address.
+/// A private registry accepts `user` with the password `secret`.
 pub fn registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use<>, String) {
     let name = format!("{}:{port}", world.host(1).address());
     let mut scheme = "http";
     let mut tls = String::new();
-
     let mut auth = String::new();
     let mut ca = String::new();
+
     if is_private {
         certify(world, port);
         let users = "user:$2b$04$fHLtWcBJ99GVKrB3z3BCiuNQFG5Xbxmqv8QIdFdWEinU5hB4LKup2\n";
@@ -226,8 +226,8 @@ pub fn registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use
     for host in 0..world.bed.hosts().len() {
         let text = format!("server = '{scheme}://{name}'\n{ca}");
         std::fs::write(world.host(host).srv_path().join(format!("{port}.toml")), text).unwrap();
-        let folder = format!("/etc/skein/certs.d/{name}");
-        let line = format!("mkdir -p {folder} && mv /srv/{port}.toml {folder}/hosts.toml");
+        let directory = format!("/etc/skein/certs.d/{name}");
+        let line = format!("mkdir -p {directory} && mv /srv/{port}.toml {directory}/hosts.toml");
         world.run(host, &["sh", "-c", &line]);
     }
 
@@ -238,7 +238,7 @@ pub fn registry(world: &World, port: u16, is_private: bool) -> (impl Sized + use
     (served, name)
 }
 
-/// A certificate that signs itself, as Docker's pages say how to make one.
+/// Creates a self-signed certificate, as Docker's documentation describes, and copies it to all hosts.
 fn certify(world: &World, port: u16) {
     let name = format!("subjectAltName=IP:{}", world.host(1).address());
     let line = format!(
@@ -254,19 +254,19 @@ fn certify(world: &World, port: u16) {
 }
 
 fn dockers_words_pull_tag_list_and_remove(world: &World, app: &str) {
-    let says = |words: &[&str]| world.run(0, &[&["skein"], words].concat());
-    assert!(says(&["pull", app]).contains(&format!("Status: Image is up to date for {app}")));
+    let skein = |words: &[&str]| world.run(0, &[&["skein"], words].concat());
+    assert!(skein(&["pull", app]).contains(&format!("Status: Image is up to date for {app}")));
     assert!(world.fails(0, &["skein", "pull", &format!("{app}9")]).contains("has no team/app:19"));
 
-    says(&["tag", app, "mine:2"]);
+    skein(&["tag", app, "mine:2"]);
     let is_listed =
-        || says(&["images"]).lines().any(|line| line.starts_with("mine ") && line.contains(" 2 "));
+        || skein(&["images"]).lines().any(|line| line.starts_with("mine ") && line.contains(" 2 "));
     assert!(is_listed());
-    assert_eq!(says(&["rmi", "mine:2"]), "Untagged: mine:2\n");
+    assert_eq!(skein(&["rmi", "mine:2"]), "Untagged: mine:2\n");
     assert!(!is_listed());
 }
 
-/// Changes a byte of the newest layer that the registry keeps. It gives it all the same.
+/// Flips a bit in the image's top layer, which the registry then serves without noticing.
 fn spoil_top_layer(world: &World, image: &str) {
     let manifest =
         world.run(1, &["skopeo", "inspect", "--raw", "--tls-verify=false", &format!("docker://{image}")]);
@@ -283,19 +283,18 @@ fn spoil_top_layer(world: &World, image: &str) {
 }
 
 pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
-    let (open_one, open) = registry(world, 5004, false);
-    let (_closed_one, closed) = registry(world, 5003, true);
+    let (public_server, public) = registry(world, 5004, false);
+    let (_private_server, private) = registry(world, 5003, true);
 
     let push = |text: &str, to: &str| {
         let archive = image_with("www/pulled", text.as_bytes(), "pulled:1");
         std::fs::write(world.host(1).srv_path().join("pulled.tar"), archive).unwrap();
         let from =
-            ["--dest-tls-verify=false", "oci-archive:/srv/pulled.tar", &format!("docker://{open}/{to}")];
+            ["--dest-tls-verify=false", "oci-archive:/srv/pulled.tar", &format!("docker://{public}/{to}")];
         world.run(1, &[&["skopeo", "--insecure-policy", "copy"], &from[..]].concat());
     };
 
     push("pulled\n", "team/app:1");
-
     let run = |name: &str, image: &str, policy: &str, secret: &str| {
         let mut pod = pod(name, "cat /www/pulled", "Never");
         pod["spec"]["containers"][0]["image"] = json!(image);
@@ -304,45 +303,47 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
         world.apply(0, &pod);
     };
 
-    let says = |pod: &str, words: &str| {
+    let until_described = |pod: &str, words: &str| {
         world.until(words, || world.run(0, &["skein", "describe", "pod", pod]).contains(words));
     };
     let prints = |pod: &str, text: &str| {
         world.until("the pod has run", || world.phase(0, pod) == "Succeeded");
         assert_eq!(world.run(0, &["skein", "logs", pod]), text);
     };
-    let app = format!("{open}/team/app:1");
+
+    let app = format!("{public}/team/app:1");
     run("of-never", &app, "Never", "none");
-    says("of-never", "ErrImageNeverPull");
+    until_described("of-never", "ErrImageNeverPull");
 
-    run("of-nobody", &format!("{closed}/team/app:1"), "IfNotPresent", "none");
-    says("of-nobody", "add a pull secret to its imagePullSecrets");
-    says("of-nobody", "Cannot use the image pull secret none: it does not exist");
-    run("of-no-tag", &format!("{open}/team/app:2"), "IfNotPresent", "none");
-    says("of-no-tag", "has no team/app:2");
+    run("of-nobody", &format!("{private}/team/app:1"), "IfNotPresent", "none");
+    until_described("of-nobody", "add a pull secret to its imagePullSecrets");
+    until_described("of-nobody", "Cannot use the image pull secret none: it does not exist");
+    run("of-no-tag", &format!("{public}/team/app:2"), "IfNotPresent", "none");
+    until_described("of-no-tag", "has no team/app:2");
 
-    let folder = "/etc/skein/certs.d/registry.invalid";
-    let line =
-        format!("mkdir -p {folder} && echo 'server = \"http://registry.invalid\"' > {folder}/hosts.toml");
+    let directory = "/etc/skein/certs.d/registry.invalid";
+    let line = format!(
+        "mkdir -p {directory} && echo 'server = \"http://registry.invalid\"' > {directory}/hosts.toml"
+    );
     for host in 0..world.bed.hosts().len() {
-        drop(world.run(host, &["sh", "-c", &line]));
+        world.run(host, &["sh", "-c", &line]);
     }
 
     run("of-nowhere", "registry.invalid/app:1", "IfNotPresent", "none");
-    says("of-nowhere", "cannot resolve registry host registry.invalid");
+    until_described("of-nowhere", "cannot resolve registry host registry.invalid");
 
     run("of-all", &app, "IfNotPresent", "none");
     prints("of-all", "pulled\n");
-    says("of-all", "Successfully pulled image");
-    push("moved\n", "team/app:1");
+    until_described("of-all", "Successfully pulled image");
 
+    push("moved\n", "team/app:1");
     run("of-old", &app, "IfNotPresent", "none");
     prints("of-old", "pulled\n");
     run("of-new", &app, "Always", "none");
     prints("of-new", "moved\n");
     dockers_words_pull_tag_list_and_remove(world, &app);
 
-    let auths = json!({"auths": {closed.clone(): {"username": "user", "password": "secret"}}}).to_string();
+    let auths = json!({"auths": {private.clone(): {"username": "user", "password": "secret"}}}).to_string();
     world.apply(
         0,
         &json!({
@@ -351,8 +352,9 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
         }),
     );
 
-    run("of-a-user", &format!("{closed}/team/app:1"), "IfNotPresent", "mine");
+    run("of-a-user", &format!("{private}/team/app:1"), "IfNotPresent", "mine");
     prints("of-a-user", "moved\n");
+
     push("account\n", "team/app:3");
 
     let account = json!({
@@ -362,19 +364,20 @@ pub fn a_pod_gets_its_image_from_the_registry_that_it_names(world: &World) {
     world.apply(0, &account);
 
     let mut of_account = pod("of-account", "cat /www/pulled", "Never");
-    of_account["spec"]["containers"][0]["image"] = json!(format!("{closed}/team/app:3"));
+    of_account["spec"]["containers"][0]["image"] = json!(format!("{private}/team/app:3"));
     of_account["spec"]["serviceAccountName"] = json!("puller");
     world.apply(0, &of_account);
     prints("of-account", "account\n");
-    push("spoilt\n", "team/app:4");
 
-    spoil_top_layer(world, &format!("{open}/team/app:4"));
-    run("of-a-liar", &format!("{open}/team/app:4"), "IfNotPresent", "none");
-    says("of-a-liar", &format!("cannot store the image from registry {open}: blob sha256:"));
-    drop(open_one);
+    push("spoilt\n", "team/app:4");
+    spoil_top_layer(world, &format!("{public}/team/app:4"));
+    run("of-a-liar", &format!("{public}/team/app:4"), "IfNotPresent", "none");
+    until_described("of-a-liar", &format!("cannot store the image from registry {public}: blob sha256:"));
+
+    drop(public_server);
     run("of-silence", &app, "Always", "none");
     prints("of-silence", "moved\n");
-    says("of-silence", "which may be outdated: registry");
+    until_described("of-silence", "which may be outdated: registry");
 
     for pod in [
         "never", "nobody", "no-tag", "nowhere", "all", "old", "new", "a-user", "account", "a-liar", "silence",
@@ -393,7 +396,7 @@ fn whoever_starts_the_agent_a_containers_user_reads_its_files() {
     world.until_told_nothing(0);
     world.unite();
 
-    // A folder that no entry of the layer names.
+    // The layer has no entries for the file's directories.
     std::fs::write(host.srv_path().join("deep.tar"), image_with("opt/deep/file", b"text\n", "deep:1"))
         .unwrap();
     world.run(0, &["skein", "load", "/srv/deep.tar"]);

@@ -11,7 +11,7 @@ use crate::world::{World, app};
 
 const ADDRESS: &str = "10.77.0.200";
 
-/// Leads `NAME.test` to the service of that name.
+/// Routes `NAME.test` to the Service of that name.
 pub fn ingress(name: &str, annotations: Value, tls: Value) -> Value {
     let path = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": name, "port": {"number": 80}}}});
     json!({
@@ -34,12 +34,12 @@ pub fn web(world: &World, replicas: u32) {
     sh(world, 0, "skein rollout status deployment/web");
 }
 
-/// All that curl says outside, when every name leads to this address.
-pub fn curl(world: &World, at: &str, flags: &str) -> String {
+/// Runs curl outside the cluster, with every name resolved to `address`. Returns both outputs.
+pub fn curl(world: &World, address: &str, flags: &str) -> String {
     world
         .bed
         .outside()
-        .run(["sh", "-c", &format!("curl -sS -m 20 --noproxy '*' --connect-to ::{at}: {flags} 2>&1")])
+        .run(["sh", "-c", &format!("curl -sS -m 20 --noproxy '*' --connect-to ::{address}: {flags} 2>&1")])
         .unwrap()
         .stdout
 }
@@ -60,15 +60,15 @@ pub fn until_told(world: &World, text: &str) {
     world.until(text, || sh(world, 0, "skein events").contains(text));
 }
 
-/// What goes wrong for a client meanwhile.
+/// The errors that a client gets while `act` runs.
 fn failures_while(world: &World, act: impl FnOnce() + Send) -> Vec<String> {
     let mut failures = Vec::new();
     let is_done = AtomicBool::new(false);
     testbed::clock::threads(|scope| {
         let acting = scope.spawn(act);
         while !is_done.swap(acting.is_finished(), Relaxed) {
-            let said = curl(world, ADDRESS, "-k 'https://web.test/?[1-5]'");
-            failures.extend(said.lines().filter(|line| *line != "hello").map(String::from));
+            let output = curl(world, ADDRESS, "-k 'https://web.test/?[1-5]'");
+            failures.extend(output.lines().filter(|line| *line != "hello").map(String::from));
         }
     });
 
@@ -93,12 +93,15 @@ fn an_ingress_is_served_through_changes_and_deaths() {
     assert_eq!(addresses(), "10.77.0.11 10.77.0.12");
     drop(other);
     world.until("it is free", || addresses().ends_with(".13"));
-    let said = sh(
+    let output = sh(
         world,
         0,
         "skein annotate ingress web nginx.ingress.kubernetes.io/limit-rps=5 nginx.ingress.kubernetes.io/proxy-body-size=much 2>&1",
     );
-    assert!(said.contains("limit-rps has no effect") && said.contains("The Ingress returns 503"), "{said}");
+    assert!(
+        output.contains("limit-rps has no effect") && output.contains("The Ingress returns 503"),
+        "{output}"
+    );
 
     sh(
         world,
@@ -125,7 +128,9 @@ fn an_ingress_is_served_through_changes_and_deaths() {
 
             let flags =
                 format!("-i --cacert {}/{name}.crt https://web.test", world.host(0).srv_path().display());
-            world.until("it is shown", || curl(world, ADDRESS, &flags).starts_with("HTTP/2 200"));
+            world.until("the certificate is served", || {
+                curl(world, ADDRESS, &flags).starts_with("HTTP/2 200")
+            });
             world.apply(0, &ingress(name, json!({}), json!([])));
             sh(world, 0, "skein rollout restart deployment/web && skein rollout status deployment/web");
         }
@@ -133,12 +138,12 @@ fn an_ingress_is_served_through_changes_and_deaths() {
 
     assert_eq!(failures, [""; 0]);
 
-    let said = curl(
+    let output = curl(
         world,
         ADDRESS,
         &format!("-k --data-binary @{}/big https://web.test", world.host(0).srv_path().display()),
     );
-    assert!(said.starts_with("413 "), "{said}");
+    assert!(output.starts_with("413 "), "{output}");
 
     let holder = |asked| {
         (0..3)
@@ -168,7 +173,7 @@ fn an_ingress_is_served_through_changes_and_deaths() {
     assert_eq!(failures, [""; 0]);
 
     sh(world, second, "skein delete ingress --all");
-    world.until("the ports are given back", || !sh(world, second, "ss -ltn").contains(":80 "));
+    world.until("the ports are released", || !sh(world, second, "ss -ltn").contains(":80 "));
 }
 
 #[test]

@@ -32,24 +32,24 @@ pub fn cp_port_forward_and_attach_reach_a_pod_on_another_node(world: &World) {
         skein cp a reached:/tmp/new; skein cp big reached:/tmp; skein cp reached:/tmp/big back; cmp big back
         skein cp reached:/tmp/new . 2>&1; cat new/b/c; skein exec reached readlink /tmp/new/b/link
         ! skein cp reached:/none there";
-    let said = world.run(0, &["sh", "-c", script]);
-    assert!(said.contains("one\nc\n") && said.contains("link: not a regular file"), "{said}");
+    let output = world.run(0, &["sh", "-c", script]);
+    assert!(output.contains("one\nc\n") && output.contains("link: not a regular file"), "{output}");
 
     let forward = world.host(0).spawn(["skein", "port-forward", "pod/reached", ":8080"]).unwrap();
     world.until("it listens", || forward.stdout().contains(" -> 8080\n"));
 
-    let said = forward.stdout();
-    let address = said.trim_start_matches("Forwarding from ").split(' ').next().unwrap();
+    let output = forward.stdout();
+    let address = output.trim_start_matches("Forwarding from ").split(' ').next().unwrap();
     for _ in 0..3 {
         assert!(world.run(0, &["curl", "-s", &format!("http://{address}/")]).contains("hello"));
     }
 
     forward.signal(Signal::SIGINT).unwrap();
-    let left = world.host(0).spawn(["skein", "exec", "-t", "reached", "--", "sleep", "4321"]).unwrap();
-    let is_there = || world.run(0, &["skein", "exec", "reached", "ps"]).contains("sleep 4321");
-    world.until("it runs", is_there);
-    left.signal(Signal::SIGKILL).unwrap();
-    world.until("its terminal is hung up", || !is_there());
+    let session = world.host(0).spawn(["skein", "exec", "-t", "reached", "--", "sleep", "4321"]).unwrap();
+    let is_running = || world.run(0, &["skein", "exec", "reached", "ps"]).contains("sleep 4321");
+    world.until("it runs", is_running);
+    session.signal(Signal::SIGKILL).unwrap();
+    world.until("its terminal is hung up", || !is_running());
 
     let attach = world.host(0).command(["skein", "attach", "-i", "reached"]).stdin("two\n").run().unwrap();
     assert_eq!((attach.stdout.as_str(), attach.end), ("got two\n", End::Code(7)), "{}", attach.stderr);
@@ -72,7 +72,7 @@ pub fn a_node_port_reaches_host_network_pods_from_every_node(world: &World) {
 
     for (kind, name) in [("pods", "http:on-host:8765"), ("services", "on-host"), ("services", "on-host:80")] {
         let path = format!("/api/v1/namespaces/default/{kind}/{name}/proxy/");
-        world.until("it answers by way of the API", || {
+        world.until("it responds through the API's proxy", || {
             kubectl(world, &["get", "--raw", &path], "").1.contains("hello")
         });
     }
@@ -86,8 +86,11 @@ pub fn a_node_port_reaches_host_network_pods_from_every_node(world: &World) {
 pub fn kubectl_attaches_to_the_pod_that_it_runs_and_explains_every_type(world: &World) {
     let line = "read line; echo got $line; exit 4";
     let words = ["run", "once", "-i", "--rm", "--image=small:1", "--restart=Never", "--", "sh", "-c", line];
-    let (code, said) = kubectl(world, &words, "three\n");
-    assert!(code == 4 && said.contains("got three") && !said.contains("couldn't attach"), "{code}: {said}");
+    let (code, output) = kubectl(world, &words, "three\n");
+    assert!(
+        code == 4 && output.contains("got three") && !output.contains("couldn't attach"),
+        "{code}: {output}"
+    );
 
     place(world, "bare", "exec sleep 1000", |_| {});
 
@@ -104,9 +107,9 @@ pub fn kubectl_attaches_to_the_pod_that_it_runs_and_explains_every_type(world: &
         "read line; ps; echo got $line",
     ];
 
-    let (code, said) = kubectl(world, &words, "four\n");
-    assert!(code == 0 && said.contains("sleep 1000") && said.contains("got four"), "{code}: {said}");
+    let (code, output) = kubectl(world, &words, "four\n");
+    assert!(code == 0 && output.contains("sleep 1000") && output.contains("got four"), "{code}: {output}");
 
-    let (code, said) = kubectl(world, &["explain", "deployment.spec.template.spec", "--recursive"], "");
-    assert!(code == 0 && said.contains("containerPort\t<integer> -required-"), "{said}");
+    let (code, output) = kubectl(world, &["explain", "deployment.spec.template.spec", "--recursive"], "");
+    assert!(code == 0 && output.contains("containerPort\t<integer> -required-"), "{output}");
 }

@@ -4,6 +4,7 @@ use api::annotations::FAILOVER_DELAY;
 use serde_json::{Value, json};
 use testbed::Kind;
 
+use crate::cases::{cases, run_in_order};
 use crate::world::World;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -71,10 +72,13 @@ fn until_replaced(world: &World, name: &str, node: &str, failed: i64) {
 
 #[test]
 fn pods_are_counted_once_through_deletion_drain_and_node_loss() {
-    let world = World::of(3, "jobs");
-    finished_pods_are_deleted(&world);
-    a_node_is_drained(&world, world.host(2).name());
-    a_node_is_killed(&world, 1);
+    let world = &World::of(3, "jobs");
+
+    run_in_order(cases![
+        finished_pods_are_deleted(world),
+        a_node_is_drained(world, world.host(2).name()),
+        a_node_is_killed(world, 1),
+    ]);
 }
 
 fn finished_pods_are_deleted(world: &World) {

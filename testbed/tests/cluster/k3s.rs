@@ -118,8 +118,8 @@ pub fn dns_has_nodes_custom_records_and_forwarders(world: &World) {
     }
 
     let removal = json!({"metadata": {"annotations": {"skein.dev/dns-records": null}}});
-    let said = patch_as(world, "dns-user", "namespaces", "/api/v1/namespaces/kube-system", &removal);
-    assert!(said.contains("only an administrator"), "{said}");
+    let output = patch_as(world, "dns-user", "namespaces", "/api/v1/namespaces/kube-system", &removal);
+    assert!(output.contains("only an administrator"), "{output}");
 
     for (arguments, expected) in [
         ("skein.dev/dns-records=nas.home.test", "NAME=ADDRESS"),
@@ -129,8 +129,8 @@ pub fn dns_has_nodes_custom_records_and_forwarders(world: &World) {
         assert!(error.contains(expected), "{error}");
     }
 
-    let said = sh(world, 0, "skein create configmap -n kube-system coredns-custom --dry-run=server 2>&1");
-    assert!(said.contains("skein.dev/dns-records"), "{said}");
+    let output = sh(world, 0, "skein create configmap -n kube-system coredns-custom --dry-run=server 2>&1");
+    assert!(output.contains("skein.dev/dns-records"), "{output}");
 
     sh(world, 0, &format!("{SETTINGS} skein.dev/dns-records- skein.dev/dns-forwarders-"));
     world.until("the names are gone, also from the cache", || {
@@ -195,15 +195,15 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
     let root = json!({"isCA": true, "commonName": "root", "privateKey": {"algorithm": "ECDSA", "size": 384}});
     let brief = json!({"dnsNames": ["brief.test"], "duration": "1h", "renewBefore": "59m50s"});
 
-    let of_class = |name: &str, annotations: Value, tls: Value| {
-        let mut one = ingress(name, annotations, tls);
-        one["spec"]["ingressClassName"] = json!("traefik");
-        one["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["name"] = json!("web");
-        one
+    let traefik_ingress = |name: &str, annotations: Value, tls: Value| {
+        let mut object = ingress(name, annotations, tls);
+        object["spec"]["ingressClassName"] = json!("traefik");
+        object["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"]["name"] = json!("web");
+        object
     };
 
-    let site = of_class("web", json!({"cert-manager.io/cluster-issuer": "private"}), tls());
-    let mut guarded = of_class(
+    let site = traefik_ingress("web", json!({"cert-manager.io/cluster-issuer": "private"}), tls());
+    let mut guarded = traefik_ingress(
         "guarded",
         json!({"traefik.ingress.kubernetes.io/router.middlewares": "default-login@kubernetescrd"}),
         json!([]),
@@ -212,7 +212,7 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
     guarded["spec"]["rules"][0]["host"] = json!("web.test");
     guarded["spec"]["rules"][0]["http"]["paths"][0]["path"] = json!("/index");
 
-    let mut classless = of_class("classless", json!({}), json!([]));
+    let mut classless = traefik_ingress("classless", json!({}), json!([]));
     classless["spec"]["ingressClassName"].take();
 
     let peer = json!({
@@ -249,21 +249,21 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
     assert!(curl(world, &address, &format!("{flags}/index.html")).starts_with("503 "));
 
     let forged = json!({"spec": {"tls": [{"hosts": ["bank.test"], "secretName": "bank"}]}});
-    let said = patch_as(
+    let output = patch_as(
         world,
         "tenant",
         "ingresses",
         "/apis/networking.k8s.io/v1/namespaces/default/ingresses/web",
         &forged,
     );
-    assert!(said.contains("cannot use ClusterIssuer"), "{said}");
+    assert!(output.contains("cannot use ClusterIssuer"), "{output}");
 
     // Traefik's chart brings a default class.
     let metadata =
         json!({"name": "edge", "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}});
     let class = json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": metadata, "spec": {"controller": "traefik.io/ingress-controller"}});
-    let said = apply(world, &class);
-    assert!(said.contains("takes 3 Ingress(es) away"), "{said}");
+    let output = apply(world, &class);
+    assert!(output.contains("takes 3 Ingress(es) away"), "{output}");
 
     world.until("the Ingress without a class has an event", || {
         sh(world, 0, "skein describe ingress classless")
@@ -276,7 +276,7 @@ fn traefiks_class_a_private_ca_and_custom_names_outlive_the_leader() {
         curl(world, &address, "classless.test").starts_with("504 ")
     });
 
-    world.apply(0, &of_class("internal", json!({}), json!([])));
+    world.apply(0, &traefik_ingress("internal", json!({}), json!([])));
     sh(world, 0, "skein delete ingressclass edge");
     world.until("skein replaces Traefik again", || curl(world, &address, &flags) == "hello\n");
     until_told(world, "skein.dev/replaces-traefik=true");

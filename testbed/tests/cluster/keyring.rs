@@ -24,7 +24,7 @@ fn names(value: &Value) -> BTreeSet<String> {
     value.as_array().into_iter().flatten().filter_map(Value::as_str).map(String::from).collect()
 }
 
-/// Voters and holders as one state of the store has them.
+/// The voters and the keyring's holders, from one state of the store.
 fn voters_and_holders(world: &World, index: usize) -> Option<(BTreeSet<String>, BTreeSet<String>)> {
     let status = world.status(index)?;
     Some((names(&status["voters"]), names(&status["keyring"]["holders"])))
@@ -59,14 +59,14 @@ fn backup(world: &World, index: usize) -> (Vec<u8>, Ring, String) {
     (bytes, Ring::in_view(&rescued.view()).unwrap(), cluster.to_string())
 }
 
-/// The secrets in every form in which they might slip out.
+/// The secrets in every encoding in which they might leak, each with a description.
 fn forms(secrets: &Secrets) -> Vec<(String, Vec<u8>)> {
     let lines: Vec<&str> = secrets.ca_key.lines().filter(|line| !line.starts_with("-----")).collect();
     let der = STANDARD.decode(lines.concat()).unwrap();
     let mut forms: Vec<(String, Vec<u8>)> =
         lines.iter().map(|line| ("a PEM line of the CA's key".into(), line.as_bytes().to_vec())).collect();
 
-    // Of SEC 1's ECPrivateKey inside of it: version 1, then an octet string of 32 bytes, the number itself.
+    // In SEC 1's ECPrivateKey, the private scalar is the octet string of 32 bytes after version 1.
     let at = der.windows(5).position(|window| window == [2, 1, 1, 4, 32]).unwrap() + 5;
     forms.push(("the CA's private number".into(), der[at..at + 32].to_vec()));
     forms.push(("the CA's key, DER".into(), der));
@@ -74,7 +74,7 @@ fn forms(secrets: &Secrets) -> Vec<(String, Vec<u8>)> {
     for generation in 1..=secrets.generation() {
         let key = secrets.data_key(generation).unwrap();
         forms.push((format!("data key {generation}"), key.to_vec()));
-        forms.push((format!("data key {generation}, hex"), pki::hex(key).into_bytes()));
+        forms.push((format!("data key {generation}, hex"), hex::encode(key).into_bytes()));
         forms.push((format!("data key {generation}, base64"), STANDARD.encode(key).into_bytes()));
         forms.push((format!("data key {generation}, JSON"), serde_json::to_vec(key).unwrap()));
     }
@@ -82,8 +82,8 @@ fn forms(secrets: &Secrets) -> Vec<(String, Vec<u8>)> {
     forms
 }
 
-fn files(below: &Path, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(below).into_iter().flatten().flatten() {
+fn files(directory: &Path, found: &mut Vec<PathBuf>) {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         match entry.file_type() {
             Ok(kind) if kind.is_dir() => files(&entry.path(), found),
             Ok(kind) if kind.is_file() => found.push(entry.path()),
@@ -92,9 +92,9 @@ fn files(below: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// A file without its blocks of one byte: a log's end is nothing else, and long values of these tests.
+/// A file without the blocks that repeat one byte: the unused end of a log, and this test's large values.
 fn read(path: &Path) -> Option<Vec<u8>> {
-    // A socket's or a vanished file's error is no find.
+    // Sockets and deleted files are skipped.
     let bytes = std::fs::read(path).ok()?;
     Some(
         bytes
@@ -121,14 +121,14 @@ fn holds(bytes: &[u8], needle: &[u8]) -> bool {
 #[test]
 fn no_bytes_of_a_secret_are_in_any_machines_files() {
     let world = World::of(4, "canary");
-    world.until("the voters hold it and nobody else", || {
+    world.until("exactly the voters hold the keyring", || {
         voters_and_holders(&world, 0).is_some_and(|(voters, holders)| voters.len() == 3 && voters == holders)
     });
 
     let (_, holders) = voters_and_holders(&world, 0).unwrap();
     let before = generation(&world, 0);
 
-    // Also a machine that cannot open the keyring takes Secrets, and shows them.
+    // A node that cannot open the keyring also accepts and serves Secrets.
     let observer = (0..4).find(|index| !holders.contains(world.host(*index).name())).unwrap();
     let text = "canary-in-a-coal-mine";
     let encoded = STANDARD.encode("canary-in-a-coal-mine");
@@ -137,7 +137,7 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
     world.run(0, &["skein", "kubeconfig"]);
 
     let recovery = world.run(0, &["skein", "cluster", "recovery-key"]);
-    // A demotion makes a new data key; the old one must not show either.
+    // A demotion creates a new data key. The old one must not leak either.
     let drained = holders.iter().find(|name| *name != "host1").unwrap().clone();
     world.run(0, &["skein", "node", "drain", &drained]);
     world.until("a new data key", || {
@@ -152,9 +152,9 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
     assert!(secrets.generation() > 1);
 
     let (key, id) = own_key(&world, index_of(&world, &drained));
-    assert!(ring.open(&cluster, id, &key).is_err(), "who votes no longer opens the keyring no longer");
+    assert!(ring.open(&cluster, id, &key).is_err(), "a former voter cannot open the keyring");
 
-    // The leader's process starts anew, so that log and snapshots have been read and written again.
+    // After a restart, the log and the snapshots have been read and written again.
     for index in 0..4 {
         let before = world.host(index).agent_pid().unwrap();
         world.host(index).kill_agent(Signal::SIGKILL).unwrap();
@@ -177,7 +177,7 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
 
     assert!(!holds(&bytes, text.as_bytes()) && !holds(&bytes, encoded.as_bytes()), "in the backup");
 
-    // What has the sealed keyring in it, too: the search looks where the secrets would be.
+    // Finding the sealed keyring proves that the search covers the files in which a secret would be.
     let sealed_in = |kind: &str, index: usize| {
         let mut found = Vec::new();
         files(&world.host(index).data_path().join("store"), &mut found);
@@ -187,8 +187,8 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
         })
     };
 
-    let look = || {
-        let mut looked_at = 0;
+    let search_all_files = || {
+        let mut searched = 0;
         for index in 0..4 {
             let host = world.host(index);
             let run = PathBuf::from(format!("/proc/{}/root/run/skein", host.init_pid().unwrap()));
@@ -199,7 +199,7 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
 
             for path in found {
                 let Some(bytes) = read(&path) else { continue };
-                looked_at += 1;
+                searched += 1;
                 for (what, form) in &forms {
                     assert!(!holds(&bytes, form), "{what} is in {}", path.display());
                 }
@@ -208,13 +208,13 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
             assert!(!host.data_path().join("member/ca.key").exists());
         }
 
-        looked_at
+        searched
     };
 
     assert!((0..4).all(|index| sealed_in("log-", index) || sealed_in("snap-", index)));
     assert!((0..4).any(|index| sealed_in("log-", index)));
 
-    let looked_at = look();
+    let searched = search_all_files();
     // A snapshot is made after 32 MiB of log.
     let access = ours::access(&world.api(0)).unwrap();
     let address = SocketAddr::new(world.host(0).address().into(), access.port);
@@ -229,8 +229,8 @@ fn no_bytes_of_a_secret_are_in_any_machines_files() {
 
     world.bed.outside().within(write).unwrap();
     world.until("snapshots have it", || (0..4).all(|index| sealed_in("snap-", index)));
-    look();
-    assert!(holds(&bytes, sealed.as_bytes()) && looked_at > 40, "{looked_at} files");
+    search_all_files();
+    assert!(holds(&bytes, sealed.as_bytes()) && searched > 40, "{searched} files");
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn who_is_to_vote_holds_the_keyring_before_and_who_votes_no_longer_loses_it() {
     let world = World::bare(4, "wraps");
     world.run(0, &["skein", "init"]);
 
-    // Judged by one state: the next one may be another.
+    // Both sets come from one status, because they may change between two.
     let three_hold_without = |name: &str| {
         let Some((voters, holders)) = voters_and_holders(&world, 0) else { return false };
         assert!(voters.is_subset(&holders), "voters {voters:?}, holders {holders:?}");
@@ -268,8 +268,8 @@ fn whoever_leads_signs_and_the_first_machine_is_not_needed() {
         world.join(0, index);
     }
 
-    // Half-way through the change the first machine, the only voter before it, is still needed.
-    world.until("three vote, and the change is through", || {
+    // During the joint configuration, the first node, which was the only voter, is still needed.
+    world.until("three nodes vote, and the joint configuration has ended", || {
         let voters = voters_and_holders(&world, 1).map_or(0, |(voters, _)| voters.len());
         voters == 3 && {
             world.run(1, &["skein", "cluster", "backup", "/srv/state"]);
@@ -284,18 +284,18 @@ fn whoever_leads_signs_and_the_first_machine_is_not_needed() {
     });
 
     let leader = index_of(&world, world.status(1).unwrap()["leader"].as_str().unwrap());
-    // Through the one that does not lead.
+    // Joins through the follower.
     world.join(if leader == 1 { 2 } else { 1 }, 3);
     assert!(world.run(3, &["skein", "kubeconfig"]).contains("client-key-data"));
 
-    // Over the network an administrator is not root on a member: he gets no second certificate.
+    // A remote administrator is not root on a node, and gets no further certificate.
     let kubeconfig = world.run(3, &["skein", "kubeconfig"]);
     std::fs::write(world.host(3).srv_path().join("k"), kubeconfig).unwrap();
     let words = ["kubectl", "--kubeconfig", "/srv/k", "get", "--raw", "/skein/v1/kubeconfig"];
     assert!(world.fails(3, &words).contains("only for root on the agent's socket"));
 }
 
-/// When the certificate on a host's disk ends, in Unix seconds.
+/// When the certificate on a host's disk expires, in Unix seconds.
 fn ends(world: &World, index: usize) -> i64 {
     let path = world.host(index).data_path().join("member/node.crt");
     let der = pki::certificate_der(&std::fs::read_to_string(path).unwrap()).unwrap();
@@ -319,19 +319,19 @@ fn certificates_are_renewed_without_a_restart_and_an_expired_member_heals() {
     let now = || agent::clock::wall().as_second();
 
     for (index, end) in first.into_iter().enumerate() {
-        world.until("its first certificate has ended and it has another", || {
+        world.until("its first certificate has expired and it has another", || {
             now() > end && ends(&world, index) > now()
         });
         let address = format!("https://10.77.0.1{}:6443/healthz", index + 1);
         let words = ["curl", "-sS", "--cacert", "/var/lib/skein/member/ca.crt", &address];
-        assert_eq!(world.run(index, &words), "ok", "the running server shows the new one");
+        assert_eq!(world.run(index, &words), "ok", "the running server presents the new certificate");
     }
 
     assert_eq!(pids, [0, 1].map(|index| world.host(index).agent_pid().unwrap()));
 
     world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     let last = ends(&world, 1);
-    world.until("its certificate has ended", || now() > last + 1);
+    world.until("its certificate has expired", || now() > last + 1);
     world.host(1).start_agent_with(&["--certificate-lifetime-s", "9"], true).unwrap();
     world.until("it has a new one", || ends(&world, 1) > now());
     world.until("it takes part", || world.status(1).is_some_and(|status| status["leader"] == "host1"));
@@ -365,7 +365,7 @@ fn a_cluster_that_was_off_until_all_certificates_had_ended_comes_back() {
 
     let now = || agent::clock::wall().as_second();
     let last = (0..3).map(|index| ends(&world, index)).max().unwrap();
-    world.until("all certificates have ended", || now() > last + 1);
+    world.until("all certificates have expired", || now() > last + 1);
 
     for index in 0..3 {
         world.host(index).start_agent_with(&FLAGS, true).unwrap();
@@ -378,12 +378,13 @@ fn a_cluster_that_was_off_until_all_certificates_had_ended_comes_back() {
         assert_eq!(world.get(index, "configmap", "before")["metadata"]["name"], "before");
 
         world.apply(index, &map(&format!("after-{index}")));
-        world.until("it has a certificate that holds", || ends(&world, index) > now());
+        world.until("it has a valid certificate", || ends(&world, index) > now());
 
         let address = format!("https://10.77.0.1{}:6443/healthz", index + 1);
         let words = ["curl", "-sS", "--cacert", "/var/lib/skein/member/ca.crt", &address];
-        world
-            .until("its API shows it", || world.host(index).run(words).is_ok_and(|said| said.stdout == "ok"));
+        world.until("its API presents it", || {
+            world.host(index).run(words).is_ok_and(|output| output.stdout == "ok")
+        });
     }
 }
 
@@ -403,20 +404,20 @@ fn a_survivor_that_never_voted_opens_the_keyring_with_the_recovery_key() {
 
     let (voters, _) = voters_and_holders(&world, 0).unwrap();
     let survivor = (0..4).find(|index| !voters.contains(world.host(*index).name())).unwrap();
-    world.until("the survivor has it all", || {
+    world.until("the survivor is up to date", || {
         voters_and_holders(&world, survivor).is_some_and(|(now, _)| now == voters)
     });
 
-    for name in voters.iter() {
+    for name in &voters {
         world.host(index_of(&world, name)).kill(Kind::Silent).unwrap();
     }
 
     let mut words = vec!["skein", "cluster", "recover", "--yes"];
-    for name in voters.iter() {
+    for name in &voters {
         words.extend(["--lost", name]);
     }
 
-    world.until("it goes on alone", || world.host(survivor).run(words.iter().copied()).unwrap().success());
+    world.until("it recovers alone", || world.host(survivor).run(words.iter().copied()).unwrap().success());
     let note = || world.run(survivor, &["skein", "cluster", "status"]);
     world.until("it says that it cannot open the keyring", || {
         world.status(survivor).is_some_and(|status| status["epoch"] == 1 && status["leader"].is_string())
@@ -433,7 +434,7 @@ fn a_survivor_that_never_voted_opens_the_keyring_with_the_recovery_key() {
 
     world.host(survivor).command(unlock).stdin(key).ok().unwrap();
     world.run(4, &join);
-    world.until("nothing is wrong any more", || !note().contains("keyring"));
+    world.until("the status no longer mentions the keyring", || !note().contains("keyring"));
 }
 
 #[test]
@@ -454,8 +455,8 @@ fn a_restored_cluster_keeps_the_secrets_keys_with_the_recovery_key_and_not_witho
 
     world.host(1).command(words).stdin(key.clone()).ok().unwrap();
     let (_, ring, cluster) = backup(&world, 1);
-    let (own, id) = own_key(&world, 1);
-    let secrets = ring.open(&cluster, id, &own).unwrap();
+    let (node_key, id) = own_key(&world, 1);
+    let secrets = ring.open(&cluster, id, &node_key).unwrap();
 
     let before = old_ring.open_by_recovery(&old, &recovery_key(&key).unwrap()).unwrap();
     assert_ne!(secrets.ca_key, before.ca_key, "the CA is the new cluster's own");
@@ -475,13 +476,13 @@ fn the_ca_key_in_the_file_of_an_older_agent_is_taken_over_into_the_keyring_and_t
     let secrets = ring.open(&cluster, id, &key).unwrap();
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
 
-    // The store as such an agent left it: no keyring, and the key in a file.
+    // Recreates the store of an older agent: there is no keyring, and the key is in a file.
     let log = world.host(0).data_path().join("store/log");
     std::fs::remove_dir_all(&log).unwrap();
 
     let (rescued, _) = Rescued::from_backup(&bytes).unwrap();
-    let id_of_cluster: Vec<u8> = pki::from_hex(&cluster).unwrap();
-    let config = Config::new(id, ClusterId(id_of_cluster.try_into().unwrap()), 1);
+    let cluster_id = hex::decode(&cluster).unwrap();
+    let config = Config::new(id, ClusterId(cluster_id.try_into().unwrap()), 1);
     let ops = vec![Op::Delete { key: Key::from(agent::keyring::KEY) }];
     let changes = Transaction { compares: Vec::new(), ops };
     drop(rescued.begin_anew(FileDisk::open(&log).unwrap(), config, &changes).unwrap());

@@ -9,7 +9,7 @@ use crate::world::{World, pod};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Runs kubectl over WebSocket or SPDY.
+/// The command line of kubectl over WebSocket or SPDY.
 fn kubectl<'a>(websocket: bool, words: &[&'a str]) -> Vec<&'a str> {
     let switches = if websocket {
         ["KUBECTL_REMOTE_COMMAND_WEBSOCKETS=true", "KUBECTL_PORT_FORWARD_WEBSOCKETS=true"]
@@ -43,7 +43,12 @@ pub fn kubectl_streams_reach_processes_on_another_node(world: &World) {
 
         let refused = |output: Output, why: &str| {
             assert!(!output.success() && output.stderr.contains(why), "{}", output.stderr);
-            assert_eq!(output.stderr.trim().lines().count(), 1, "it is told once: {}", output.stderr);
+            assert_eq!(
+                output.stderr.trim().lines().count(),
+                1,
+                "the error is printed once: {}",
+                output.stderr
+            );
         };
         refused(
             run(&["exec", "talk", "-c", "none", "--", "true"]),
@@ -65,10 +70,10 @@ pub fn kubectl_streams_reach_processes_on_another_node(world: &World) {
         let script = format!(
             "until test -e /tmp/{websocket}; do sleep 0.1; done; echo late && touch /tmp/done-{websocket}"
         );
-        let left =
+        let client =
             world.host(0).spawn(kubectl(websocket, &["exec", "talk", "--", "sh", "-c", &script])).unwrap();
         world.until("it runs", || processes().contains("until test"));
-        drop(left);
+        drop(client);
 
         run(&["exec", "talk", "--", "touch", &format!("/tmp/{websocket}")]).ok().unwrap();
         world.until("it finishes without its client", || {
@@ -77,9 +82,9 @@ pub fn kubectl_streams_reach_processes_on_another_node(world: &World) {
 
         let words = kubectl(websocket, &["exec", "talk", "--", "echo", "one of many"]);
         let at_once = if websocket { 20 } else { 10 };
-        let many: Vec<_> = (0..at_once).map(|_| world.host(0).spawn(&words).unwrap()).collect();
-        for one in many {
-            assert_eq!(one.wait(LIMIT).unwrap().ok().unwrap(), "one of many\n");
+        let processes_at_once: Vec<_> = (0..at_once).map(|_| world.host(0).spawn(&words).unwrap()).collect();
+        for process in processes_at_once {
+            assert_eq!(process.wait(LIMIT).unwrap().ok().unwrap(), "one of many\n");
         }
     }
 
@@ -114,12 +119,12 @@ pub fn kubectl_forwards_ports_to_a_pods_localhost_on_another_node(world: &World)
             assert!(text.ends_with("hello\n"), "{text}");
         }
 
-        let mut nobody = Vec::new();
+        let mut received = Vec::new();
         // Whether the connection is closed or reset depends on kubectl.
-        let _ = connect("-> 8081").read_to_end(&mut nobody);
-        assert_eq!(nobody, b"");
+        let _ = connect("-> 8081").read_to_end(&mut received);
+        assert_eq!(received, b"");
 
-        world.until("the reason is told", || {
+        world.until("kubectl prints the reason", || {
             forwarding.stderr().contains("cannot connect to localhost:8081 in the pod: Connection refused")
         });
     }

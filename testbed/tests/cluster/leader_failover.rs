@@ -14,12 +14,6 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const WRITERS: usize = 4;
 const KILLS: usize = 3;
 
-/// Index of the leader, according to another host.
-fn leader(world: &World, seen_by: usize) -> Option<usize> {
-    let status = world.status(seen_by)?;
-    (0..world.bed.hosts().len()).find(|index| status["leader"] == world.host(*index).name())
-}
-
 /// The outcome of one write, as reported to the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Outcome {
@@ -55,8 +49,8 @@ fn create(api: &Api, writer: usize, stop: &AtomicBool) -> Vec<(String, Outcome)>
 
 /// Increments a counter by read and replace. Returns the numbers of certain and of possible increments.
 fn count(api: &Api, stop: &AtomicBool) -> (u64, u64) {
-    let mut sure = 0;
-    let mut perhaps = 0;
+    let mut certain = 0;
+    let mut possible = 0;
     let path = format!("{MAPS}/counter");
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut map) = api.get(&path) else { continue };
@@ -64,13 +58,13 @@ fn count(api: &Api, stop: &AtomicBool) -> (u64, u64) {
         map["data"]["n"] = json!((now + 1).to_string());
 
         match outcome(&api.ask("PUT", &path, "application/json", &map.to_string())) {
-            Outcome::Done => sure += 1,
-            Outcome::Unknown => perhaps += 1,
+            Outcome::Done => certain += 1,
+            Outcome::Unknown => possible += 1,
             Outcome::Refused => {}
         }
     }
 
-    (sure, perhaps)
+    (certain, possible)
 }
 
 /// Kills the leader's agent a few times, each time after the writers have made progress.
@@ -78,14 +72,14 @@ fn kill_leaders(world: &World, through: usize, progress: impl Fn() -> u64) -> Ve
     let mut killed = Vec::new();
     for _ in 0..KILLS {
         let before = progress();
-        world.until("writes go on", || progress() > before + 20);
+        world.until("writes make progress", || progress() > before + 20);
 
         // The writers' agent may have become the leader. Then the outcome of their requests is unknown.
-        let victim = leader(world, through).unwrap();
+        let victim = world.leader(through).unwrap();
         let agent = world.host(victim).agent_pid().unwrap();
         world.host(victim).kill_agent(Signal::SIGKILL).unwrap();
         world.host(victim).agent_after(agent, Duration::from_secs(5)).unwrap();
-        world.until("a leader again", || leader(world, through).is_some());
+        world.until("a leader again", || world.leader(through).is_some());
         killed.push(victim);
     }
 
@@ -112,11 +106,9 @@ fn writes_through_another_agent_apply_once_while_leaders_are_killed() {
     let (written, counted) = testbed::clock::threads(|scope| {
         let creators: Vec<_> = (0..WRITERS)
             .map(|writer| {
-                scope.spawn({
-                    let api = &api;
-                    let stop = &stop;
-                    move || create(api, writer, stop)
-                })
+                let api = &api;
+                let stop = &stop;
+                scope.spawn(move || create(api, writer, stop))
             })
             .collect();
 
@@ -126,7 +118,7 @@ fn writes_through_another_agent_apply_once_while_leaders_are_killed() {
             world.status(through).map_or(0, |status| status["revision"].as_u64().unwrap_or(0))
         });
         drop(guard);
-        assert_ne!(killed[0], through, "at least once another one than the agent that is written through");
+        assert_ne!(killed[0], through, "at least one killed leader is not the writers' agent");
 
         let written: Vec<(String, Outcome)> =
             creators.into_iter().flat_map(|thread| thread.join().unwrap()).collect();
@@ -135,15 +127,20 @@ fn writes_through_another_agent_apply_once_while_leaders_are_killed() {
         (written, counted)
     });
 
-    world.until("the agent that is asked is back", || world.api(0).get(MAPS).is_ok());
+    world.until("the first agent is back", || world.api(0).get(MAPS).is_ok());
     check_maps(&world, &written);
 
-    let (sure, perhaps) = counted.iter().fold((0, 0), |sum, (a, b)| (sum.0 + a, sum.1 + b));
+    let certain: u64 = counted.iter().map(|(certain, _)| certain).sum();
+    let possible: u64 = counted.iter().map(|(_, possible)| possible).sum();
     let map = world.get(0, "configmap", "counter");
     let found: u64 = map["data"]["n"].as_str().unwrap().parse().unwrap();
     let done = written.iter().filter(|(_, outcome)| *outcome == Outcome::Done).count();
-    eprintln!("{done} of {} created, counted to {found}, sure {sure}, perhaps {perhaps}", written.len());
-    assert!((sure..=sure + perhaps).contains(&found), "{sure} to {} expected, {found} found", sure + perhaps);
+    eprintln!("{done} of {} created, counted to {found}, sure {certain}, perhaps {possible}", written.len());
+    assert!(
+        (certain..=certain + possible).contains(&found),
+        "{certain} to {} expected, {found} found",
+        certain + possible
+    );
 }
 
 /// Every acknowledged ConfigMap exists exactly once, and no rejected one exists.
@@ -156,12 +153,12 @@ fn check_maps(world: &World, written: &[(String, Outcome)]) {
 
     for (mark, outcome) in written {
         let times = found.remove(mark).unwrap_or(0);
-        let right = match outcome {
+        let is_consistent = match outcome {
             Outcome::Done => times == 1,
             Outcome::Refused => times == 0,
             Outcome::Unknown => times <= 1,
         };
-        assert!(right, "{mark}: outcome {outcome:?}, found {times} times");
+        assert!(is_consistent, "{mark}: outcome {outcome:?}, found {times} times");
     }
 
     assert!(found.is_empty(), "nobody wrote {found:?}");
@@ -175,28 +172,28 @@ fn active(api: &Api) -> Option<usize> {
 /// Names of the active pods. Terminating pods stay listed while their node's agent is paused.
 fn active_names(api: &Api) -> Option<Vec<String>> {
     let list = api.get("/api/v1/namespaces/default/pods?labelSelector=app%3Dweb").ok()?;
-    let counts =
+    let is_active =
         |pod: &&Value| pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] != "Failed";
     let name = |pod: &Value| pod["metadata"]["name"].as_str().unwrap_or("").to_owned();
-    Some(list["items"].as_array()?.iter().filter(counts).map(name).collect())
+    Some(list["items"].as_array()?.iter().filter(is_active).map(name).collect())
 }
 
 /// Pauses the leader's agent once the change is visible, lets the next leader finish, and resumes it. Returns
 /// whether any work was left.
 fn interrupted(
     world: &World,
-    most: usize,
+    max_pods: usize,
     change: impl Fn(usize),
-    begun: impl Fn(&Api) -> bool,
-    done: impl Fn(usize) -> bool,
+    has_started: impl Fn(&Api) -> bool,
+    is_done: impl Fn(usize) -> bool,
 ) -> bool {
-    let old = leader(world, 0).unwrap();
+    let old = world.leader(0).unwrap();
     let other = (0..3).find(|index| *index != old).unwrap();
     let pid = world.host(old).agent_pid().unwrap().unwrap().to_string();
 
     let api = world.api(other);
     let stop = AtomicBool::new(false);
-    let (highest, midst) = testbed::clock::threads(|scope| {
+    let (highest, was_interrupted) = testbed::clock::threads(|scope| {
         let watcher = scope.spawn(|| {
             let mut highest = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -207,12 +204,12 @@ fn interrupted(
 
         let guard = Stop(&stop);
         change(other);
-        world.until("it has begun", || begun(&api));
+        world.until("it has begun", || has_started(&api));
         world.run(old, &["kill", "-STOP", &pid]);
 
-        let midst = !done(other);
-        world.until("another one leads", || leader(world, other).is_some_and(|now| now != old));
-        world.until("the new leader finishes", || done(other));
+        let was_interrupted = !is_done(other);
+        world.until("another one leads", || world.leader(other).is_some_and(|now| now != old));
+        world.until("the new leader finishes", || is_done(other));
         world.run(old, &["kill", "-CONT", &pid]);
 
         world.until("the old leader follows", || {
@@ -224,13 +221,13 @@ fn interrupted(
             follows && members.iter().all(|member| member["state"] == "alive")
         });
 
-        world.until("still finished", || done(other));
+        world.until("still finished", || is_done(other));
         drop(guard);
-        (watcher.join().unwrap(), midst)
+        (watcher.join().unwrap(), was_interrupted)
     });
 
-    assert!(highest <= most, "{highest} pods at once, {most} allowed");
-    midst
+    assert!(highest <= max_pods, "{highest} pods at once, {max_pods} allowed");
+    was_interrupted
 }
 
 #[test]
@@ -241,19 +238,22 @@ fn a_leader_that_was_paused_while_reconciling_creates_no_surplus_pods() {
 
     let finished =
         |host: usize| world.running(host, "web").len() == 12 && active(&world.api(host)) == Some(12);
-    let scale =
-        |host: usize| drop(world.run(host, &["skein", "scale", "deployment/web", "--replicas", "12"]));
-    let begun = |api: &Api| active(api).is_some_and(|count| count > 2);
+    let scale = |host: usize| {
+        world.run(host, &["skein", "scale", "deployment/web", "--replicas", "12"]);
+    };
+    let has_started = |api: &Api| active(api).is_some_and(|count| count > 2);
 
     // Retry if the leader finished before the signal arrived.
-    let midst = (0..5).any(|_| {
-        interrupted(&world, 12, scale, begun, finished) || {
-            world.run(0, &["skein", "scale", "deployment/web", "--replicas", "2"]);
-            world.until("two pods are left", || world.pods(0, "web").len() == 2);
-            false
+    let was_interrupted = (0..5).any(|_| {
+        if interrupted(&world, 12, scale, has_started, finished) {
+            return true;
         }
+
+        world.run(0, &["skein", "scale", "deployment/web", "--replicas", "2"]);
+        world.until("two pods are left", || world.pods(0, "web").len() == 2);
+        false
     });
-    assert!(midst, "a leader was paused in the midst of its work");
+    assert!(was_interrupted, "a leader was paused in the midst of its work");
 
     let old = world.pods(0, "web");
     let roll = |host: usize| {
@@ -266,8 +266,8 @@ fn a_leader_that_was_paused_while_reconciling_creates_no_surplus_pods() {
         let names = active_names(&world.api(host)).unwrap_or_default();
         finished(host) && names.iter().all(|name| !old.contains(name))
     };
-    let begun = |api: &Api| active(api).is_some_and(|count| count != 12);
-    assert!(interrupted(&world, 15, roll, begun, replaced), "a roll takes its time");
+    let has_started = |api: &Api| active(api).is_some_and(|count| count != 12);
+    assert!(interrupted(&world, 15, roll, has_started, replaced), "the leader was paused during the rollout");
 
     world.until("each pod has one shim and there is no other", || {
         let shims = (0..3).map(|host| {

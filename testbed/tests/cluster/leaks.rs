@@ -11,7 +11,7 @@ ip -o link | while read -r _ name _; do echo "interface ${name%%@*}"; done
 ip route | while read -r route; do echo "route $route"; done
 find /sys/fs/cgroup"$1" /sys/fs/cgroup/*"$1" -mindepth 1 -type d 2>/dev/null
 find /run/skein /var/lib/skein/pods /var/lib/skein/staging -path /var/lib/skein/pods/.deleted -prune -o -print 2>/dev/null
-true # what vanishes under find's eyes is no failure
+true # a file may vanish while find runs
 "#;
 
 /// The host's current resources, as sorted lines.
@@ -25,14 +25,16 @@ pub fn traces(host: &Host) -> Vec<String> {
 
 /// The lines of one list that the other lacks, for a failure message.
 pub fn more(now: &[String], before: &[String]) -> String {
-    let mut left = before.to_vec();
-    let new = now.iter().filter(|line| match left.iter().position(|known| known == *line) {
-        Some(at) => {
-            left.remove(at);
-            false
-        }
-        None => true,
-    });
+    let mut unmatched = before.to_vec();
+    let mut added = Vec::new();
 
-    new.cloned().collect::<Vec<_>>().join("\n")
+    for line in now {
+        if let Some(position) = unmatched.iter().position(|known| known == line) {
+            unmatched.remove(position);
+        } else {
+            added.push(line.as_str());
+        }
+    }
+
+    added.join("\n")
 }

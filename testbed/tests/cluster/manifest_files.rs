@@ -36,11 +36,11 @@ pub fn manifests_in_any_encoding_are_applied_read_back_and_deleted(world: &World
         std::fs::write(directory.join(name), text).unwrap();
     }
 
-    let skein = |line: &str| {
+    let shell = |line: &str| {
         let output = world.host(0).run(["sh", "-c", &format!("cd /srv; {line}")]).unwrap();
         (output.code().unwrap_or(-1), format!("{}{}", output.stdout, output.stderr))
     };
-    let (code, said) = skein("skein apply -n files -f files");
+    let (code, output) = shell("skein apply -n files -f files");
 
     for words in [
         "files/a.yaml: document 1, line 3: no matches for kind \"Gateway\" in version \"gateway.networking.k8s.io/v1\"",
@@ -51,7 +51,7 @@ pub fn manifests_in_any_encoding_are_applied_read_back_and_deleted(world: &World
         "deployment.apps/octal created\n",
         "error: some resources could not be applied\n",
     ] {
-        assert!(code == 1 && said.contains(words), "{words}: {said}");
+        assert!(code == 1 && output.contains(words), "{words}: {output}");
     }
 
     let get = |kind: &str, name: &str| -> Value {
@@ -67,25 +67,25 @@ pub fn manifests_in_any_encoding_are_applied_read_back_and_deleted(world: &World
     let octal = get("deployment", "octal");
     assert_eq!(octal["spec"]["template"]["spec"]["volumes"][0]["configMap"]["defaultMode"], 0o755);
 
-    let (code, said) = skein("cat files/a.yaml | skein apply -n files files/c.json -f -");
+    let (code, output) = shell("cat files/a.yaml | skein apply -n files files/c.json -f -");
     assert!(
-        code == 1 && said.contains("standard input: document 1") && said.contains("left unchanged"),
-        "{said}"
+        code == 1 && output.contains("standard input: document 1") && output.contains("left unchanged"),
+        "{output}"
     );
-    assert!(said.contains("s1 unchanged") && said.contains("s2 unchanged"), "{said}");
+    assert!(output.contains("s1 unchanged") && output.contains("s2 unchanged"), "{output}");
 
     let kubectl = "kubectl --kubeconfig /srv/kubeconfig --cache-dir /tmp/kube";
-    let (code, said) = skein(&format!(
+    let (code, output) = shell(&format!(
         "skein get -n files configmaps,deployments -o yaml > out.yaml && {kubectl} replace -f out.yaml"
     ));
-    assert!(code == 0 && said.contains("configmap/s2 replaced"), "{said}");
+    assert!(code == 0 && output.contains("configmap/s2 replaced"), "{output}");
 
     let lines = json!({"debug": "yes", "n": "1_000", "t": "12:30:45", "lines": "a\n b\n\n"});
     assert_eq!((&get("configmap", "s2")["data"], &get("configmap", "left")["data"]), (&lines, &left["data"]));
 
     // The object that was read back has the applied configuration exactly once.
-    let (code, said) = skein("skein get -n files configmap s2 -o yaml | skein apply -f -");
-    assert!(code == 0 && said.contains("configmap/s2 configured"), "{said}");
+    let (code, output) = shell("skein get -n files configmap s2 -o yaml | skein apply -f -");
+    assert!(code == 0 && output.contains("configmap/s2 configured"), "{output}");
     assert!(
         !get("configmap", "s2")["metadata"]["annotations"]
             .to_string()
@@ -93,22 +93,22 @@ pub fn manifests_in_any_encoding_are_applied_read_back_and_deleted(world: &World
     );
 
     // kubectl also reports the missing kind and continues.
-    let (code, said) = skein(&format!("{kubectl} apply -n files -f files/a.yaml"));
+    let (code, output) = shell(&format!("{kubectl} apply -n files -f files/a.yaml"));
     assert!(
-        code == 1 && said.contains("no matches for kind \"Gateway\"") && said.contains("configmap/left "),
-        "{said}"
+        code == 1 && output.contains("no matches for kind \"Gateway\"") && output.contains("configmap/left "),
+        "{output}"
     );
 
-    let (code, said) = skein("skein delete -n files configmap nobody s1");
+    let (code, output) = shell("skein delete -n files configmap nobody s1");
     assert!(
-        code == 1 && said.contains("\"nobody\" not found") && said.contains("configmap/s1 deleted"),
-        "{said}"
+        code == 1 && output.contains("\"nobody\" not found") && output.contains("configmap/s1 deleted"),
+        "{output}"
     );
 
-    let (code, said) = skein("skein delete -n files --ignore-not-found -f files");
+    let (code, output) = shell("skein delete -n files --ignore-not-found -f files");
     assert!(
-        code == 1 && said.contains("\"Gateway\"") && said.contains("some resources could not be deleted"),
-        "{said}"
+        code == 1 && output.contains("\"Gateway\"") && output.contains("some resources could not be deleted"),
+        "{output}"
     );
 
     let left = world.run(0, &["skein", "get", "-n", "files", "configmaps,deployments", "-o", "name"]);

@@ -11,18 +11,13 @@ use serde_json::json;
 use testbed::Kind;
 
 use crate::backups::{attempt, expect, sh};
+use crate::partitions::until_state;
 use crate::world::World;
 
 fn names(world: &World) -> Vec<String> {
     let status = world.status(0).unwrap_or_default();
     let members = status["members"].as_array().cloned().unwrap_or_default();
     members.iter().map(|member| member["name"].as_str().unwrap_or("").to_string()).collect()
-}
-
-fn join(world: &World, index: usize) {
-    let words = world.join_words(0);
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    world.run(index, &words);
 }
 
 #[test]
@@ -36,14 +31,7 @@ fn a_machine_that_is_gone_for_good_is_removed_and_may_come_back_as_a_new_one() {
 
     world.host(gone).kill(Kind::Silent).unwrap();
 
-    world.until("it is dead", || {
-        let members = world.status(0).unwrap_or_default()["members"].clone();
-        members
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|member| member["name"] == name && member["state"] == "dead")
-    });
+    until_state(&world, gone, "dead");
 
     let others: Vec<usize> = (0..3).filter(|index| *index != gone).collect();
     for index in others {
@@ -57,18 +45,18 @@ fn a_machine_that_is_gone_for_good_is_removed_and_may_come_back_as_a_new_one() {
     assert!(!names(&world).contains(&name));
     assert_eq!(world.get(0, "node", &name), serde_json::Value::Null);
 
-    // The machine comes back with its old disk: its key is refused, and it says what to do.
+    // The node returns with its old disk. Its key is rejected, and its log names the remedy.
     let log = || std::fs::read_to_string(world.host(gone).log_path()).unwrap_or_default();
     let earlier = log().len();
     world.host(gone).boot().unwrap();
     world.host(gone).start_agent().unwrap();
     world.until("it says that it was removed, and what to do", || {
-        let said = log()[earlier..].to_string();
-        said.contains("other nodes reject this node's key")
-            && said.contains("run 'skein node reset' and join again")
+        let output = log()[earlier..].to_string();
+        output.contains("other nodes reject this node's key")
+            && output.contains("run 'skein node reset' and join again")
     });
 
-    assert!(world.status(gone).is_some_and(|status| status["leader"].is_null()), "nobody lets it take part");
+    assert!(world.status(gone).is_some_and(|status| status["leader"].is_null()), "it cannot take part");
 
     // The status only suspects the removal until both other voters have rejected the key for some time.
     world.until("its status confirms the removal", || {
@@ -91,14 +79,9 @@ fn a_machine_that_is_gone_for_good_is_removed_and_may_come_back_as_a_new_one() {
     world.run(gone, &["skein", "node", "reset", "--yes"]);
     world.host(gone).start_agent().unwrap();
 
-    world.until("its agent waits to be told", || {
-        world
-            .api(gone)
-            .get("/skein/v1/cluster")
-            .is_err_and(|error| error.to_string().contains("not a member of a cluster"))
-    });
+    world.until_told_nothing(gone);
 
-    join(&world, gone);
+    world.join(0, gone);
     world.until("three voters again", || voters() == Some(3));
     assert!(names(&world).contains(&name));
 }
@@ -118,23 +101,22 @@ fn a_voter_whose_disk_is_lost_joins_again_under_its_name_once_the_old_one_is_rem
     let refused = world.fails(lost, &words);
     assert!(refused.contains(&format!("the name \"{name}\" is taken by another node")), "{refused}");
     assert!(refused.contains("remove it ('skein node rm"), "{refused}");
-    assert!(names(&world).contains(&name), "whoever asks under a name does not take its place");
+    assert!(names(&world).contains(&name), "a join under the same name does not replace the member");
 
     world.run(0, &["skein", "node", "rm", &name, "--force"]);
     let refused = world.fails(lost, &words);
     assert!(
         refused.contains("was invalidated when a node was removed"),
-        "who was on it may know the token: {refused}"
+        "the removed node may know the token: {refused}"
     );
 
-    let words = world.join_words(0);
-    world.run(lost, &words.iter().map(String::as_str).collect::<Vec<_>>());
+    world.join(0, lost);
 
-    // A key that is no member's any more has no name.
+    // The status has no name for a voter that is no longer a member.
     world.until("three vote again, it among them", || {
         let voters = world.status(lost).unwrap_or_default()["voters"].clone();
         let voters: Vec<&str> =
-            voters.as_array().into_iter().flatten().filter_map(|one| one.as_str()).collect();
+            voters.as_array().into_iter().flatten().filter_map(|voter| voter.as_str()).collect();
         voters.len() == 3 && (0..3).all(|index| voters.contains(&world.host(index).name()))
     });
 }
@@ -161,7 +143,7 @@ fn a_join_that_broke_off_half_way_is_repeated_as_the_same_machine_or_removed() {
     let world = World::bare(2, "half-join");
     world.run(0, &["skein", "init"]);
 
-    // The identity cannot be written down, which shows only once the cluster has let the machine in.
+    // Saving the identity fails, which happens only after the cluster has admitted the node.
     world.run(1, &["touch", "/var/lib/skein/member"]);
 
     let words = world.join_words(0);
@@ -182,11 +164,11 @@ fn a_join_that_broke_off_half_way_is_repeated_as_the_same_machine_or_removed() {
     assert!(world.fails(1, &other_name).contains("already registered this machine as \"host2\""));
 
     world.run(1, &words);
-    assert_eq!(id(&world), Some(first), "the same machine, not another one of its name");
+    assert_eq!(id(&world), Some(first), "the node keeps its identity");
 
     world.until("it takes part", || world.status(1).is_some_and(|status| status["leader"] == "host1"));
 
-    // The other way out: the cluster forgets it.
+    // Alternatively, such a node can be removed.
     world.host(1).kill(Kind::Silent).unwrap();
 
     world.until("a silent machine can be removed", || {
@@ -216,16 +198,16 @@ fn machines_with_a_binary_too_old_or_too_new_for_the_cluster_are_not_let_in_and_
         signing_request: pki::signing_request(&pki::new_key().unwrap()).unwrap(),
     };
 
-    let ask = |oldest, newest| {
+    let try_join = |oldest, newest| {
         let supported = Supported { oldest: Version(oldest), newest: Version(newest) };
         let token = Token::parse(&words[4]).unwrap();
-        let asked = async { join::connect(address, &token, supported).await?.ask(&request).await };
+        let joining = async { join::connect(address, &token, supported).await?.ask(&request).await };
         let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        world.bed.outside().within(|| runtime().block_on(asked)).unwrap()
+        world.bed.outside().within(|| runtime().block_on(joining)).unwrap()
     };
 
     let refused =
-        |oldest, newest| ask(oldest, newest).err().map(|error| error.to_string()).unwrap_or_default();
+        |oldest, newest| try_join(oldest, newest).err().map(|error| error.to_string()).unwrap_or_default();
     let oldest = Supported::OURS.oldest.0;
     let newest = Supported::OURS.newest.0;
     let text = refused(1, newest - 1);
@@ -241,12 +223,15 @@ fn machines_with_a_binary_too_old_or_too_new_for_the_cluster_are_not_let_in_and_
         "{status}"
     );
     assert!(world.run(0, &["skein", "version"]).contains(&format!("cluster versions {oldest} to {newest}")));
-    assert!(matches!(ask(1, newest + 1), Ok(JoinAnswer::Welcome { .. })), "one that can do more is let in");
+    assert!(
+        matches!(try_join(1, newest + 1), Ok(JoinAnswer::Welcome { .. })),
+        "a binary that also supports newer versions is admitted"
+    );
 
     let status = world.status(0).unwrap();
     let members = status["members"].as_array().unwrap();
-    let said = members.iter().find(|member| member["name"] == "host1").unwrap();
-    assert_eq!(said["versions"], json!([oldest, newest]));
+    let member = members.iter().find(|member| member["name"] == "host1").unwrap();
+    assert_eq!(member["versions"], json!([oldest, newest]));
 }
 
 #[test]
@@ -255,7 +240,7 @@ fn a_member_that_is_starting_says_so_and_commands_wait_for_it() {
     world.run(0, &["skein", "init"]);
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
 
-    // A start reads this file: from a pipe it gets it when somebody writes.
+    // The agent reads this file when it starts, so a FIFO blocks it until the test writes.
     let boot = world.host(0).data_path().join("member/boot");
     let number = std::fs::read(&boot).unwrap();
     std::fs::remove_file(&boot).unwrap();
@@ -263,36 +248,36 @@ fn a_member_that_is_starting_says_so_and_commands_wait_for_it() {
     testbed::small_image::write(&world.host(0).srv_path().join("small.tar")).unwrap();
     world.host(0).start_agent().unwrap();
 
-    let told = || world.api(0).get("/skein/v1/cluster").map_err(|error| error.to_string());
+    let get_status = || world.api(0).get("/skein/v1/cluster").map_err(|error| error.to_string());
     world.until("it says that it is starting", || {
-        let said = told().err().unwrap_or_default();
-        assert!(!said.contains("not a member"), "{said}");
-        said.starts_with("503: the agent on this node is starting: try again in a moment")
+        let output = get_status().err().unwrap_or_default();
+        assert!(!output.contains("not a member"), "{output}");
+        output.starts_with("503: the agent on this node is starting: try again in a moment")
     });
 
-    let typed = world.host(0).spawn(["skein", "get", "nodes"]).unwrap();
-    // What cannot succeed here is refused by an agent that is up.
+    let command = world.host(0).spawn(["skein", "get", "nodes"]).unwrap();
+    // These fail once the agent is up, but not because it is starting.
     let refused = ["skein exec none -- true", "skein cluster restore /srv/small.tar"];
     let others = refused.into_iter().chain(["skein image load /srv/small.tar"]);
 
     let others: Vec<_> = others.map(|words| world.host(0).spawn(words.split(' ')).unwrap()).collect();
-    for typed in others.iter().chain([&typed]) {
-        world.until("the command waits", || typed.stderr().contains("is starting: waiting for it"));
+    for command in others.iter().chain([&command]) {
+        world.until("the command waits", || command.stderr().contains("is starting: waiting for it"));
     }
 
     std::fs::write(&boot, number).unwrap();
-    for (number, typed) in others.into_iter().enumerate() {
-        let output = typed.wait(std::time::Duration::from_secs(20)).unwrap();
+    for (number, command) in others.into_iter().enumerate() {
+        let output = command.wait(std::time::Duration::from_secs(20)).unwrap();
         assert_eq!(output.success(), number >= refused.len(), "{output:?}");
         assert!(!output.stderr.contains("try again in a moment"), "{output:?}");
     }
 
-    let output = typed.wait(std::time::Duration::from_secs(20)).unwrap();
+    let output = command.wait(std::time::Duration::from_secs(20)).unwrap();
     assert!(output.success() && output.stdout.contains("host1"), "{output:?}");
 
     let second = world.fails(0, &["skein", "agent"]);
     assert!(second.contains("another agent is running on this machine"), "{second}");
-    assert!(world.run(0, &["skein", "get", "nodes"]).contains("host1"), "it took nothing from the first");
+    assert!(world.run(0, &["skein", "get", "nodes"]).contains("host1"), "the first agent is unaffected");
 }
 
 #[test]

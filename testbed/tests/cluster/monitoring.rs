@@ -20,16 +20,18 @@ fn every_node_reports(world: &World, host: usize, leader: &str, busy: &str) {
     let raw = |node: &str, path: &str| {
         kubectl(world, host, &format!("get --raw /api/v1/nodes/{node}/proxy/{path}"))
     };
-    let own = kubectl(world, host, "get --raw /metrics");
+    let local = kubectl(world, host, "get --raw /metrics");
     let leaders = raw(leader, "metrics");
-    assert_eq!([value(&own, "skein_raft_is_leader"), value(&leaders, "skein_raft_is_leader")], [0.0, 1.0]);
-    assert_eq!(value(&own, "skein_nodes{state=\"alive\"}"), 3.0);
+    assert_eq!([value(&local, "skein_raft_is_leader"), value(&leaders, "skein_raft_is_leader")], [0.0, 1.0]);
+    assert_eq!(value(&local, "skein_nodes{state=\"alive\"}"), 3.0);
 
     assert!(
-        value(&own, "skein_api_requests_total{verb=\"create\",resource=\"deployments\",code=\"201\"}") >= 1.0
+        value(&local, "skein_api_requests_total{verb=\"create\",resource=\"deployments\",code=\"201\"}")
+            >= 1.0
     );
     assert!(
-        value(&own, "skein_node_certificate_expiry") > 1e9 && value(&own, "skein_disk_available_bytes") > 0.0
+        value(&local, "skein_node_certificate_expiry") > 1e9
+            && value(&local, "skein_disk_available_bytes") > 0.0
     );
     assert!(value(&leaders, "skein_pods{state=\"ready\"}") >= 1.0);
 
@@ -69,19 +71,19 @@ fn usage_is_reported_and_scales_a_deployment_through_the_loss_of_the_leader() {
     let spec = &mut busy["spec"]["template"]["spec"];
     spec["nodeName"] = json!(world.host(host).name());
     spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
-
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
     spec["containers"][0]["command"] = json!(["sh", "-c", "until test -e /srv/idle; do :; done; sleep 600"]);
     spec["containers"][0]["resources"] = json!({"requests": {"cpu": "10m"}, "limits": {"cpu": "50m"}});
     world.apply(host, &busy);
 
     let spec = json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 50, "scaleTargetRef": {"kind": "Deployment", "name": "busy"}});
-    let older = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
-    world.api(host).post(older, &json!({"metadata": {"name": "busy"}, "spec": spec})).unwrap();
+    let autoscalers_v1 = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
+    world.api(host).post(autoscalers_v1, &json!({"metadata": {"name": "busy"}, "spec": spec})).unwrap();
 
     world.until("it is scaled up", || world.running(host, "busy").len() == 3);
     world.until("autoscaling/v1 lists its usage", || {
-        world.api(host).get(older).unwrap()["items"][0]["status"]["currentCPUUtilizationPercentage"].as_i64()
+        world.api(host).get(autoscalers_v1).unwrap()["items"][0]["status"]["currentCPUUtilizationPercentage"]
+            .as_i64()
             > Some(50)
     });
     assert!(kubectl(&world, host, "get hpa").contains("%/50%"));
@@ -89,7 +91,7 @@ fn usage_is_reported_and_scales_a_deployment_through_the_loss_of_the_leader() {
     every_node_reports(&world, host, &leader, world.host(host).name());
 
     std::fs::write(world.host(host).srv_path().join("idle"), "").unwrap();
-    let victim = world.bed.hosts().iter().find(|one| one.name() == leader).unwrap();
+    let victim = world.bed.hosts().iter().find(|node| node.name() == leader).unwrap();
     victim.kill(Kind::Silent).unwrap();
 
     let history = || world.run(host, &["skein", "cluster", "history"]);

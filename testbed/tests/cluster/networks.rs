@@ -3,10 +3,11 @@
 use nix::sys::signal::Signal;
 use serde_json::json;
 
+use crate::cases::{cases, run_in_order};
 use crate::services::{TELL, service, sh, telling};
 use crate::world::World;
 
-/// What a container is answered, if anything.
+/// The response that a container gets, if any.
 fn fetch(world: &World, from: &str, to: &str) -> Option<String> {
     let line = format!("skein exec {from} -- busybox timeout 2 wget -qO- http://{to}");
     world.host(0).run(["sh", "-c", &line]).unwrap().ok().ok()
@@ -19,9 +20,18 @@ fn lookup(world: &World, from: &str, what: &str) -> String {
 #[test]
 fn containers_know_those_of_their_network_and_no_others() {
     let world = &World::of(3, "networks");
-    sh(world, 0, "skein network create shop && skein network create --subnet 172.20.0.0/24 --vni 1 my_lab");
-    ranges_do_not_overlap(world);
 
+    run_in_order(cases![
+        create_networks_without_overlap(world),
+        containers_reach_only_their_network(world),
+        pods_are_in_the_network_of_their_namespace(world),
+        lookups_go_on_without_the_agent(world),
+        differences_are_named(world),
+        unused_network_is_pruned(world),
+    ]);
+}
+
+fn containers_reach_only_their_network(world: &World) {
     let run = |host, name, flags: &str| {
         let words = ["skein", "run", "-d", "--stop-timeout=0", "--name", name]
             .into_iter()
@@ -54,28 +64,24 @@ fn containers_know_those_of_their_network_and_no_others() {
 
         assert!(
             fetch(world, other, &format!("{}:8088", world.host(1).address())).is_some(),
-            "published is for all"
+            "a published port is reachable from every network"
         );
 
         sh(world, 0, &format!("skein exec {other} -- nc kubernetes 443 -e true"));
     }
 
     for (host, to) in [(0, vip.as_str()), (1, &vip), (1, "127.0.0.1:8088")] {
-        assert!(
-            sh(world, host, &format!("curl -sfm 5 {to}")).starts_with("db "),
-            "machines reach all networks"
-        );
+        assert!(sh(world, host, &format!("curl -sfm 5 {to}")).starts_with("db "), "nodes reach all networks");
     }
 
     run(2, "stray", "-l app=db -h other");
-    world.until("the stray is named", || {
+    world.until("an event names the pod in the wrong network", || {
         sh(world, 0, "skein events").contains("its pods in default receive no")
     });
     assert_eq!(fetch(world, "front", "data"), Some(format!("db {front}\n")), "the service stays");
+}
 
-    pods_are_in_the_network_of_their_namespace(world);
-    lookups_go_on_without_the_agent(world);
-    differences_are_named(world);
+fn unused_network_is_pruned(world: &World) {
     assert!(world.fails(0, &["skein", "network", "rm", "my_lab"]).contains("in use by container lab"));
     assert!(sh(world, 2, "skein network inspect my_lab").contains("172.20.0.34/24"));
 
@@ -87,7 +93,9 @@ fn containers_know_those_of_their_network_and_no_others() {
     });
 }
 
-fn ranges_do_not_overlap(world: &World) {
+fn create_networks_without_overlap(world: &World) {
+    sh(world, 0, "skein network create shop && skein network create --subnet 172.20.0.0/24 --vni 1 my_lab");
+
     for (flags, why) in [
         ("--subnet 10.44.7.0/24", "overlaps network shop (10.44.0.0/16)"),
         ("--subnet 10.43.0.0/20", "the Service range"),
@@ -97,8 +105,8 @@ fn ranges_do_not_overlap(world: &World) {
         ("--subnet 10.50.0.1/16", "host bits set: use 10.50.0.0/16"),
         ("--vni 4200", "network default"),
     ] {
-        let said = world.fails(1, &["sh", "-c", &format!("skein network create {flags} other")]);
-        assert!(said.contains(why), "{flags}: {said}");
+        let output = world.fails(1, &["sh", "-c", &format!("skein network create {flags} other")]);
+        assert!(output.contains(why), "{flags}: {output}");
     }
 }
 
@@ -108,12 +116,12 @@ fn pods_are_in_the_network_of_their_namespace(world: &World) {
     pod["metadata"]["namespace"] = json!("team");
     world.apply(0, &pod);
 
-    world.until("it says what it lacks", || {
+    world.until("an event names the missing network", || {
         sh(world, 0, "skein events -n team").contains("skein network create late")
     });
     sh(world, 0, "skein network create late");
     world.until("it is there", || {
-        fetch(world, "-n team member", "member.late:8080").is_some_and(|said| said.contains(" 10.45.2."))
+        fetch(world, "-n team member", "member.late:8080").is_some_and(|output| output.contains(" 10.45.2."))
     });
 }
 
@@ -129,10 +137,10 @@ fn lookups_go_on_without_the_agent(world: &World) {
 
 fn differences_are_named(world: &World) {
     let check = || world.host(0).run(["skein", "net", "check"]).unwrap();
-    world.until("all is well", || check().success());
+    world.until("the check passes", || check().success());
 
-    // The agent sets it right now and then.
-    world.until("it is named", || {
+    // The agent restores the setting periodically, so every attempt changes it again.
+    world.until("the difference is reported", || {
         sh(world, 2, "echo 0 > /proc/sys/net/ipv4/ip_forward");
         check().stdout
             == "host1: matches the cluster state\nhost2: matches the cluster state\nhost3: node: net.ipv4.ip_forward is not 1\n"

@@ -14,8 +14,8 @@ fn sh(world: &World, line: &str) -> String {
 
 #[track_caller]
 fn says(world: &World, line: &str, words: &str) {
-    let said = sh(world, line);
-    assert!(said.contains(words), "{line}: {said}");
+    let output = sh(world, line);
+    assert!(output.contains(words), "{line}: {output}");
 }
 
 fn sleeper(name: &str, source: Option<(&str, Value)>) -> Value {

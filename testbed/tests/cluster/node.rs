@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::leaks::{more, traces};
 use crate::world::{World, pod};
 
-/// Pods of the test that looks for leaks; by hand 200.
+/// Sets the number of pods in the leak test. `make leaks` uses 200.
 const PODS: &str = "SKEIN_TEST_PODS";
 
 fn until_as_before(world: &World, what: &str, before: &[String]) {
@@ -20,38 +20,38 @@ fn until_as_before(world: &World, what: &str, before: &[String]) {
     assert!(same.is_some(), "{what}: left\n{}\nmissing\n{}", more(&now, before), more(before, &now));
 }
 
-/// The traces of a host that has had a pod, which is gone: layers are unpacked, directories made.
+/// The resources of a host after its first pod, which unpacks layers and creates directories.
 fn rested(world: &World) -> Vec<String> {
     world.apply(0, &pod("warm", "true", "Never"));
     world.until("the first pod has ended", || world.phase(0, "warm") == "Succeeded");
     world.run(0, &["skein", "delete", "pod", "warm"]);
     world.until("it is gone", || world.get_list(0, "pods").is_empty());
 
-    let last = std::cell::RefCell::new(Vec::new());
-    // A pod without grace is gone from the API first, from the node a moment later.
-    world.until("nothing of it is left", || {
+    let mut last = Vec::new();
+    // A pod without a grace period leaves the API first, and the node a moment later.
+    world.until("its resources are released", || {
         let now = traces(world.host(0));
-        let quiet = now == *last.borrow();
-        let kept = now.iter().any(|line| line.contains("/pods/"));
-        last.replace(now);
-        quiet && !kept
+        let is_stable = now == last;
+        let has_pod_files = now.iter().any(|line| line.contains("/pods/"));
+        last = now;
+        is_stable && !has_pod_files
     });
 
-    last.into_inner()
+    last
 }
 
 fn container(world: &World, name: &str) -> Value {
     world.get(0, "pod", name)["status"]["containerStatuses"][0].clone()
 }
 
-/// The pids, as the host sees them, of all processes that were executed with `word` among their words.
+/// The PIDs, as the host sees them, of all processes that have `word` among their arguments.
 fn pids(world: &World, word: &str) -> Vec<i32> {
     let line = r#"for p in /proc/[0-9]*; do tr '\0' '\n' < $p/cmdline | grep -qx -e "$1" && echo ${p#/proc/}; done; true"#;
     let text = world.host(0).ok(["sh", "-c", line, "look", word]).unwrap();
     text.lines().filter_map(|line| line.trim().parse().ok()).filter(|pid| alive(world, *pid, word)).collect()
 }
 
-/// Not the shell that looks, which carries the word too and is gone by now.
+/// Excludes the shell that searched, which has the same argument and has exited by now.
 fn alive(world: &World, pid: i32, word: &str) -> bool {
     let line = format!("tr '\\0' '\\n' < /proc/{pid}/cmdline | grep -qx -e {word}");
     world.host(0).run(["sh", "-c", &line]).unwrap().success()
@@ -68,10 +68,10 @@ fn an_ended_pod_gives_back_all_but_its_logs_and_its_end() {
     world.until("the pod has failed", || world.phase(0, "j") == "Failed");
 
     let status = world.get(0, "pod", "j")["status"].clone();
-    let kept = |line: &String| line.starts_with("/var/lib/skein/pods/");
+    let is_pod_file = |line: &String| line.starts_with("/var/lib/skein/pods/");
     let held = || -> Vec<String> {
         let now = traces(world.host(0));
-        more(&now, &before).lines().map(String::from).filter(|line| !kept(line)).collect()
+        more(&now, &before).lines().map(String::from).filter(|line| !is_pod_file(line)).collect()
     };
     world.until("it holds nothing but files", || held().is_empty());
     assert!(pids(&world, "shim").is_empty(), "no shim");
@@ -79,27 +79,27 @@ fn an_ended_pod_gives_back_all_but_its_logs_and_its_end() {
     let files = more(&traces(world.host(0)), &before);
     assert!(!files.contains("/upper") && !files.contains("/volumes"), "only records and logs: {files}");
 
-    let same = || {
+    let assert_unchanged = || {
         assert_eq!(world.run(0, &["skein", "logs", "j"]), "from the job\n");
         assert_eq!(world.get(0, "pod", "j")["status"], status);
         assert_eq!(status["containerStatuses"][0]["state"]["terminated"]["exitCode"], 3);
         assert!(held().is_empty(), "not brought back: {:?}", held());
     };
 
-    same();
+    assert_unchanged();
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
     world.until("the API is back", || world.status(0).is_some_and(|status| status["leader"] == "host1"));
 
-    // A pod made after the restart has run: the agent has looked at all of its pods by then.
+    // Once a pod that was created after the restart has run, the agent has checked all its pods.
     world.apply(0, &pod("after", "true", "Never"));
     world.until("a later pod has ended", || world.phase(0, "after") == "Succeeded");
-    world.run(0, &["skein", "delete", "pod", "after"]);
 
+    world.run(0, &["skein", "delete", "pod", "after"]);
     world.until("it is gone", || world.get_list(0, "pods").len() == 1);
     world.until("nothing of it is left", || held().is_empty());
-    same();
+    assert_unchanged();
     world.run(0, &["skein", "delete", "pod", "j"]);
     until_as_before(&world, "the deleted pod", &before);
 }
@@ -161,7 +161,7 @@ fn a_lost_shim_ends_a_pod_that_never_restarts() {
     world.until("its process is dead", || pids(&world, "4711").is_empty());
 }
 
-/// Four kinds of pods in turn: one that serves, one that ends, one that fails and comes back, one with much around it.
+/// Four kinds of pods in turn: one that runs, one that finishes, one that keeps failing, and one with volumes and several containers.
 fn one_of_many(number: usize) -> Value {
     let name = format!("many-{number}");
     match number % 4 {
@@ -197,7 +197,7 @@ fn many_pods_under_an_agent_leave_nothing() {
     let count: usize = std::env::var(PODS).ok().and_then(|text| text.parse().ok()).unwrap_or(40);
     let world = World::of(1, "many");
     let before = rested(&world);
-    let began = testbed::clock::now();
+    let started = testbed::clock::now();
 
     // A node takes 110 pods at a time.
     let numbers: Vec<usize> = (0..count).collect();
@@ -212,7 +212,7 @@ fn many_pods_under_an_agent_leave_nothing() {
         });
 
         if wave[0] > 0 || count <= 50 {
-            // Whoever comes after takes over what is running.
+            // The next agent adopts the running pods.
             let agent = world.host(0).agent_pid().unwrap();
             world.host(0).kill_agent(Signal::SIGKILL).unwrap();
             world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
@@ -230,23 +230,23 @@ fn many_pods_under_an_agent_leave_nothing() {
     }
 
     until_as_before(&world, "many pods", &before);
-    let left = Path::new(&world.host(0).data_path()).join("pods").read_dir().unwrap();
+    let entries = Path::new(&world.host(0).data_path()).join("pods").read_dir().unwrap();
     assert_eq!(
-        left.map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>(),
+        entries.map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>(),
         [".deleted"],
         "only their logs"
     );
 
-    println!("{count} pods came and went in {:.1} s", (testbed::clock::now() - began).as_secs_f64());
+    println!("{count} pods came and went in {:.1} s", (testbed::clock::now() - started).as_secs_f64());
 }
 
 pub fn containers_of_a_pod_stop_together_and_those_that_do_not_listen_are_killed(world: &World) {
-    // Each ends only after it has seen that all others were told to end too: one by one they would wait in vain.
-    let line = |own: &str, others: [&str; 2]| {
+    // Each container exits only once all others have received SIGTERM, so stopping them one by one would hang.
+    let line = |name: &str, others: [&str; 2]| {
         let seen: Vec<String> = others.iter().map(|other| format!("test -e /v/{other}")).collect();
         let wait = seen.join(" && ");
         format!(
-            "trap 'touch /v/{own}; while ! {{ {wait}; }}; do sleep 0.01; done; exit 0' TERM; echo ready; while :; do sleep 0.01; done"
+            "trap 'touch /v/{name}; while ! {{ {wait}; }}; do sleep 0.01; done; exit 0' TERM; echo ready; while :; do sleep 0.01; done"
         )
     };
 
@@ -259,8 +259,8 @@ pub fn containers_of_a_pod_stop_together_and_those_that_do_not_listen_are_killed
     spec["containers"][0]["volumeMounts"] = mounts.clone();
 
     for (name, script) in [("b", line("b", ["a", "d"])), ("d", line("d", ["a", "b"]))] {
-        let more = json!({"name": name, "image": "small:1", "command": ["sh", "-c", script], "volumeMounts": mounts});
-        spec["containers"].as_array_mut().unwrap().push(more);
+        let container = json!({"name": name, "image": "small:1", "command": ["sh", "-c", script], "volumeMounts": mounts});
+        spec["containers"].as_array_mut().unwrap().push(container);
     }
 
     world.apply(0, &together);

@@ -9,13 +9,6 @@ use testbed::Kind;
 
 use crate::world::{World, app, pod};
 
-fn state(world: &World, seen_by: usize, name: &str) -> String {
-    let members =
-        world.status(seen_by).unwrap_or_default()["members"].as_array().cloned().unwrap_or_default();
-    let found = members.iter().find(|member| member["name"] == name);
-    found.and_then(|member| member["state"].as_str()).unwrap_or("").into()
-}
-
 fn leader(world: &World, seen_by: usize) -> Option<String> {
     world.status(seen_by)?["leader"].as_str().map(String::from)
 }
@@ -41,10 +34,10 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
         world.host(index).kill(Kind::Silent).unwrap();
     }
 
-    world.until("all three are dead", || dead.iter().all(|name| state(&world, 0, name) == "dead"));
+    world.until("all three are dead", || dead.iter().all(|name| world.member_state(0, name) == "dead"));
     let on_dead =
         || bound(&world, "web").into_iter().filter(|(_, node)| dead.contains(node)).collect::<BTreeSet<_>>();
-    world.until("status says so and names the way out", || {
+    world.until("the status reports the pause and its remedy", || {
         let text = world.run(1, &["skein", "cluster", "status"]);
         text.contains("pods are not replaced") && text.contains("skein node confirm-dead")
     });
@@ -71,17 +64,17 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
     probe["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "host4"});
     world.apply(3, &probe);
     world.until("the new leader's controllers work", || world.running(3, "probe").len() == 1);
-    world.until("the old leader is back", || state(&world, 3, &old) == "alive" && world.status(0).is_some());
-    assert_eq!(world.status(3).unwrap()["brake"], true, "the brake has outlived its leader");
+    world.until("the old leader is back", || {
+        world.member_state(3, &old) == "alive" && world.status(0).is_some()
+    });
+    assert_eq!(world.status(3).unwrap()["brake"], true, "the pause outlasts the leader");
     assert_eq!(on_dead(), held, "and still holds the same pods");
 
     // Any node can end the pause.
     let other = (0..4).find(|index| Some(world.host(*index).name()) != leader(&world, 3).as_deref()).unwrap();
     assert_eq!(world.run(other, &["skein", "node", "confirm-dead"]).trim(), "Eviction resumed.");
 
-    world.until("everything runs on the living", || {
-        world.running(3, "web").len() == 14 && on_dead().is_empty()
-    });
+    world.until("all pods run on live nodes", || world.running(3, "web").len() == 14 && on_dead().is_empty());
     assert!(!world.run(3, &["skein", "cluster", "status"]).contains("confirm-dead"));
     assert!(world.run(other, &["skein", "node", "confirm-dead"]).contains("Eviction is not paused"));
 }
@@ -89,29 +82,31 @@ fn mass_failure_pauses_eviction_across_a_leader_change_until_confirmed() {
 #[test]
 fn a_node_that_only_the_leader_cannot_reach_is_not_dead() {
     let world = World::of(4, "veto");
-    let led = leader(&world, 0).unwrap();
-    let witness = (0..3).find(|index| world.host(*index).name() != led).unwrap();
+    let old_leader = leader(&world, 0).unwrap();
+    let witness = (0..3).find(|index| world.host(*index).name() != old_leader).unwrap();
     world.apply(witness, &app("web", 4));
     world.until("four pods run", || world.running(witness, "web").len() == 4);
 
     let before = bound(&world, "web");
-    world.bed.cut(&led, "host4").unwrap();
-    world.bed.cut("host4", &led).unwrap();
+    world.bed.cut(&old_leader, "host4").unwrap();
+    world.bed.cut("host4", &old_leader).unwrap();
 
     // Indirect probes usually prevent a suspicion. If one arises, a voter vetoes it.
     let died = testbed::clock::observe(Duration::from_secs(10), Duration::from_millis(50), || {
-        (state(&world, witness, "host4") == "dead").then_some(())
+        (world.member_state(witness, "host4") == "dead").then_some(())
     });
     assert!(died.is_none(), "the others reach it");
 
-    world.until("a voter that reaches it leads", || leader(&world, 3).is_some_and(|leader| leader != led));
+    world.until("a voter that reaches it leads", || {
+        leader(&world, 3).is_some_and(|leader| leader != old_leader)
+    });
     assert_eq!(bound(&world, "web"), before, "no pod was replaced");
 
     world.bed.heal().unwrap();
 
     // A node that no other node reaches is declared dead.
     world.host(3).kill(Kind::Silent).unwrap();
-    world.until("now it is dead", || state(&world, witness, "host4") == "dead");
+    world.until("now it is dead", || world.member_state(witness, "host4") == "dead");
 }
 
 #[test]
@@ -128,18 +123,18 @@ fn a_node_keeps_its_pods_with_a_new_address_and_no_agent_until_it_is_unreachable
     for other in (0..3).filter(|other| *other != index) {
         world.host(other).stop_agent(Signal::SIGKILL).unwrap();
         world.host(other).start_agent().unwrap();
-        world.until("it is back", || state(&world, other, world.host(other).name()) == "alive");
+        world.until("it is back", || world.member_state(other, world.host(other).name()) == "alive");
     }
 
     world.until("all are alive", || {
-        world.bed.hosts().iter().all(|host| state(&world, 0, host.name()) == "alive")
+        world.bed.hosts().iter().all(|host| world.member_state(0, host.name()) == "alive")
     });
 
     let moved = "ip addr flush dev eth0; ip addr add 10.77.0.77/24 dev eth0; ip route replace default via 10.77.0.100";
     world.run(index, &["sh", "-c", moved]);
     world.until("the cluster knows its new address", || {
         let address = &world.get(0, "node", &name)["status"]["addresses"][0]["address"];
-        address == "10.77.0.77" && state(&world, 0, &name) == "alive"
+        address == "10.77.0.77" && world.member_state(0, &name) == "alive"
     });
 
     let pods = world.get_list(0, "pods");
@@ -150,14 +145,14 @@ fn a_node_keeps_its_pods_with_a_new_address_and_no_agent_until_it_is_unreachable
     });
 
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
-    world.until("its agent is away", || state(&world, 0, &name) == "agent-away");
+    world.until("its agent is away", || world.member_state(0, &name) == "agent-away");
     world.apply(0, &app("other", 3));
-    world.until("the controllers have looked", || world.running(0, "other").len() == 3);
+    world.until("the controllers have run", || world.running(0, "other").len() == 3);
     assert!(!world.running(0, "other").contains(&name), "nothing new goes there");
     assert_eq!(bound(&world, "web"), before, "nothing was replaced");
 
     world.host(index).kill(Kind::Silent).unwrap();
-    world.until("a silent machine is dead", || state(&world, 0, &name) == "dead");
+    world.until("a silent machine is dead", || world.member_state(0, &name) == "dead");
     world.until("its pods run elsewhere", || {
         let running = world.running(0, "web");
         running.len() == 3 && !running.contains(&name)
@@ -167,34 +162,34 @@ fn a_node_keeps_its_pods_with_a_new_address_and_no_agent_until_it_is_unreachable
 #[test]
 fn a_suspected_node_that_any_voter_reaches_is_not_dead() {
     let world = World::of(4, "reached");
-    let led = leader(&world, 0).unwrap();
-    let index = (0..4).find(|index| world.host(*index).name() == led).unwrap();
+    let old_leader = leader(&world, 0).unwrap();
+    let index = (0..4).find(|index| world.host(*index).name() == old_leader).unwrap();
     let silent = (0..4).find(|other| *other != index).unwrap();
     let witness = (0..4).find(|other| ![index, silent].contains(other)).unwrap();
 
     let name = world.host(silent).name().to_string();
     let pid = world.host(silent).agent_pid().unwrap().unwrap().to_string();
     let vetoes = || {
-        let log = world.bed.logs(&led).unwrap();
+        let log = world.bed.logs(&old_leader).unwrap();
         log.lines().filter(|line| line.contains("a voter reached the suspected node: it is not dead")).count()
     };
 
     // Isolate it until it is suspected, then only from the leader. Under load, it may be declared dead before it
     // reconnects. That is correct, so the test tries again.
     let vetoed = (0..5).any(|_| {
-        world.until("it is alive", || state(&world, witness, &name) == "alive");
+        world.until("it is alive", || world.member_state(witness, &name) == "alive");
         let before = vetoes();
 
         world.run(silent, &["kill", "-STOP", &pid]);
         world.until("it is suspected", || {
-            matches!(state(&world, index, &name).as_str(), "suspected" | "agent-away")
+            matches!(world.member_state(index, &name).as_str(), "suspected" | "agent-away")
         });
-        world.bed.cut(&led, &name).unwrap();
-        world.bed.cut(&name, &led).unwrap();
+        world.bed.cut(&old_leader, &name).unwrap();
+        world.bed.cut(&name, &old_leader).unwrap();
         world.run(silent, &["kill", "-CONT", &pid]);
 
         let died = testbed::clock::observe(Duration::from_secs(4), Duration::from_millis(50), || {
-            (state(&world, witness, &name) == "dead").then_some(())
+            (world.member_state(witness, &name) == "dead").then_some(())
         });
         world.bed.heal().unwrap();
 
@@ -202,7 +197,7 @@ fn a_suspected_node_that_any_voter_reaches_is_not_dead() {
     });
 
     assert!(vetoed, "the leader asked the voters, and one that reached it was enough");
-    assert_eq!(leader(&world, witness), Some(led), "the same leader all the time");
+    assert_eq!(leader(&world, witness), Some(old_leader), "the same leader all the time");
 }
 
 #[test]
@@ -267,5 +262,5 @@ fn a_deleted_node_object_is_recreated_when_the_node_returns() {
     let back = testbed::clock::observe(Duration::from_secs(3), Duration::from_millis(50), || {
         (world.get(0, "node", "host2") != Value::Null).then_some(())
     });
-    assert!(back.is_none(), "who is no member has no Node");
+    assert!(back.is_none(), "a removed node gets no Node object");
 }

@@ -8,9 +8,9 @@ use crate::leaks::traces;
 use crate::world::{World, app};
 
 /// Uids of the application's pods, with their nodes.
-fn uids(world: &World, asked: usize, app: &str) -> BTreeMap<String, String> {
+fn uids(world: &World, seen_by: usize, app: &str) -> BTreeMap<String, String> {
     let path = format!("/api/v1/namespaces/default/pods?labelSelector=app%3D{app}");
-    let list = world.api(asked).get(&path).unwrap();
+    let list = world.api(seen_by).get(&path).unwrap();
     let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
     let pods = list["items"].as_array().unwrap().iter();
     pods.map(|pod| (text(&pod["metadata"]["uid"]), text(&pod["spec"]["nodeName"]))).collect()
@@ -18,16 +18,10 @@ fn uids(world: &World, asked: usize, app: &str) -> BTreeMap<String, String> {
 
 /// A pod's resources on a host: mounts, cgroups, files and processes.
 fn held(world: &World, index: usize, uid: &str) -> Vec<String> {
-    let look = "for p in /proc/[0-9]*; do tr '\\0' ' ' < $p/cmdline && echo; done 2>/dev/null; true";
-    let processes = world.run(index, &["sh", "-c", look]);
+    let script = "for p in /proc/[0-9]*; do tr '\\0' ' ' < $p/cmdline && echo; done 2>/dev/null; true";
+    let processes = world.run(index, &["sh", "-c", script]);
     let processes = processes.lines().map(|line| format!("process {line}"));
     traces(world.host(index)).into_iter().chain(processes).filter(|line| line.contains(uid)).collect()
-}
-
-fn state(world: &World, seen_by: usize, name: &str) -> String {
-    let status = world.status(seen_by).unwrap_or_default();
-    let found = status["members"].as_array().into_iter().flatten().find(|member| member["name"] == name);
-    found.and_then(|member| member["state"].as_str()).unwrap_or("").into()
 }
 
 #[test]
@@ -45,7 +39,7 @@ fn a_partitioned_node_stops_its_replaced_pods_when_it_reconnects() {
     let others: Vec<&str> =
         (0..3).filter(|index| *index != victim).map(|index| world.host(index).name()).collect();
     world.bed.partition(&[&[&name], &others]).unwrap();
-    world.until("it is dead", || state(&world, 0, &name) == "dead");
+    world.until("it is dead", || world.member_state(0, &name) == "dead");
     world.until("six pods run on the other two", || {
         let nodes = world.running(0, "web");
         nodes.len() == 6 && !nodes.contains(&name)
@@ -57,13 +51,13 @@ fn a_partitioned_node_stops_its_replaced_pods_when_it_reconnects() {
         for what in ["process skein shim", "/sys/fs/cgroup/", "/run/skein/pods/", "/var/lib/skein/pods/"] {
             assert!(
                 held.iter().any(|line| line.starts_with(what)),
-                "it runs on there: no {what} in {held:?}"
+                "the pod still runs there: no {what} in {held:?}"
             );
         }
     }
 
     world.bed.heal().unwrap();
-    world.until("it is alive", || state(&world, 0, &name) == "alive");
+    world.until("it is alive", || world.member_state(0, &name) == "alive");
 
     for uid in &old {
         world.until("nothing of its old pods is left", || held(&world, victim, uid).is_empty());

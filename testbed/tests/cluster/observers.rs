@@ -18,7 +18,7 @@ fn votes(world: &World, index: usize, name: &str) -> bool {
         .is_some_and(|status| status["voters"].as_array().into_iter().flatten().any(|voter| voter == name))
 }
 
-/// Who feeds a host.
+/// The node from which an observer replicates.
 fn feeder(world: &World, index: usize) -> Option<String> {
     world.status(index)?["feed"]["from"].as_str().map(String::from)
 }
@@ -49,15 +49,15 @@ fn an_observer_whose_feeder_dies_reads_on_and_one_that_may_vote_takes_the_dead_o
     world.run(4, &line.split_whitespace().collect::<Vec<_>>());
 
     let name = |index: usize| world.host(index).name().to_string();
-    let index_of = |wanted: &str| (0..5).find(|index| name(*index) == wanted).unwrap();
+    let index_of = |expected: &str| (0..5).find(|index| name(*index) == expected).unwrap();
     let voters = || (0..4).filter(|index| votes(&world, 0, &name(*index))).collect::<Vec<_>>();
     world.until("three of four vote", || voters().len() == 3);
 
     let spare = (0..4).find(|index| !voters().contains(index)).unwrap();
-    // The leader fed whoever came before there were other voters: after a few seconds others do. Not always voters: who is one feed away from
-    // one does not ask for a place of theirs. The voter that feeds one of both, or both, is to die.
+    // Observers that joined early replicate from the leader, and switch to another node after a few seconds. That may be
+    // the other observer. The test kills the voter at the head of the chain.
     let mut dead = String::new();
-    world.until("no observer is fed by the leader", || {
+    world.until("no observer replicates from the leader", || {
         let leader = world.status(0).unwrap_or_default()["leader"].clone();
         let (Some(direct), Some(of_spare)) = (feeder(&world, 4), feeder(&world, spare)) else { return false };
         dead = if direct == name(spare) { of_spare.clone() } else { direct.clone() };
@@ -71,17 +71,17 @@ fn an_observer_whose_feeder_dies_reads_on_and_one_that_may_vote_takes_the_dead_o
     assert!(shows(&world, 4, "before", ""), "a linearizable read at an observer");
 
     world.host(index_of(&dead)).kill(Kind::Silent).unwrap();
-    let left: Vec<usize> = (0..4).filter(|index| name(*index) != dead).collect();
-    assert!(shows(&world, 4, "before", "?resourceVersion=0"), "it reads on");
+    let survivors: Vec<usize> = (0..4).filter(|index| name(*index) != dead).collect();
+    assert!(shows(&world, 4, "before", "?resourceVersion=0"), "it still serves reads");
 
-    write(&world, left[0], "after");
-    world.until("its state goes on", || shows(&world, 4, "after", "?resourceVersion=0"));
+    write(&world, survivors[0], "after");
+    world.until("its state advances", || shows(&world, 4, "after", "?resourceVersion=0"));
     assert_ne!(feeder(&world, 4), Some(dead.clone()));
 
-    world.until("the spare votes in the dead one's place", || {
-        votes(&world, left[0], &name(spare)) && !votes(&world, left[0], &dead)
+    world.until("the spare observer replaces the dead voter", || {
+        votes(&world, survivors[0], &name(spare)) && !votes(&world, survivors[0], &dead)
     });
-    world.until("a voter is not fed", || {
+    world.until("the new voter has no replication source", || {
         world
             .status(spare)
             .is_some_and(|status| status["feed"] == Value::Null && votes(&world, spare, &name(spare)))

@@ -60,12 +60,8 @@ fn index_of(world: &World, name: &Value) -> Option<usize> {
     world.bed.hosts().iter().position(|host| *name == host.name())
 }
 
-fn leader(world: &World, asked: usize) -> Option<usize> {
-    index_of(world, &world.status(asked)?["leader"])
-}
-
-fn holder(world: &World, asked: usize, path: &str) -> Option<usize> {
-    index_of(world, &world.api(asked).get(path).ok()?["metadata"]["annotations"]["skein.dev/holder"])
+fn holder(world: &World, seen_by: usize, path: &str) -> Option<usize> {
+    index_of(world, &world.api(seen_by).get(path).ok()?["metadata"]["annotations"]["skein.dev/holder"])
 }
 
 /// How many machines reply to one ARP request.
@@ -94,8 +90,9 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
     route(&world, "web");
 
     let name = |index: usize| world.host(index).name();
-    let report =
-        |asked: usize, index: usize| condition(&world.get(asked, "node", name(index)), "PeersUnreachable");
+    let report = |seen_by: usize, index: usize| {
+        condition(&world.get(seen_by, "node", name(index)), "PeersUnreachable")
+    };
 
     let all_serve = |what: &str| {
         for index in 0..3 {
@@ -106,12 +103,13 @@ fn broken_paths_are_avoided_and_named_and_the_leader_moves_to_a_node_that_reache
 
     all_serve("healthy nodes lose no request");
 
-    let first = leader(&world, 0).unwrap();
+    let first = world.leader(0).unwrap();
     let cut = (first + 1) % 3;
     let hub = (first + 2) % 3;
     world.bed.partition(&[&[name(first)], &[name(cut)]]).unwrap();
-    world
-        .until("the node that reaches both leads", || (0..3).all(|asked| leader(&world, asked) == Some(hub)));
+    world.until("the node that reaches both leads", || {
+        (0..3).all(|seen_by| world.leader(seen_by) == Some(hub))
+    });
 
     all_serve("no request crosses the cut");
     world.until("both ends report it", || {
@@ -232,7 +230,7 @@ fn addresses_and_lookups_outlive_a_stopped_or_frozen_agent() {
     }
 
     world.until("one node answers ARP again", || {
-        leader(&world, last).is_some() && arp_replies(&world, "10.77.0.231") == 1
+        world.leader(last).is_some() && arp_replies(&world, "10.77.0.231") == 1
     });
 }
 
@@ -255,6 +253,7 @@ fn a_node_without_a_quorum_is_not_ready_and_stops_serving_once_it_learns_of_its_
     assert_eq!([code("6443/readyz"), code("6443/livez")], ["503", "200"]);
     world.run(0, &["skein", "node", "rm", world.host(victim).name()]);
     assert!(is_running(), "a partition alone stops nothing");
+
     world.bed.heal().unwrap();
     world.until("its pods stop", || !is_running());
     world.until("its Ingress closes", || world.http(&format!("{address}:80")).is_none());
@@ -265,6 +264,7 @@ fn a_node_without_a_quorum_is_not_ready_and_stops_serving_once_it_learns_of_its_
         let output = world.host(victim).run(["skein"].iter().chain(command)).unwrap();
         assert!((output.stdout + &output.stderr).contains("has been removed"), "{command:?}");
     }
+
     world.until("its pod gives up its address", || {
         let pod = world.get(0, "pod", "web");
         pod["spec"]["nodeName"] == world.host(victim).name() && pod["status"]["podIP"].is_null()

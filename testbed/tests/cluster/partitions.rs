@@ -90,8 +90,8 @@ fn a_short_partition_restarts_nothing_that_must_stay_and_stops_replaced_pods_gra
     migration["spec"]["backoffLimit"] = json!(0);
 
     let staying = ["database", "pinned", "tolerant", "migration"];
-    for workload in [database, pinned, tolerant, migration].iter() {
-        world.apply(0, workload);
+    for workload in [database, pinned, tolerant, migration] {
+        world.apply(0, &workload);
     }
 
     // The second time, the agent that has to stop the replaced pod has never seen its object.

@@ -15,25 +15,28 @@ fn is_ready(world: &World, name: &str) -> bool {
 }
 
 pub fn init_containers_finish_first_and_sidecars_keep_running(world: &World) {
-    let mut begun = pod("begun", "test -e /own/made && sleep 999", "Always");
+    let mut initialized = pod("begun", "test -e /own/made && sleep 999", "Always");
     let mount = json!([{"name": "work", "mountPath": "/own"}]);
     let mut init = container("makes", "sleep 1; touch /own/made");
     init["volumeMounts"] = mount.clone();
 
     let mut sidecar = container("beside", "sleep 999");
     sidecar["restartPolicy"] = json!("Always");
-    begun["spec"]["volumes"] = json!([{"name": "work", "emptyDir": {}}]);
-    begun["spec"]["containers"][0]["volumeMounts"] = mount;
-    begun["spec"]["initContainers"] = json!([sidecar, init]);
-    world.apply(0, &begun);
+    initialized["spec"]["volumes"] = json!([{"name": "work", "emptyDir": {}}]);
+    initialized["spec"]["containers"][0]["volumeMounts"] = mount;
+    initialized["spec"]["initContainers"] = json!([sidecar, init]);
+    world.apply(0, &initialized);
     world.until("it is ready", || is_ready(world, "begun"));
 
     let status = world.get(0, "pod", "begun")["status"].clone();
-    let made = &status["initContainerStatuses"][1];
-    assert_eq!((&made["state"]["terminated"]["reason"], &made["ready"]), (&json!("Completed"), &json!(true)));
+    let init_status = &status["initContainerStatuses"][1];
+    assert_eq!(
+        (&init_status["state"]["terminated"]["reason"], &init_status["ready"]),
+        (&json!("Completed"), &json!(true))
+    );
     assert_eq!(
         status["containerStatuses"][0]["restartCount"], 0,
-        "it began when the file was there: {status}"
+        "it started after the file was created: {status}"
     );
     assert!(world.run(0, &["skein", "get", "pod", "begun"]).contains("2/2"));
 }
@@ -57,7 +60,7 @@ pub fn a_container_restarts_when_its_image_changes(world: &World) {
 
 pub fn the_termination_message_is_reported(world: &World) {
     world.apply(0, &pod("speaks", "echo -n no more beans > /dev/termination-log; exit 3", "Never"));
-    world.until("its end is told", || {
+    world.until("the message is reported", || {
         let ended =
             world.get(0, "pod", "speaks")["status"]["containerStatuses"][0]["state"]["terminated"].clone();
         ended["exitCode"] == 3 && ended["message"] == "no more beans"
@@ -65,12 +68,12 @@ pub fn the_termination_message_is_reported(world: &World) {
 }
 
 pub fn containers_that_share_their_processes_signal_each_other(world: &World) {
-    let waits = "trap 'echo told; exit 0' HUP; while :; do sleep 1; done";
-    let mut shared = pod("shared", waits, "Never");
+    let receiver = "trap 'echo told; exit 0' HUP; while :; do sleep 1; done";
+    let mut shared = pod("shared", receiver, "Never");
     shared["spec"]["shareProcessNamespace"] = json!(true);
 
-    let tells = "until kill -HUP $(ps | awk '/[e]cho told/ {print $1; exit}'); do sleep 1; done";
-    shared["spec"]["containers"].as_array_mut().unwrap().push(container("tells", tells));
+    let sender = "until kill -HUP $(ps | awk '/[e]cho told/ {print $1; exit}'); do sleep 1; done";
+    shared["spec"]["containers"].as_array_mut().unwrap().push(container("tells", sender));
     world.apply(0, &shared);
     world.until("both have ended", || world.phase(0, "shared") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "shared", "-c", "c"]), "told\n");
@@ -78,9 +81,9 @@ pub fn containers_that_share_their_processes_signal_each_other(world: &World) {
 
 pub fn a_container_that_keeps_failing_has_an_event(world: &World) {
     world.apply(0, &pod("fails", "exit 1", "Always"));
-    world.until("its back-off is told", || {
-        let told = world.run(0, &["skein", "events"]);
-        told.lines().any(|line| {
+    world.until("the back-off has an event", || {
+        let events = world.run(0, &["skein", "events"]);
+        events.lines().any(|line| {
             line.contains("BackOff")
                 && line.contains("Back-off restarting failed container c in pod fails_default(")
         })
@@ -88,15 +91,15 @@ pub fn a_container_that_keeps_failing_has_an_event(world: &World) {
 }
 
 pub fn a_pod_that_exceeds_its_volume_limit_is_evicted(world: &World) {
-    let mut hoards = pod("hoards", "head -c 3000000 /dev/zero > /own/file; sleep 999", "Always");
-    hoards["spec"]["volumes"] = json!([{"name": "work", "emptyDir": {"sizeLimit": "1Mi"}}]);
-    hoards["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "work", "mountPath": "/own"}]);
-    world.apply(0, &hoards);
+    let mut writer = pod("hoards", "head -c 3000000 /dev/zero > /own/file; sleep 999", "Always");
+    writer["spec"]["volumes"] = json!([{"name": "work", "emptyDir": {"sizeLimit": "1Mi"}}]);
+    writer["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "work", "mountPath": "/own"}]);
+    world.apply(0, &writer);
     world.until("it is evicted", || world.phase(0, "hoards") == "Failed");
 
     let status = world.get(0, "pod", "hoards")["status"].clone();
-    let told = "Usage of EmptyDir volume \"work\" exceeds the limit \"1Mi\". ";
-    assert_eq!((&status["reason"], &status["message"]), (&json!("Evicted"), &json!(told)));
+    let message = "Usage of EmptyDir volume \"work\" exceeds the limit \"1Mi\". ";
+    assert_eq!((&status["reason"], &status["message"]), (&json!("Evicted"), &json!(message)));
 }
 
 pub fn a_job_completes_regardless_of_its_sidecars(world: &World) {
@@ -139,17 +142,17 @@ pub fn an_https_probe_uses_tls(world: &World) {
         json!({"httpGet": get, "periodSeconds": 1, "timeoutSeconds": 5});
     world.apply(0, &probed);
 
-    let told = || world.run(0, &["skein", "events"]);
-    world.until("the answer is told", || {
-        told().lines().any(|line| line.contains("pod/tls-probed") && line.contains("HTTP status 401"))
+    let events = || world.run(0, &["skein", "events"]);
+    world.until("the probe's response has an event", || {
+        events().lines().any(|line| line.contains("pod/tls-probed") && line.contains("HTTP status 401"))
     });
     assert!(!is_ready(world, "tls-probed"));
 }
 
-fn logged(world: &World, name: &str, wanted: &str) {
-    world.until("it has told", || {
+fn logged(world: &World, name: &str, expected: &str) {
+    world.until("the pod has logged the text", || {
         let output = world.host(0).run(["skein", "logs", name]).unwrap();
-        output.stdout.contains(wanted)
+        output.stdout.contains(expected)
     });
 }
 
@@ -157,38 +160,38 @@ pub fn config_map_files_are_mounted_as_specified_and_updated(world: &World) {
     let config = |text: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "files"}, "data": {"a": text, "b": "two"}});
     world.apply(0, &config("one"));
 
-    let mut reads = pod(
+    let mut reader = pod(
         "files",
         "cat /x/a /x/b; id; ls -ln /tree/conf.d/; touch /own/sub/made && ls -ln /own/sub; sleep 999",
         "Always",
     );
 
-    reads["spec"]["securityContext"] = json!({"runAsUser": 1000, "fsGroup": 2000});
-    reads["spec"]["volumes"] = json!([
+    reader["spec"]["securityContext"] = json!({"runAsUser": 1000, "fsGroup": 2000});
+    reader["spec"]["volumes"] = json!([
         {"name": "f", "configMap": {"name": "files"}}, {"name": "work", "emptyDir": {}},
         {"name": "t", "configMap": {"name": "files", "defaultMode": 256, "items": [{"key": "a", "path": "conf.d/a.conf", "mode": 360}]}},
     ]);
 
-    reads["spec"]["containers"][0]["volumeMounts"] = json!([
+    reader["spec"]["containers"][0]["volumeMounts"] = json!([
         // The nested mount comes first, and two files come from one volume.
         {"name": "f", "mountPath": "/live/inner"}, {"name": "work", "mountPath": "/live"},
         {"name": "f", "mountPath": "/x/a", "subPath": "a"}, {"name": "f", "mountPath": "/x/b", "subPath": "b"},
         {"name": "t", "mountPath": "/tree"}, {"name": "work", "mountPath": "/own/sub", "subPath": "below"},
     ]);
 
-    world.apply(0, &reads);
+    world.apply(0, &reader);
     world.until("it is ready", || is_ready(world, "files"));
     logged(world, "files", "made");
 
-    let told = world.run(0, &["skein", "logs", "files"]);
-    assert!(told.starts_with("onetwo") && told.contains("2000"), "{told}");
+    let log = world.run(0, &["skein", "logs", "files"]);
+    assert!(log.starts_with("onetwo") && log.contains("2000"), "{log}");
     assert!(
-        told.lines()
+        log.lines()
             .any(|line| line.starts_with("-r-xr-x---") && line.contains("2000") && line.contains("a.conf")),
-        "{told}"
+        "{log}"
     );
 
-    assert!(told.lines().any(|line| line.contains(" 2000 ") && line.ends_with("made")), "{told}");
+    assert!(log.lines().any(|line| line.contains(" 2000 ") && line.ends_with("made")), "{log}");
     let read = |path: &str| world.run(0, &["skein", "exec", "files", "--", "cat", path]);
     assert_eq!(read("/live/inner/a"), "one");
 
@@ -202,11 +205,11 @@ pub fn a_container_finds_its_pod_its_services_and_its_limits(world: &World) {
     world.apply(0, &service);
 
     let line = "echo \"$MY_DB_SERVICE_PORT $CORES $HERE\"; grep NoNewPrivs /proc/self/status; cat /proc/sys/net/ipv4/ping_group_range; sleep 999";
-    let mut finds = pod("finds", line, "Always");
-    finds["spec"]["hostNetwork"] = json!(true);
-    finds["spec"]["nodeName"] = json!("host1");
+    let mut reader = pod("finds", line, "Always");
+    reader["spec"]["hostNetwork"] = json!(true);
+    reader["spec"]["nodeName"] = json!("host1");
 
-    let container = &mut finds["spec"]["containers"][0];
+    let container = &mut reader["spec"]["containers"][0];
     container["resources"] = json!({"limits": {"cpu": "1500m"}});
     container["args"] = json!([]);
     container["env"] = json!([
@@ -214,13 +217,13 @@ pub fn a_container_finds_its_pod_its_services_and_its_limits(world: &World) {
         {"name": "HERE", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
     ]);
 
-    world.apply(0, &finds);
+    world.apply(0, &reader);
     logged(world, "finds", &format!("5432 2 {}\nNoNewPrivs:\t0", world.host(0).address()));
 
-    let mut own = pod("pings", "cat /proc/sys/net/ipv4/ping_group_range; sleep 999", "Always");
-    own["spec"]["securityContext"] =
+    let mut with_sysctl = pod("pings", "cat /proc/sys/net/ipv4/ping_group_range; sleep 999", "Always");
+    with_sysctl["spec"]["securityContext"] =
         json!({"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "80"}]});
-    world.apply(0, &own);
+    world.apply(0, &with_sysctl);
     logged(world, "pings", "0\t2147483647");
 }
 

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use nix::sys::signal::Signal;
 
+use crate::cases::{cases, run_in_order};
 use crate::world::{World, app, pod};
 
 /// A job whose pods run on the first host.
@@ -18,24 +19,25 @@ fn job(name: &str, line: &str) -> Value {
     })
 }
 
-/// Seconds from a time in one pod's status to the creation of another pod.
+/// Seconds from the failure of a Job's first pod to the creation of its second.
 fn pause(world: &World, app: &str) -> i64 {
     let pods = world.get_list(0, "pods");
-    let mut own: Vec<&Value> = pods.iter().filter(|pod| pod["metadata"]["labels"]["app"] == app).collect();
-    let at = |value: &Value| value.as_str().unwrap().parse::<jiff::Timestamp>().unwrap().as_second();
-    own.sort_by_key(|pod| at(&pod["metadata"]["creationTimestamp"]));
-    assert_eq!(own.len(), 2, "a first try and a second one: {own:?}");
-    assert_eq!(own[0]["status"]["phase"], "Failed");
+    let mut attempts: Vec<&Value> =
+        pods.iter().filter(|pod| pod["metadata"]["labels"]["app"] == app).collect();
+    let seconds = |value: &Value| value.as_str().unwrap().parse::<jiff::Timestamp>().unwrap().as_second();
+    attempts.sort_by_key(|pod| seconds(&pod["metadata"]["creationTimestamp"]));
+    assert_eq!(attempts.len(), 2, "a first try and a second one: {attempts:?}");
+    assert_eq!(attempts[0]["status"]["phase"], "Failed");
 
-    let ended = &own[0]["status"]["containerStatuses"][0]["state"]["terminated"]["finishedAt"];
-    at(&own[1]["metadata"]["creationTimestamp"]) - at(ended)
+    let ended = &attempts[0]["status"]["containerStatuses"][0]["state"]["terminated"]["finishedAt"];
+    seconds(&attempts[1]["metadata"]["creationTimestamp"]) - seconds(ended)
 }
 
 fn condition(world: &World, job: &str) -> Option<(String, String)> {
     let object = world.get(0, "job", job);
     let conditions = object["status"]["conditions"].as_array()?.clone();
-    let holds = conditions.iter().rfind(|one| one["status"] == "True")?;
-    Some((holds["type"].as_str()?.to_owned(), holds["reason"].as_str()?.to_owned()))
+    let latest = conditions.iter().rfind(|condition| condition["status"] == "True")?;
+    Some((latest["type"].as_str()?.to_owned(), latest["reason"].as_str()?.to_owned()))
 }
 
 fn jobs_were_retried_up_to_their_limit(world: &World) {
@@ -117,11 +119,11 @@ fn a_container_has_exactly_the_settings_of_its_spec(world: &World) {
         has("NoNewPrivs", "0");
 
         // Docker's set without MKNOD.
-        for set in ["CapEff", "CapPrm", "CapBnd"].iter() {
+        for set in ["CapEff", "CapPrm", "CapBnd"] {
             has(set, "00000000a00425fb");
         }
 
-        for set in ["CapInh", "CapAmb"].iter() {
+        for set in ["CapInh", "CapAmb"] {
             has(set, "0000000000000000");
         }
 
@@ -129,40 +131,45 @@ fn a_container_has_exactly_the_settings_of_its_spec(world: &World) {
     }
 
     assert_eq!(inside(world, &["cat", "index.html"]), "hello\n");
-    let names = inside(world, &["cat", "/etc/resolv.conf"]);
-    let servers: Vec<&str> = names.lines().filter_map(|line| line.strip_prefix("nameserver ")).collect();
-    assert_eq!(servers, ["10.43.0.10", "10.43.0.11"], "{names}");
+    let resolv_conf = inside(world, &["cat", "/etc/resolv.conf"]);
+    let servers: Vec<&str> =
+        resolv_conf.lines().filter_map(|line| line.strip_prefix("nameserver ")).collect();
+    assert_eq!(servers, ["10.43.0.10", "10.43.0.11"], "{resolv_conf}");
 
     // On v1 a container sees no cgroup tree; the host does.
-    let of = "for tree in /sys/fs/cgroup/memory /sys/fs/cgroup; do find $tree$1 -name memory.limit_in_bytes -o -name memory.max; done 2>/dev/null | xargs cat";
-    let limits = world.run(1, &["sh", "-c", of, "look", &world.host(1).cgroup_parent()]);
+    let script = "for tree in /sys/fs/cgroup/memory /sys/fs/cgroup; do find $tree$1 -name memory.limit_in_bytes -o -name memory.max; done 2>/dev/null | xargs cat";
+    let limits = world.run(1, &["sh", "-c", script, "look", &world.host(1).cgroup_parent()]);
     assert!(limits.lines().any(|line| line == (48 << 20).to_string()), "{limits}");
 }
 
 fn dns_works_while_the_local_agent_is_down(world: &World) {
     let url = "http://web.default.svc.cluster.local/";
-    let asked = ["wget", "-q", "-O", "-", url];
+    let wget = ["wget", "-q", "-O", "-", url];
     world.until("the name is found", || {
-        let words: Vec<&str> = ["skein", "exec", "seen", "--"].iter().chain(&asked).copied().collect();
+        let words: Vec<&str> = ["skein", "exec", "seen", "--"].iter().chain(&wget).copied().collect();
         world.host(0).run(words).unwrap().stdout == "hello\n"
     });
 
     let find = "for p in /proc/[0-9]*; do [ \"$(tr '\\0' ' ' < $p/cmdline)\" = 'sleep 4711 ' ] && echo ${p#/proc/}; done 2>/dev/null; true";
     let pid = world.run(1, &["sh", "-c", find]).trim().to_owned();
     let enter = ["nsenter", "-t", &pid, "-m", "-n", "--"];
-    let within: Vec<&str> = enter.iter().chain(&["/bin/busybox"]).chain(&asked).copied().collect();
+    let within: Vec<&str> = enter.iter().chain(&["/bin/busybox"]).chain(&wget).copied().collect();
     assert_eq!(world.run(1, &within), "hello\n");
 
     let agent = world.host(1).stop_agent(Signal::SIGKILL).unwrap();
     assert!(agent.is_some() && world.host(1).agent_pid().unwrap().is_none());
 
     for _ in 0..3 {
-        assert_eq!(world.run(1, &within), "hello\n", "from another machine");
+        assert_eq!(world.run(1, &within), "hello\n", "another node responds");
     }
 
-    let own = ["nslookup", "web.default.svc.cluster.local", "10.43.0.10"];
-    let own: Vec<&str> = enter.iter().chain(&["/bin/busybox", "timeout", "2"]).chain(&own).copied().collect();
-    assert!(world.host(1).run(own.clone()).unwrap().success(), "another answers at the own agent's address");
+    let lookup = ["nslookup", "web.default.svc.cluster.local", "10.43.0.10"];
+    let lookup: Vec<&str> =
+        enter.iter().chain(&["/bin/busybox", "timeout", "2"]).chain(&lookup).copied().collect();
+    assert!(
+        world.host(1).run(lookup.clone()).unwrap().success(),
+        "another node responds at the local agent's address"
+    );
 
     let log = || world.bed.logs("host2").unwrap();
     let is_about_dns = |line: &&str| line.contains("hickory") || line.contains("web.default.svc");
@@ -171,7 +178,7 @@ fn dns_works_while_the_local_agent_is_down(world: &World) {
     world.host(1).start_agent_with(&["--log", "info,hickory_server=info"], true).unwrap();
     world.until("its agent is back", || world.status(1).is_some());
     world.until("queries are logged if the filter says so", || {
-        world.host(1).run(own.clone()).unwrap().success() && log().lines().any(|line| is_about_dns(&line))
+        world.host(1).run(lookup.clone()).unwrap().success() && log().lines().any(|line| is_about_dns(&line))
     });
 }
 
@@ -199,10 +206,12 @@ fn pod_settings_apply_and_failed_or_unschedulable_pods_are_explained() {
     seen["spec"]["containers"][0]["workingDir"] = json!("/www");
     seen["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "48Mi"}});
     world.apply(0, &seen);
-
     world.until("the pod runs", || world.phase(0, "seen") == "Running");
-    an_unschedulable_pod_reports_the_reason(&world);
-    a_container_has_exactly_the_settings_of_its_spec(&world);
-    dns_works_while_the_local_agent_is_down(&world);
-    jobs_were_retried_up_to_their_limit(&world);
+
+    run_in_order(cases![
+        an_unschedulable_pod_reports_the_reason(&world),
+        a_container_has_exactly_the_settings_of_its_spec(&world),
+        dns_works_while_the_local_agent_is_down(&world),
+        jobs_were_retried_up_to_their_limit(&world),
+    ]);
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::services::{service, sh};
 use crate::world::{World, pod};
 
-/// Name, namespace, machine, and the number of the port that it calls `web`. Each listens at 80, 81 and 82.
+/// The name, namespace and host of each pod, and the port that it calls `web`. Each listens on 80, 81 and 82.
 const PODS: [(&str, &str, usize, u16); 4] =
     [("a", "default", 0, 80), ("b", "default", 0, 81), ("c", "default", 1, 82), ("x", "other", 1, 80)];
 
@@ -17,22 +17,26 @@ fn policy(world: &World, mut spec: Value) {
     sh(world, 0, "skein net check");
 }
 
-/// Its machine, the words that run a command in its network, and its address.
-struct Place(usize, String, String);
+struct Endpoint {
+    host: usize,
+    /// The prefix that runs a command in the pod's network namespace.
+    nsenter: String,
+    address: String,
+}
 
-impl Place {
+impl Endpoint {
     /// The last digits of the ports that answer.
     fn reaches(&self, world: &World, to: &str) -> String {
-        let said = sh(
+        let output = sh(
             world,
-            self.0,
+            self.host,
             &format!(
                 r"{} curl -sZ --parallel-immediate --connect-timeout 0.5 -o /dev/null -w '%{{http_code}} %{{url}}\n' '{to}:[80-82]' | sort",
-                self.1
+                self.nsenter
             ),
         );
 
-        said.lines().filter(|line| line.starts_with("200")).filter_map(|line| line.chars().last()).collect()
+        output.lines().filter(|line| line.starts_with("200")).filter_map(|line| line.chars().last()).collect()
     }
 }
 
@@ -53,18 +57,18 @@ fn pods_have_the_connections_that_their_policies_allow() {
 
         let field =
             |path| sh(world, 0, &format!("skein get -n {namespace} pod {name} -o jsonpath={{{path}}}"));
-        Place(
+        Endpoint {
             host,
-            format!("nsenter --net=/run/skein/netns/{}", field(".metadata.uid")),
-            field(".status.podIP"),
-        )
+            nsenter: format!("nsenter --net=/run/skein/netns/{}", field(".metadata.uid")),
+            address: field(".status.podIP"),
+        }
     });
 
-    let inwards = || [b, c, x].map(|from| from.reaches(world, &a.2)).join(",");
-    let outwards = || [b, c, x].map(|to| a.reaches(world, &to.2)).join(",");
+    let inwards = || [b, c, x].map(|from| from.reaches(world, &a.address)).join(",");
+    let outwards = || [b, c, x].map(|to| a.reaches(world, &to.address)).join(",");
 
     let not_b = json!({"matchExpressions": [{"key": "pod", "operator": "NotIn", "values": ["b"]}]});
-    let block = json!({"cidr": "0.0.0.0/0", "except": [format!("{}/32", c.2), "0.0.0.0/8"]});
+    let block = json!({"cidr": "0.0.0.0/0", "except": [format!("{}/32", c.address), "0.0.0.0/8"]});
     for (peers, ports, expected) in [
         (json!([{"podSelector": {}}]), json!([]), ["012,012,"; 2]),
         (
@@ -91,8 +95,8 @@ fn pods_have_the_connections_that_their_policies_allow() {
         assert_eq!([inwards(), outwards()], expected, "{peers} {ports}");
     }
 
-    // A build is no pod.
-    sh(world, 0, &format!(r"printf 'FROM small:1\nRUN nc -w 5 {} 80 -e true' | skein build -", c.2));
+    // Policies do not apply to builds.
+    sh(world, 0, &format!(r"printf 'FROM small:1\nRUN nc -w 5 {} 80 -e true' | skein build -", c.address));
 
     // A node port and the proxies come from the same addresses.
     let system =
@@ -111,7 +115,10 @@ fn pods_have_the_connections_that_their_policies_allow() {
         sh(
             world,
             0,
-            &format!("{} dig +short +time=1 +tries=1 @10.43.0.10 a.default.svc.cluster.local || true", a.1),
+            &format!(
+                "{} dig +short +time=1 +tries=1 @10.43.0.10 a.default.svc.cluster.local || true",
+                a.nsenter
+            ),
         )
         .contains(&vip)
     };
@@ -119,7 +126,7 @@ fn pods_have_the_connections_that_their_policies_allow() {
     policy(world, json!({"policyTypes": ["Ingress", "Egress"]}));
     world.until("no proxy gets through", || proxied() == ["504"; 2]);
     assert!(
-        !resolves() && sh(world, 0, &format!("curl -sm 5 {}", a.2)).contains("hello"),
+        !resolves() && sh(world, 0, &format!("curl -sm 5 {}", a.address)).contains("hello"),
         "only its own machine reaches it"
     );
 
@@ -135,17 +142,18 @@ fn pods_have_the_connections_that_their_policies_allow() {
 
     world.until("names are answered", resolves);
 
-    // From its first packet on, through a change and a restart, nothing of a new pod arrives.
+    // No packet of a new pod arrives: not its first, nor any during a policy change or an agent restart.
     sh(
         world,
         1,
         &format!(
             "{} nft 'add table t; add chain t c {{ type filter hook input priority 0; }}; add rule t c tcp dport 9 counter'",
-            c.1
+            c.nsenter
         ),
     );
 
-    let mut knocking = pod("new", &format!("while :; do nc -w 1 {} 9 & sleep 0.05; done", c.2), "Always");
+    let mut knocking =
+        pod("new", &format!("while :; do nc -w 1 {} 9 & sleep 0.05; done", c.address), "Always");
     knocking["metadata"]["labels"] = json!({"pod": "a"});
     knocking["spec"]["nodeName"] = json!("host1");
     world.apply(0, &knocking);
@@ -158,11 +166,11 @@ fn pods_have_the_connections_that_their_policies_allow() {
     policy(world, json!({"policyTypes": ["Egress"]}));
     assert_eq!([inwards(), outwards()], ["012,012,012", ",,"]);
 
-    let is_quiet = || sh(world, 1, &format!("{} nft list table t", c.1)).contains("packets 0 ");
+    let is_quiet = || sh(world, 1, &format!("{} nft list table t", c.nsenter)).contains("packets 0 ");
     assert!(is_quiet());
 
     sh(world, 0, "skein label pod new pod-");
-    world.until("it is heard", || !is_quiet());
+    world.until("its packets arrive", || !is_quiet());
     sh(world, 0, "skein delete networkpolicy p && skein net check");
     assert!(outwards() == "012,012,012" && !sh(world, 0, "nft list ruleset").contains("allow_"));
 }

@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 
 use crate::world::{World, pod};
 
-/// A program beside the agent that has one of its ports, until it is dropped.
+/// Holds one of the agent's ports until it is dropped.
 pub enum Taker {
     Tcp { _listener: TcpListener },
     Udp { _socket: UdpSocket },
 }
 
-/// Takes it as soon as it is free: a program that the agent began as it ended may have its sockets for a moment.
+/// Binds the port as soon as it is free: a child that the agent was starting when it exited may hold it briefly.
 pub fn take(world: &World, host: usize, port: u16) -> Taker {
     let all = SocketAddr::from(([0, 0, 0, 0], port));
     let bind = || match port {
@@ -30,20 +30,20 @@ pub fn take(world: &World, host: usize, port: u16) -> Taker {
 }
 
 fn named(text: &str, port: u16) -> bool {
-    let (protocol, look) = if port == 6443 { ("TCP", "ss -ltnp") } else { ("UDP", "ss -lunp") };
+    let (protocol, command) = if port == 6443 { ("TCP", "ss -ltnp") } else { ("UDP", "ss -lunp") };
     text.contains(&format!("cannot listen on 0.0.0.0:{port} ({protocol}): Address already in use"))
         && text.contains("another agent or program may be using the port")
-        && text.contains(&format!("find it with '{look}'"))
+        && text.contains(&format!("find it with '{command}'"))
 }
 
-/// Who is a member, as the first machine says: name, id and state.
+/// The name, ID and state of each member, according to the first node.
 fn members(world: &World) -> Vec<[Value; 3]> {
     let status = world.status(0).unwrap_or_default();
     let members = status["members"].as_array().cloned().unwrap_or_default();
     members.iter().map(|member| ["name", "id", "state"].map(|field| member[field].clone())).collect()
 }
 
-/// What the machine has written down of itself.
+/// The directories in which a node saves its membership.
 fn written(world: &World, host: usize) -> Vec<String> {
     let found = std::fs::read_dir(world.host(host).data_path()).unwrap().flatten();
     let names = found.map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -54,11 +54,11 @@ fn written(world: &World, host: usize) -> Vec<String> {
 fn a_taken_port_is_named_before_anything_is_done_and_the_next_try_succeeds() {
     let world = World::bare(2, "port");
     for port in [6443, 7443] {
-        let taker = take(&world, 0, port);
+        let socket = take(&world, 0, port);
         let text = world.fails(0, &["skein", "init"]);
         assert!(named(&text, port), "{text}");
         assert_eq!(written(&world, 0), [""; 0], "port {port}");
-        drop(taker);
+        drop(socket);
     }
 
     world.run(0, &["skein", "init"]);
@@ -68,13 +68,13 @@ fn a_taken_port_is_named_before_anything_is_done_and_the_next_try_succeeds() {
     assert_eq!(alone.len(), 1);
 
     for port in [6443, 7443] {
-        let taker = take(&world, 1, port);
+        let socket = take(&world, 1, port);
         let text = world.fails(1, &words);
         assert!(named(&text, port), "{text}");
-        assert_eq!(members(&world), alone, "nobody was let in: port {port}");
+        assert_eq!(members(&world), alone, "no node was admitted: port {port}");
         assert_eq!(written(&world, 1), [""; 0], "port {port}");
 
-        drop(taker);
+        drop(socket);
     }
 
     world.run(1, &words);
@@ -89,31 +89,31 @@ fn a_begin_that_fails_keeps_the_store_that_lay_there_and_one_that_is_cut_off_is_
     std::fs::create_dir_all(stores.join("log")).unwrap();
     std::fs::write(stores.join("log/log-0"), "of an identity that was lost").unwrap();
 
-    // The failure comes before it is put aside, …
-    let taker = take(&world, 0, 6443);
+    // One failure happens before the store is moved aside, …
+    let socket = take(&world, 0, 6443);
     world.fails(0, &["skein", "init"]);
     assert!(stores.join("log/log-0").exists());
 
-    drop(taker);
+    drop(socket);
 
-    // … and after.
+    // … and one after.
     std::fs::write(world.host(0).srv_path().join("other"), "no backup").unwrap();
 
-    let kept = || {
+    let is_store_kept = || {
         let names = world.run(0, &["ls", "/var/lib/skein/store"]);
-        let left = names.lines().find(|name| name.starts_with("log.left-")).unwrap_or_default().to_owned();
-        stores.join(left).join("log-0").exists()
+        let moved = names.lines().find(|name| name.starts_with("log.left-")).unwrap_or_default().to_owned();
+        stores.join(moved).join("log-0").exists()
     };
 
     for _ in 0..2 {
         world.fails(0, &["skein", "cluster", "restore", "/srv/other"]);
-        assert!(kept() && !stores.join("log").exists());
+        assert!(is_store_kept() && !stores.join("log").exists());
     }
 
     world.run(0, &["skein", "init"]);
-    assert!(kept());
+    assert!(is_store_kept());
 
-    // An agent that ends before the new cluster has all that a cluster needs has made none.
+    // An agent that exits before it has created the initial objects has not created a cluster.
     let cluster = || world.status(0).unwrap()["cluster"].as_str().unwrap().to_owned();
     let first = cluster();
     world.host(0).stop_agent(Signal::SIGKILL).unwrap();
@@ -122,7 +122,7 @@ fn a_begin_that_fails_keeps_the_store_that_lay_there_and_one_that_is_cut_off_is_
     world.host(0).start_agent().unwrap();
     world.until_told_nothing(0);
     world.run(0, &["skein", "init"]);
-    assert!(kept() && cluster() != first);
+    assert!(is_store_kept() && cluster() != first);
     assert_eq!(members(&world).len(), 1);
 }
 
@@ -132,7 +132,7 @@ fn a_member_whose_port_is_taken_while_it_is_away_says_so_and_is_back_once_it_is_
     let before = members(&world);
     for port in [6443, 7443] {
         world.host(1).stop_agent(Signal::SIGTERM).unwrap();
-        let taker = take(&world, 1, port);
+        let socket = take(&world, 1, port);
         let log = || std::fs::read_to_string(world.host(1).log_path()).unwrap();
         let earlier = log().len();
 
@@ -144,7 +144,7 @@ fn a_member_whose_port_is_taken_while_it_is_away_says_so_and_is_back_once_it_is_
 
         let name = format!("while-{port}");
         world.apply(0, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}));
-        drop(taker);
+        drop(socket);
         world.until("it is back, and knows what it missed", || {
             let path = format!("/api/v1/namespaces/default/configmaps/{name}");
             world.api(1).get(&path).is_ok()
@@ -153,7 +153,7 @@ fn a_member_whose_port_is_taken_while_it_is_away_says_so_and_is_back_once_it_is_
     }
 }
 
-/// A web server with a port of its machine.
+/// A web server with a host port.
 fn served(name: &str, host_port: u16, node: &str) -> Value {
     let mut served = pod(name, "httpd -f -p 8080 -h /www", "Always");
     served["spec"]["nodeName"] = json!(node);
@@ -251,9 +251,9 @@ pub fn a_host_port_that_cannot_be_had_is_named_and_nothing_is_opened(world: &Wor
             "hostPort 8083 with hostIP fd00::1 is not supported",
         ),
     ] {
-        let mut asked = served(name, 1, "host1");
-        asked["spec"]["containers"][0]["ports"] = json!([port]);
-        world.apply(0, &asked);
+        let mut server = served(name, 1, "host1");
+        server["spec"]["containers"][0]["ports"] = json!([port]);
+        world.apply(0, &server);
         world.until("it is named", || {
             let text = world.run(0, &["skein", "describe", "pod", name]);
             text.contains("FailedCreatePodSandBox") && text.contains(words)

@@ -18,7 +18,6 @@ fn probes_decide_who_is_started_ready_and_restarted() {
     let mut probed = pod("p", "httpd -f -p 8080 -h /tmp", "Always");
     let container_spec = &mut probed["spec"]["containers"][0];
     container_spec["ports"] = json!([{"name": "web", "containerPort": 8080}]);
-
     container_spec["startupProbe"] =
         json!({"tcpSocket": {"port": "web"}, "periodSeconds": 1, "failureThreshold": 30});
     container_spec["readinessProbe"] =
@@ -30,7 +29,7 @@ fn probes_decide_who_is_started_ready_and_restarted() {
         let container = container(&world, "p");
         container["started"] == true && container["ready"] == false
     });
-    world.until("the reason is told", || {
+    world.until("an event gives the reason", || {
         world.run(0, &["skein", "events"]).contains("Readiness probe failed: HTTP status 404")
     });
     inside(&world, "p", "echo yes > /tmp/ready");
@@ -42,7 +41,7 @@ fn probes_decide_who_is_started_ready_and_restarted() {
     world.host(0).agent_after(agent, std::time::Duration::from_secs(5)).unwrap();
     world.until("the API is back", || world.status(0).is_some_and(|status| status["leader"] == "host1"));
     inside(&world, "p", "true");
-    assert_eq!(world.get(0, "pod", "p")["status"], before, "a new agent takes it for as ready as it was");
+    assert_eq!(world.get(0, "pod", "p")["status"], before, "a new agent keeps the pod's readiness");
 
     inside(&world, "p", "echo > /tmp/sick");
     world.until("its liveness probe restarts it", || container(&world, "p")["restartCount"] == 1);
@@ -72,8 +71,8 @@ pub fn a_rolling_update_waits_for_readiness(world: &World) {
         std::time::Duration::from_millis(100),
         || {
             let events = world.run(0, &["skein", "events"]);
-            let mut own = events.lines().filter(|line| line.contains("pod/rolling-"));
-            own.any(|line| line.contains("Readiness probe failed: HTTP status 404")).then_some(())
+            let mut pod_events = events.lines().filter(|line| line.contains("pod/rolling-"));
+            pod_events.any(|line| line.contains("Readiness probe failed: HTTP status 404")).then_some(())
         },
     );
 

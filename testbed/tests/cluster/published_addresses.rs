@@ -14,10 +14,11 @@ const RUN: &str = "skein run -d --stop-timeout=0";
 const SERVER: &str = "small:1 httpd -f -p 8080 -h /www";
 
 /// Waits until exactly these of the three addresses answer on a port.
-fn answers_on(world: &World, port: u16, wanted: &[&str]) {
-    world.until(&format!("port {port} answers on {wanted:?}"), || {
-        let all = [PRIMARY, SECOND, THIRD].into_iter();
-        Vec::from_iter(all.filter(|address| world.http(&format!("{address}:{port}")).is_some())) == wanted
+fn answers_on(world: &World, port: u16, expected: &[&str]) {
+    world.until(&format!("port {port} answers on {expected:?}"), || {
+        let responds = |address: &&str| world.http(&format!("{address}:{port}")).is_some();
+        let responding: Vec<&str> = [PRIMARY, SECOND, THIRD].into_iter().filter(responds).collect();
+        responding == expected
     });
 }
 

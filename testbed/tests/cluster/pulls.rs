@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::images::{files, image_with};
 use crate::world::{World, pod};
 
-/// Has `app:1` after a short pause, wants a long one for `app:busy`, and `app:huge` fits on no disk.
+/// Serves `app:1` after a short Retry-After, returns a long one for `app:busy`, and has `app:huge`, which fits on no disk.
 struct Counting {
     listener: TcpListener,
     files: Vec<(String, Vec<u8>)>,
@@ -27,7 +27,7 @@ impl Counting {
     }
 
     fn times(&self, name: &str) -> usize {
-        self.asked.iter().filter(|asked| *asked == name).count()
+        self.asked.iter().filter(|request| *request == name).count()
     }
 
     fn answer_who_waits(&mut self) {
@@ -62,29 +62,30 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
     let listener = world.host(0).within(|| TcpListener::bind((world.host(0).address(), 0))).unwrap().unwrap();
     listener.set_nonblocking(true).unwrap();
 
-    let at = listener.local_addr().unwrap();
+    let address = listener.local_addr().unwrap();
     let files = files(&image_with("www/counted", b"counted", "counted:1"));
     let mut registry = Counting { listener, files, asked: Vec::new() };
 
-    let folder = format!("/etc/skein/certs.d/{at}");
-    let line = format!("mkdir -p {folder} && echo 'server = \"http://{at}\"' > {folder}/hosts.toml");
+    let directory = format!("/etc/skein/certs.d/{address}");
+    let line =
+        format!("mkdir -p {directory} && echo 'server = \"http://{address}\"' > {directory}/hosts.toml");
     for host in 0..3 {
-        drop(world.run(host, &["sh", "-c", &line]));
+        world.run(host, &["sh", "-c", &line]);
     }
 
     let pods = world.own_maps("counted").replace("configmaps", "pods");
     let mut run = |tag: &str, hosts: &[usize], words: &str| {
         for host in hosts {
             let mut pod = pod(&format!("{tag}-{host}"), "true", "Never");
-            pod["spec"]["containers"][0]["image"] = json!(format!("{at}/app:{tag}"));
+            pod["spec"]["containers"][0]["image"] = json!(format!("{address}/app:{tag}"));
             pod["spec"]["nodeName"] = json!(world.host(*host).name());
             world.api(0).post(&pods, &pod).unwrap();
         }
 
         world.until(words, || {
             registry.answer_who_waits();
-            let said = |host| world.api(0).get(&format!("{pods}/{tag}-{host}")).unwrap().to_string();
-            hosts.iter().all(|host| said(host).contains(words))
+            let pod_json = |host| world.api(0).get(&format!("{pods}/{tag}-{host}")).unwrap().to_string();
+            hosts.iter().all(|host| pod_json(host).contains(words))
         });
     };
 
@@ -98,7 +99,7 @@ pub fn a_registry_is_asked_once_for_all_machines_and_left_alone_as_long_as_it_sa
     assert_eq!((registry.times("busy"), registry.times("1"), layer), (1, 2, 1), "{:?}", registry.asked);
     assert!(
         !world.run(0, &["skein", "events", "-n", "counted"]).contains("retry after 1 s"),
-        "it is sat out"
+        "a short Retry-After is waited out silently"
     );
 
     world.run(0, &["skein", "delete", "namespace", "counted", "--no-wait"]);

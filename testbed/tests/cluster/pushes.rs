@@ -8,6 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use testbed::Kind;
 
+use crate::cases::{cases, run_in_order};
 use crate::registry_client::{Answer, Client};
 use crate::world::World;
 
@@ -18,9 +19,9 @@ const EMPTY: &str = "application/vnd.oci.empty.v1+json";
 
 /// The manifest of an artifact with this layer.
 fn manifest(layer: &[u8]) -> Vec<u8> {
-    let of = |kind: &str, bytes: &[u8]| json!({"mediaType": kind, "digest": Digest::of(bytes), "size": bytes.len()});
-    let config = of(EMPTY, b"{}");
-    let layer = of("application/octet-stream", layer);
+    let descriptor = |kind: &str, bytes: &[u8]| json!({"mediaType": kind, "digest": Digest::of(bytes), "size": bytes.len()});
+    let config = descriptor(EMPTY, b"{}");
+    let layer = descriptor("application/octet-stream", layer);
     json!({"schemaVersion": 2, "artifactType": "text/x", "config": config, "layers": [layer]})
         .to_string()
         .into()
@@ -31,24 +32,29 @@ fn put(client: &Client, tag: &str, layer: &[u8]) -> std::io::Result<Answer> {
     client.try_ask("PUT", &format!("/v2/jane/app/manifests/{tag}"), kind, &manifest(layer))
 }
 
-/// As clients do it: what fails is done again, from the first blob on.
+/// Like real clients, starts again from the first blob after any failure.
 fn push(client: &Client, tag: &str, layer: &[u8]) {
     client.world.until("it is pushed", || {
         let blobs = [b"{}", layer].into_iter().all(|bytes: &[u8]| {
             let target = format!("/v2/jane/app/blobs/uploads/?digest={}", Digest::of(bytes));
-            client.try_ask("POST", &target, "", bytes).is_ok_and(|answer| answer.status == 201)
+            client.try_ask("POST", &target, "", bytes).is_ok_and(|response| response.status == 201)
         });
-        blobs && put(client, tag, layer).is_ok_and(|answer| answer.status == 201)
+        blobs && put(client, tag, layer).is_ok_and(|response| response.status == 201)
     });
 }
 
 fn is_whole(client: &Client, tag: &str, layer: &[u8]) {
-    let got = client.get(&format!("/v2/jane/app/manifests/{tag}"));
-    assert_eq!((got.status, got.body), (200, manifest(layer)), "{tag} at host{}", client.host + 1);
+    let response = client.get(&format!("/v2/jane/app/manifests/{tag}"));
+    assert_eq!((response.status, response.body), (200, manifest(layer)), "{tag} at host{}", client.host + 1);
 
     for bytes in [b"{}", layer] {
-        let got = client.get(&format!("/v2/jane/app/blobs/{}", Digest::of(bytes)));
-        assert!(got.status == 200 && got.body == bytes, "{tag} at host{}: {}", client.host + 1, got.status);
+        let response = client.get(&format!("/v2/jane/app/blobs/{}", Digest::of(bytes)));
+        assert!(
+            response.status == 200 && response.body == bytes,
+            "{tag} at host{}: {}",
+            client.host + 1,
+            response.status
+        );
     }
 }
 
@@ -59,28 +65,28 @@ fn staged(world: &World, host: usize) -> usize {
 fn returns(world: &World, host: usize) {
     world.host(host).boot().unwrap();
     world.host(host).start_agent().unwrap();
-    world.until("all live, and keep two copies", || {
+    world.until("all nodes are alive, and there is a leader", || {
         let status = world.status(host).unwrap_or_default();
         status["members"].as_array().is_some_and(|all| all.iter().all(|member| member["state"] == "alive"))
             && status["leader"].is_string()
     });
 }
 
-/// Something is asked of one machine while another is killed as soon as `is_time`.
+/// Runs `request`, and kills the host that `victim` names as soon as it names one. Returns that host.
 fn while_dying(
     world: &World,
-    ask: impl FnOnce() + Send,
+    request: impl FnOnce() + Send,
     victim: impl Fn() -> Option<usize>,
 ) -> Option<usize> {
     let is_done = AtomicBool::new(false);
     testbed::clock::threads(|scope| {
         scope.spawn(|| {
-            ask();
+            request();
             is_done.store(true, Ordering::Relaxed);
         });
 
         let mut killed = None;
-        world.until("somebody dies in the middle", || {
+        world.until("a victim is found, or the request ends", || {
             killed = victim();
             killed.is_some() || is_done.load(Ordering::Relaxed)
         });
@@ -106,18 +112,18 @@ fn the_machine_that_takes_it_dies(world: &World, clients: &[Client]) {
     let other = (first + 1) % 3;
     push(&clients[other], "taker", &layer);
     returns(world, first);
-    assert_eq!(staged(world, first), 0, "half a blob is of no use");
+    assert_eq!(staged(world, first), 0, "the partial blob is removed");
 
-    for client in clients.iter() {
+    for client in clients {
         is_whole(client, "taker", &layer);
     }
 }
 
 fn the_machine_that_copies_it_dies(world: &World, clients: &[Client]) {
     let layer = vec![2; LAYER];
-    let taker = world.follower();
-    let copying = || (0..3).find(|host| *host != taker && staged(world, *host) > 0);
-    let killed = while_dying(world, || push(&clients[taker], "copier", &layer), copying);
+    let receiver = world.follower();
+    let copying = || (0..3).find(|host| *host != receiver && staged(world, *host) > 0);
+    let killed = while_dying(world, || push(&clients[receiver], "copier", &layer), copying);
 
     let killed = killed.expect("a second machine copies it before it is acknowledged");
     for client in clients.iter().filter(|client| client.host != killed) {
@@ -129,12 +135,11 @@ fn the_machine_that_copies_it_dies(world: &World, clients: &[Client]) {
 
 fn the_leader_dies(world: &World, clients: &[Client]) {
     let layer = vec![3; LAYER];
-    let taker = world.follower();
-    let leader = world.status(0).unwrap()["leader"].clone();
-    let leader = (0..3).find(|host| leader == world.host(*host).name()).unwrap();
+    let receiver = world.follower();
+    let leader = world.leader(0).unwrap();
 
-    let is_copied = || (0..3).any(|host| host != taker && staged(world, host) > 0).then_some(leader);
-    let killed = while_dying(world, || push(&clients[taker], "leader", &layer), is_copied);
+    let is_copied = || (0..3).any(|host| host != receiver && staged(world, host) > 0).then_some(leader);
+    let killed = while_dying(world, || push(&clients[receiver], "leader", &layer), is_copied);
     for client in clients.iter().filter(|client| Some(client.host) != killed) {
         is_whole(client, "leader", &layer);
     }
@@ -144,13 +149,13 @@ fn the_leader_dies(world: &World, clients: &[Client]) {
 
 fn a_machine_that_sends_it_dies(world: &World, clients: &[Client]) {
     let layer = vec![4; LAYER];
-    let taker = world.follower();
-    push(&clients[taker], "sender", &layer);
+    let receiver = world.follower();
+    push(&clients[receiver], "sender", &layer);
 
     let hex = Digest::of(&layer).hex();
     let has = |host: &usize| world.host(*host).data_path().join("blobs/sha256").join(&hex).exists();
     let third = (0..3).find(|host| !has(host)).expect("two keep it");
-    let sender = || (staged(world, third) > 0).then_some(taker);
+    let sender = || (staged(world, third) > 0).then_some(receiver);
     let killed = while_dying(world, || is_whole(&clients[third], "sender", &layer), sender);
     returns(world, killed.expect("the third fetches it"));
 }
@@ -165,7 +170,11 @@ fn most_machines_are_dead(world: &World, clients: &[Client]) {
 
     is_whole(&clients[0], "last", &layer);
     let refused = put(&clients[0], "later", &layer).unwrap();
-    assert_eq!((refused.status, refused.code().as_str()), (503, "UNAVAILABLE"), "nothing new is promised");
+    assert_eq!(
+        (refused.status, refused.code().as_str()),
+        (503, "UNAVAILABLE"),
+        "no push is acknowledged without a quorum"
+    );
 }
 
 fn an_agent_starts_anew(world: &World, clients: &[Client]) {
@@ -176,9 +185,9 @@ fn an_agent_starts_anew(world: &World, clients: &[Client]) {
     let agent = world.host(0).agent_pid().unwrap();
     world.host(0).kill_agent(Signal::SIGKILL).unwrap();
     world.host(0).agent_after(agent, Duration::from_secs(5)).unwrap();
-    world.until("the client hears that it begins again", || {
-        let asked = clients[0].try_ask("PATCH", &upload, "", b", another");
-        asked.is_ok_and(|answer| answer.code() == "BLOB_UPLOAD_UNKNOWN")
+    world.until("the upload is unknown to the new agent", || {
+        let result = clients[0].try_ask("PATCH", &upload, "", b", another");
+        result.is_ok_and(|response| response.code() == "BLOB_UPLOAD_UNKNOWN")
     });
     assert_eq!(staged(world, 0), 0);
 }
@@ -190,9 +199,9 @@ fn a_disk_is_full(world: &World, clients: &[Client]) {
     let layer = vec![5; 8 * MIB];
     let target = format!("/v2/jane/app/blobs/uploads/?digest={}", Digest::of(&layer));
     let refused = clients[1].ask("POST", &target, "", &layer);
-    let said = refused.json()["errors"][0]["message"].to_string();
-    assert!(refused.status == 503 && said.contains("free some space with 'skein image rm'"), "{refused:?}");
-    assert_eq!(world.run(1, &["ls", staging]), "", "what does not fit takes no room");
+    let output = refused.json()["errors"][0]["message"].to_string();
+    assert!(refused.status == 503 && output.contains("free some space with 'skein image rm'"), "{refused:?}");
+    assert_eq!(world.run(1, &["ls", staging]), "", "a blob that does not fit leaves nothing behind");
 
     world.run(1, &["umount", staging]);
     push(&clients[1], "full", &layer);
@@ -209,7 +218,11 @@ fn many_push_the_same_at_once(world: &World, clients: &[Client]) {
         }
 
         for (client, other) in clients.iter().zip(&others) {
-            scope.spawn(|| (0..5).for_each(|_| push(client, "contended", other)));
+            scope.spawn(|| {
+                for _ in 0..5 {
+                    push(client, "contended", other);
+                }
+            });
         }
     });
 
@@ -234,13 +247,15 @@ fn a_push_that_was_acknowledged_outlives_whoever_fails() {
     world.run(0, &["sh", "-c", "echo secret | skein user add jane --password-stdin"]);
 
     let clients = [0, 1, 2].map(|host| Client::new(&world, host, "jane:secret"));
-    many_push_the_same_at_once(&world, &clients);
-    a_disk_is_full(&world, &clients);
-    an_agent_starts_anew(&world, &clients);
 
-    the_machine_that_takes_it_dies(&world, &clients);
-    the_machine_that_copies_it_dies(&world, &clients);
-    a_machine_that_sends_it_dies(&world, &clients);
-    the_leader_dies(&world, &clients);
-    most_machines_are_dead(&world, &clients);
+    run_in_order(cases![
+        many_push_the_same_at_once(&world, &clients),
+        a_disk_is_full(&world, &clients),
+        an_agent_starts_anew(&world, &clients),
+        the_machine_that_takes_it_dies(&world, &clients),
+        the_machine_that_copies_it_dies(&world, &clients),
+        a_machine_that_sends_it_dies(&world, &clients),
+        the_leader_dies(&world, &clients),
+        most_machines_are_dead(&world, &clients),
+    ]);
 }

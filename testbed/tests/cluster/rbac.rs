@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use testbed::Kind as Death;
 
 use crate::api_client::ApiClient;
+use crate::cases::{cases, run_in_order};
 use crate::partitions::isolate;
 use crate::registry_client;
 use crate::world::{World, pod};
@@ -335,17 +336,22 @@ fn the_audit_log_records_who_did_what_and_no_secret(world: &World, lead: &str) {
 
 #[test]
 fn roles_hold_on_every_node_through_failures_and_are_audited() {
-    let world = World::of(3, "rbac");
-    let lead = team(&world);
-    let reader = account(&world, "team", "reader");
-    a_namespace_admin_cannot_gain_more_rights(&world, &lead);
-    the_audit_log_records_who_did_what_and_no_secret(&world, &lead);
+    let world = &World::of(3, "rbac");
+    let lead = &team(world);
+    let reader = &account(world, "team", "reader");
 
-    let leader = world.status(0).unwrap()["leader"].clone();
-    let leader = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
+    run_in_order(cases![
+        a_namespace_admin_cannot_gain_more_rights(world, lead),
+        the_audit_log_records_who_did_what_and_no_secret(world, lead),
+        roles_hold_through_failover_and_quorum_loss(world, reader),
+    ]);
+}
+
+fn roles_hold_through_failover_and_quorum_loss(world: &World, reader: &str) {
+    let leader = world.leader(0).unwrap();
     let near = (leader + 1) % 3;
     let far = (leader + 2) % 3;
-    let mut client = ApiClient::new(&world, far, Some(&reader));
+    let mut client = ApiClient::new(world, far, Some(reader));
     let pods = "/api/v1/namespaces/team/pods?resourceVersion=0";
     let nodes = "/api/v1/nodes?resourceVersion=0";
     assert_eq!([client.status("GET", pods), client.status("GET", nodes)], [200, 403]);
@@ -388,11 +394,11 @@ fn roles_hold_on_every_node_through_failures_and_are_audited() {
     world.until("the credential is logged", || {
         let is_janes =
             |entry: &Value| entry["user"]["username"] == "jane" && entry["user"]["extra"].is_object();
-        audit(&world, near, "denied.log").iter().any(is_janes)
+        audit(world, near, "denied.log").iter().any(is_janes)
     });
 
     // Without a quorum, a node decides by the roles that it knows.
-    isolate(&world, far);
+    isolate(world, far);
     world.until("the quorum is lost", || world.status(far).is_some_and(|status| status["leader"].is_null()));
     assert_eq!([client.status("GET", pods), client.status("GET", nodes)], [200, 403]);
 

@@ -21,18 +21,8 @@ pub fn serve_dns(socket: &UdpSocket, address: [u8; 4]) {
         let has_record = is_known && buffer[end - 3] == 1;
 
         let mut response = buffer[..end].to_vec();
-        response[2..12].copy_from_slice(&[
-            0x81,
-            if is_known { 0x80 } else { 0x83 },
-            0,
-            1,
-            0,
-            has_record.into(),
-            0,
-            0,
-            0,
-            0,
-        ]);
+        let flags_and_code = if is_known { 0x80 } else { 0x83 };
+        response[2..12].copy_from_slice(&[0x81, flags_and_code, 0, 1, 0, has_record.into(), 0, 0, 0, 0]);
 
         if has_record {
             response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4].into_iter().chain(address));
@@ -45,14 +35,14 @@ pub fn serve_dns(socket: &UdpSocket, address: [u8; 4]) {
 #[test]
 fn pulls_and_pods_resolve_names_despite_nss_modules_a_dead_server_and_a_local_stub() {
     let world = &World::of(2, "resolvers");
-    let (_registry, at) = registry(world, 5004, false);
+    let (_registry, address) = registry(world, 5004, false);
     std::fs::write(world.host(1).srv_path().join("app.tar"), image_with("www/a", b"a", "app:1")).unwrap();
 
     sh(
         world,
         1,
         &format!(
-            "skopeo --insecure-policy copy --dest-tls-verify=false oci-archive:/srv/app.tar docker://{at}/app:1"
+            "skopeo --insecure-policy copy --dest-tls-verify=false oci-archive:/srv/app.tar docker://{address}/app:1"
         ),
     );
 
@@ -80,7 +70,7 @@ let stub = bind("127.0.0.53");
     }
 
     world.until("both pods have reached a LAN host by its short name", || {
-        for (_, stub) in sockets.iter() {
+        for (_, stub) in &sockets {
             serve_dns(stub, world.host(1).address().octets());
         }
         policies.iter().all(|policy| world.phase(0, &policy.to_lowercase()) == "Succeeded")
@@ -128,7 +118,7 @@ fn archive(architectures: &[&str], is_indexed: bool) -> Vec<u8> {
 #[test]
 fn images_are_kept_for_the_architectures_of_all_nodes() {
     let world = &World::of(2, "platforms");
-    let (_registry, at) = registry(world, 5004, false);
+    let (_registry, address) = registry(world, 5004, false);
 
     let write = |architectures: &[&str], is_indexed| {
         std::fs::write(world.host(1).srv_path().join("a.tar"), archive(architectures, is_indexed)).unwrap();
@@ -139,7 +129,7 @@ fn images_are_kept_for_the_architectures_of_all_nodes() {
             world,
             1,
             &format!(
-                "skopeo --insecure-policy copy --all --dest-tls-verify=false oci-archive:/srv/a.tar docker://{at}/{name}"
+                "skopeo --insecure-policy copy --all --dest-tls-verify=false oci-archive:/srv/a.tar docker://{address}/{name}"
             ),
         );
     };
@@ -167,7 +157,7 @@ fn images_are_kept_for_the_architectures_of_all_nodes() {
 
     assert_eq!(world.get(0, "node", "host2")["metadata"]["labels"]["kubernetes.io/arch"], OWN);
     push(&[OTHER, "s390x", OWN], "both:1");
-    sh(world, 1, &format!("skein pull {at}/both:1"));
+    sh(world, 1, &format!("skein pull {address}/both:1"));
     assert_eq!(recorded("both:1"), [OWN]);
 
     // Stands in for a node that has joined.
@@ -179,16 +169,16 @@ fn images_are_kept_for_the_architectures_of_all_nodes() {
     world.until("both nodes know it", || {
         (0..2).all(|host| world.get(host, "node", "pi")["status"]["nodeInfo"]["architecture"] == OTHER)
     });
-    sh(world, 1, &format!("skein pull {at}/both:1; skein load --name loaded:1 /srv/a.tar"));
+    sh(world, 1, &format!("skein pull {address}/both:1; skein load --name loaded:1 /srv/a.tar"));
 
-    for (pod, name) in [("pulled", format!("{at}/both:1")), ("loaded", "loaded:1".into())] {
+    for (pod, name) in [("pulled", format!("{address}/both:1")), ("loaded", "loaded:1".into())] {
         assert_eq!(recorded(&name), ["amd64", "arm64"], "{name}");
         run(pod, &name, &format!("built for {OWN}"));
     }
 
     let mismatch = format!("is for {OTHER}, but this node is {OWN}");
     push(&[OTHER], "foreign:1");
-    run("foreign", &format!("{at}/foreign:1"), &mismatch);
+    run("foreign", &format!("{address}/foreign:1"), &mismatch);
     write(&[OTHER], false);
     assert!(sh(world, 1, "skein load --name lone:1 /srv/a.tar 2>&1").contains(&mismatch));
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+use crate::disk::{STORE, crc32c, log, with_small_disks};
 use crate::world::{World, pod};
 
 fn log_files(world: &World, index: usize, prefix: &str) -> Vec<PathBuf> {
@@ -22,19 +23,15 @@ fn files_of(directory: &Path, prefix: &str) -> Vec<PathBuf> {
     files
 }
 
-fn log(world: &World, index: usize) -> String {
-    world.bed.logs(world.host(index).name()).unwrap()
-}
-
-/// Flips a bit in the body of a batch that others follow.
+/// Flips a bit in the body of a batch in the middle of the log.
 fn rot(world: &World, index: usize) {
     let segment = log_files(world, index, "log-").pop().unwrap();
     let mut bytes = fs::read(&segment).unwrap();
-    let begins: Vec<usize> =
-        (0..bytes.len()).step_by(8).filter(|at| bytes[*at..].starts_with(b"BAT1")).collect();
-    assert!(begins.len() > 4, "{} batches", begins.len());
+    let batch_starts: Vec<usize> =
+        (0..bytes.len()).step_by(8).filter(|offset| bytes[*offset..].starts_with(b"BAT1")).collect();
+    assert!(batch_starts.len() > 4, "{} batches", batch_starts.len());
 
-    bytes[begins[begins.len() / 2] + 70] ^= 4;
+    bytes[batch_starts[batch_starts.len() / 2] + 70] ^= 4;
     fs::write(&segment, bytes).unwrap();
 }
 
@@ -58,9 +55,9 @@ fn write(world: &World, index: usize, name: &str) {
 #[test]
 fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
     let world = World::of(3, "rot");
-    let rotten = world.follower();
-    let name = world.host(rotten).name().to_owned();
-    let witness = (0..3).find(|index| *index != rotten).unwrap();
+    let corrupted = world.follower();
+    let name = world.host(corrupted).name().to_owned();
+    let witness = (0..3).find(|index| *index != corrupted).unwrap();
     let mut sleeper = pod("s", "sleep 1000", "Always");
     sleeper["spec"]["nodeName"] = json!(name);
     world.apply(0, &sleeper);
@@ -73,21 +70,21 @@ fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
     let container = |world: &World| world.get(witness, "pod", "s")["status"]["containerStatuses"][0].clone();
     let started = container(&world);
     let old = member(&world, witness, &name);
-    world.host(rotten).stop_agent(Signal::SIGTERM).unwrap();
-    rot(&world, rotten);
-    world.host(rotten).start_agent().unwrap();
+    world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
+    rot(&world, corrupted);
+    world.host(corrupted).start_agent().unwrap();
 
-    world.until("it is taken back under a new identity", || {
+    world.until("it rejoins under a new identity", || {
         let now = member(&world, witness, &name);
         now["id"].is_string()
             && now["id"] != old["id"]
-            && log(&world, rotten).contains("rejoined the cluster under a new identity")
+            && log(&world, corrupted).contains("rejoined the cluster under a new identity")
     });
 
     world.until("three vote, this one among them, and the keyring is sealed to them", || {
         world.status(witness).is_some_and(|status| {
             let voters = status["voters"].as_array().map_or(0, Vec::len);
-            assert!(voters >= 3, "three do not become fewer while it comes back");
+            assert!(voters >= 3, "there are never fewer than three voters");
 
             voters == 3
                 && status["voters"].to_string().contains(&name)
@@ -96,8 +93,8 @@ fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
         })
     });
 
-    write(&world, rotten, "after");
-    assert_eq!(world.get(rotten, "configmap", "before-4")["data"]["k"], "before-4");
+    write(&world, corrupted, "after");
+    assert_eq!(world.get(corrupted, "configmap", "before-4")["data"]["k"], "before-4");
     assert_eq!(member(&world, witness, &name)["podCIDR"], old["podCIDR"]);
 
     world.until("the pod is known to run", || {
@@ -109,18 +106,18 @@ fn a_voter_whose_log_rots_comes_back_by_itself_with_its_name_and_its_pods() {
             .any(|c| c["type"] == "Ready" && c["status"] == "True")
     });
 
-    assert_eq!(started["containerID"], container(&world)["containerID"], "the container never noticed");
+    assert_eq!(started["containerID"], container(&world)["containerID"], "the container was not restarted");
     assert!(
-        world.run(rotten, &["ls", "/var/lib/skein/store"]).contains("log.set-aside-"),
+        world.run(corrupted, &["ls", "/var/lib/skein/store"]).contains("log.set-aside-"),
         "nothing is deleted"
     );
     assert!(world.run(witness, &["skein", "events", "-A"]).contains("StoreReplaced"));
 
     // A restart is an ordinary one.
-    let agent = world.host(rotten).agent_pid().unwrap();
-    world.host(rotten).kill_agent(Signal::SIGKILL).unwrap();
-    world.host(rotten).agent_after(agent, Duration::from_secs(5)).unwrap();
-    world.until("it is back", || world.status(rotten).is_some_and(|status| status["leader"].is_string()));
+    let agent = world.host(corrupted).agent_pid().unwrap();
+    world.host(corrupted).kill_agent(Signal::SIGKILL).unwrap();
+    world.host(corrupted).agent_after(agent, Duration::from_secs(5)).unwrap();
+    world.until("it is back", || world.status(corrupted).is_some_and(|status| status["leader"].is_string()));
 }
 
 #[test]
@@ -132,33 +129,33 @@ fn a_store_put_back_from_an_older_copy_does_not_vote_and_comes_back_under_a_new_
     let last = others[1];
 
     let store = host.data_path().join("store");
-    let copied = |from: &str, to: &str| {
+    let copy_store = |from: &str, to: &str| {
         let [from, to] = [from, to].map(|name| store.join(name));
         let _ = std::fs::remove_dir_all(&to);
         assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
     };
 
     host.stop_agent(Signal::SIGTERM).unwrap();
-    copied("log", "kept-by-hand");
+    copy_store("log", "kept-by-hand");
     host.start_agent().unwrap();
     world.until("it is back", || world.status(older).is_some_and(|status| status["leader"].is_string()));
     write(&world, older, "acknowledged");
 
     let old = member(&world, last, host.name());
-    // Nobody leads who could tell it what it has promised.
+    // No leader is running that could detect the rollback.
     for host in world.bed.hosts() {
         host.stop_agent(Signal::SIGTERM).unwrap();
     }
 
-    copied("kept-by-hand", "log");
+    copy_store("kept-by-hand", "log");
     host.start_agent().unwrap();
     world.host(others[0]).start_agent().unwrap();
-    world.until("it says what is wrong", || {
+    world.until("it logs the rollback", || {
         log(&world, older).contains("the store was rolled back to an older copy")
     });
 
     let alone = world.fails(others[0], &["skein", "get", "nodes"]);
-    assert!(alone.contains("no leader"), "it has voted: {alone}");
+    assert!(alone.contains("no leader"), "the rolled-back node must not vote: {alone}");
 
     world.host(last).start_agent().unwrap();
     world.until("it is back under a new identity", || {
@@ -173,29 +170,29 @@ fn a_store_put_back_from_an_older_copy_does_not_vote_and_comes_back_under_a_new_
 
 #[test]
 fn a_rotten_store_on_a_disk_of_its_own_is_put_aside_there() {
-    let world = crate::disk::with_small_disks(3, "rot-mounted");
-    let rotten = world.follower();
-    let name = world.host(rotten).name().to_owned();
-    let witness = (0..3).find(|index| *index != rotten).unwrap();
+    let world = with_small_disks(3, "rot-mounted");
+    let corrupted = world.follower();
+    let name = world.host(corrupted).name().to_owned();
+    let witness = (0..3).find(|index| *index != corrupted).unwrap();
 
     for n in 0..5 {
         write(&world, witness, &format!("before-{n}"));
     }
 
     let old = member(&world, witness, &name);
-    world.host(rotten).stop_agent(Signal::SIGTERM).unwrap();
-    rot(&world, rotten);
-    world.host(rotten).start_agent().unwrap();
+    world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
+    rot(&world, corrupted);
+    world.host(corrupted).start_agent().unwrap();
 
     world.until("it is back under a new identity", || {
         let now = member(&world, witness, &name);
         now["id"].is_string()
             && now["id"] != old["id"]
-            && world.status(rotten).is_some_and(|status| status["leader"].is_string())
+            && world.status(corrupted).is_some_and(|status| status["leader"].is_string())
     });
 
-    assert_eq!(world.get(rotten, "configmap", "before-4")["data"]["k"], "before-4");
-    assert!(world.run(rotten, &["ls", crate::disk::STORE]).contains("log.set-aside-"));
+    assert_eq!(world.get(corrupted, "configmap", "before-4")["data"]["k"], "before-4");
+    assert!(world.run(corrupted, &["ls", STORE]).contains("log.set-aside-"));
 }
 
 #[test]
@@ -207,7 +204,7 @@ fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_ba
         write(&world, 0, &format!("m{n}"));
     }
 
-    // The scheduled backup of the first seconds, made anew with what was written since.
+    // Removing the first scheduled backup makes the next agent write one that has these objects.
     let backups = || {
         let mut files = files_of(&world.host(0).data_path().join("backups"), "");
         files.retain(|path| path.extension().is_some_and(|ending| ending == "skein-backup"));
@@ -228,19 +225,19 @@ fn an_only_voter_whose_log_rots_stops_and_what_it_says_brings_the_last_backup_ba
     world.host(0).stop_agent(Signal::SIGTERM).unwrap();
     rot(&world, 0);
 
-    let kept: Vec<Vec<u8>> =
+    let before: Vec<Vec<u8>> =
         log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
     world.host(0).start_agent_with(&[], false).unwrap();
-    world.until("it has ended", || world.host(0).agent_pid().unwrap().is_none());
+    world.until("the agent has exited", || world.host(0).agent_pid().unwrap().is_none());
     let text = log(&world, 0);
     assert!(text.contains("no other node is known"), "{text}");
 
-    let told = "If there are no other nodes, run `skein node reset`, start the agent, and run `skein snapshot restore` \
+    let remedy = "If there are no other nodes, run `skein node reset`, start the agent, and run `skein snapshot restore` \
                 with the newest snapshot; a reset keeps the snapshots in /var/lib/skein/backups";
-    assert!(text.contains(told), "{text}");
+    assert!(text.contains(remedy), "{text}");
 
     let now: Vec<Vec<u8>> = log_files(&world, 0, "log-").iter().map(|path| fs::read(path).unwrap()).collect();
-    assert!(kept == now, "nothing was changed");
+    assert!(before == now, "nothing was changed");
 
     world.run(0, &["skein", "node", "reset", "--yes"]);
     world.host(0).start_agent().unwrap();
@@ -257,27 +254,27 @@ fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
     let voters = world.status(0).unwrap()["voters"].clone();
     assert_eq!(voters.as_array().map_or(0, Vec::len), 1, "{voters}");
 
-    let rotten = (0..2).find(|index| voters[0] == world.host(*index).name()).unwrap();
-    let other = 1 - rotten;
-    let name = world.host(rotten).name().to_owned();
-    let key = world.run(rotten, &["skein", "cluster", "recovery-key"]);
+    let corrupted = (0..2).find(|index| voters[0] == world.host(*index).name()).unwrap();
+    let other = 1 - corrupted;
+    let name = world.host(corrupted).name().to_owned();
+    let key = world.run(corrupted, &["skein", "cluster", "recovery-key"]);
     let is_key = |line: &&str| agent::keyring::recovery_key(line).is_some();
     let key = key.lines().map(str::trim).find(is_key).unwrap().to_string();
 
     for n in 0..5 {
-        write(&world, rotten, &format!("m{n}"));
+        write(&world, corrupted, &format!("m{n}"));
     }
 
     world.until("the other has it", || {
         let path = "/api/v1/namespaces/default/configmaps/m4?resourceVersion=0";
         world.api(other).get(path).is_ok()
     });
-    world.host(rotten).stop_agent(Signal::SIGTERM).unwrap();
-    rot(&world, rotten);
-    world.host(rotten).start_agent_with(&[], false).unwrap();
-    world.until("it has ended", || world.host(rotten).agent_pid().unwrap().is_none());
+    world.host(corrupted).stop_agent(Signal::SIGTERM).unwrap();
+    rot(&world, corrupted);
+    world.host(corrupted).start_agent_with(&[], false).unwrap();
+    world.until("the agent has exited", || world.host(corrupted).agent_pid().unwrap().is_none());
 
-    let text = log(&world, rotten);
+    let text = log(&world, corrupted);
     assert!(text.contains("no leader responded"), "{text}");
     assert!(text.contains("`skein cluster recover` on another node to continue from its state"), "{text}");
 
@@ -293,19 +290,12 @@ fn an_only_voter_whose_log_rots_is_gone_on_without_by_the_member_beside_it() {
     let unlock = world.host(other).command(["skein", "cluster", "unlock", "--recovery-key", "-"]);
     assert!(unlock.stdin(key).run().unwrap().success());
 
-    world.run(rotten, &["skein", "node", "reset", "--yes"]);
-    world.host(rotten).start_agent().unwrap();
-    world.until_told_nothing(rotten);
-    world.join(other, rotten);
-    world.until("it shows what was written", || world.get(rotten, "configmap", "m4")["data"]["k"] == "m4");
-    write(&world, rotten, "after");
-}
-
-/// CRC32C, bit by bit.
-fn crc32c(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0u32, |crc, byte| {
-        (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg()))
-    })
+    world.run(corrupted, &["skein", "node", "reset", "--yes"]);
+    world.host(corrupted).start_agent().unwrap();
+    world.until_told_nothing(corrupted);
+    world.join(other, corrupted);
+    world.until("it shows what was written", || world.get(corrupted, "configmap", "m4")["data"]["k"] == "m4");
+    write(&world, corrupted, "after");
 }
 
 #[test]
@@ -317,35 +307,33 @@ fn a_replica_that_holds_another_value_than_the_others_is_named_though_its_log_is
     write(&world, 0, "told");
     world.join(0, 1);
     world.join(0, 2);
-    world.until("three vote", || {
-        world.status(0).is_some_and(|status| status["voters"].as_array().map_or(0, Vec::len) == 3)
-    });
+    world.wait_for_voters(3);
 
-    let odd = world.follower();
-    let name = world.host(odd).name().to_owned();
-    world.host(odd).stop_agent(Signal::SIGTERM).unwrap();
+    let diverged = world.follower();
+    let name = world.host(diverged).name().to_owned();
+    world.host(diverged).stop_agent(Signal::SIGTERM).unwrap();
 
-    // The snapshot that it got when it joined, with one letter changed and its checksum made to fit: nothing that reads it can see that.
-    let path = log_files(&world, odd, "snap-").pop().unwrap();
+    // Changes one letter in the snapshot that it received when it joined, and corrects the checksum so that it still loads.
+    let path = log_files(&world, diverged, "snap-").pop().unwrap();
     let mut bytes = fs::read(&path).unwrap();
     let value = b"\"k\":\"told\"";
-    let at =
+    let offset =
         bytes.windows(value.len()).position(|window| window == value).expect("the map is in the snapshot");
-    bytes[at + 5] = b'T';
+    bytes[offset + 5] = b'T';
 
     let end = bytes.len() - 4;
     let checksum = crc32c(&bytes[HEADER..end]).to_le_bytes();
     bytes[end..].copy_from_slice(&checksum);
     fs::write(&path, bytes).unwrap();
 
-    // Compared every second by whoever leads then.
+    // The leader then compares the states every second.
     for index in 0..3 {
         world.host(index).stop_agent(Signal::SIGTERM).unwrap();
         world.host(index).start_agent_with(&["--compare-states-s", "1"], true).unwrap();
     }
 
-    let other = (0..3).find(|index| *index != odd).unwrap();
-    world.until("the odd one is named", || {
+    let other = (0..3).find(|index| *index != diverged).unwrap();
+    world.until("an event names the diverged node", || {
         let events =
             world.host(other).run(["skein", "events", "-A"]).map(|output| output.stdout).unwrap_or_default();
         events.contains("StateDiffers") && events.contains(&format!("the store of {name} differs"))

@@ -19,7 +19,7 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     let mut voters: Vec<String> =
         status["voters"].as_array().unwrap().iter().map(|name| name.as_str().unwrap().into()).collect();
 
-    // The leader goes with another one; who is left of the voters lacks the last write, which an observer has.
+    // The leader and another voter are lost. The remaining voter lacks the last write, which an observer has.
     voters.sort_by_key(|name| status["leader"] == name.as_str());
 
     let index = |name: &str| (0..4).find(|index| world.host(*index).name() == name).unwrap();
@@ -28,7 +28,7 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     let other = (0..4).find(|index| *index != survivor && !lost.contains(index)).unwrap();
     world.apply(survivor, &config_map("before"));
 
-    // One where the new epoch begins, and one where the old store is put aside.
+    // One pod runs where the new epoch begins, and one where the old store is moved aside.
     let pods = [("s", other), ("t", survivor)];
     for (name, index) in pods {
         let mut sleeper = pod(name, "sleep 1000", "Always");
@@ -52,7 +52,7 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     world.apply(lost[1], &config_map("late"));
     world.until("the observer has it", || world.get(other, "configmap", "late")["data"]["k"] == "late");
 
-    for index in lost.iter() {
+    for index in &lost {
         world.host(*index).kill(Kind::Silent).unwrap();
     }
 
@@ -63,11 +63,11 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     let refused = world.fails(survivor, &["skein", "cluster", "recover"]);
     assert!(refused.contains(&format!("--lost {}", voters[1])), "{refused}");
 
-    let with = |last: &[&str]| {
+    let recover_command = |flags: &[&str]| {
         let words = ["skein", "cluster", "recover", "--lost", &voters[1], "--lost", &voters[2]];
-        words.iter().chain(last).map(|word| (*word).to_string()).collect::<Vec<String>>()
+        words.iter().chain(flags).map(|word| (*word).to_string()).collect::<Vec<String>>()
     };
-    let words = with(&[]);
+    let words = recover_command(&[]);
     let shown = world.run(survivor, &words.iter().map(String::as_str).collect::<Vec<_>>());
     assert!(shown.contains("this log") && shown.contains("Nothing was changed"), "{shown}");
 
@@ -77,7 +77,7 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
         assert!(shown.contains(words), "{words} in {shown}");
     }
 
-    let words = with(&["--yes"]);
+    let words = recover_command(&["--yes"]);
     world.run(survivor, &words.iter().map(String::as_str).collect::<Vec<_>>());
 
     world.until("a new epoch with a leader and both survivors", || {
@@ -90,7 +90,7 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
         })
     });
 
-    world.until("who can open the keyring leads, so that machines can join", || {
+    world.until("the holder of the keyring leads, so that nodes can join", || {
         world.status(other).is_some_and(|status| {
             status["leader"] == voters[0].as_str() && !status["keyring"].to_string().contains("cannot")
         })
@@ -104,14 +104,14 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
 
     assert!(world.status(survivor).unwrap()["revision"].as_u64().unwrap() > revision + (1 << 30));
     let watch = format!("/api/v1/configmaps?watch=1&resourceVersion={revision}&timeoutSeconds=2");
-    let gone = world.host(survivor).run([
+    let response = world.host(survivor).run([
         "curl",
         "-s",
         "--unix-socket",
         "/run/skein/agent.sock",
         &format!("http://skein{watch}"),
     ]);
-    assert!(gone.unwrap().stdout.contains("410"), "a watch from before begins anew");
+    assert!(response.unwrap().stdout.contains("410"), "a watch from the old epoch has expired");
 
     let text = world.run(survivor, &["skein", "cluster", "status"]);
     assert!(text.contains("Recovered:") && text.contains(&voters[1]), "{text}");
@@ -119,7 +119,7 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     world.until("the pods are known to run", || {
         pods.iter().all(|(name, _)| world.phase(survivor, name) == "Running")
     });
-    assert_eq!(started, containers(), "the containers never noticed");
+    assert_eq!(started, containers(), "the containers were not restarted");
     assert!(
         world.fails(survivor, &["skein", "cluster", "recover"]).contains("nothing to recover"),
         "it runs once"
@@ -130,12 +130,12 @@ fn after_the_loss_of_two_of_three_voters_the_cluster_goes_on_by_one_command() {
     );
 
     world.run(survivor, &["skein", "delete", "pod", "s"]);
-    world.until("what the new epoch wants gone stops", || {
+    world.until("a pod that is deleted in the new epoch stops", || {
         world.run(other, &["ls", "/run/skein/pods"]).trim().is_empty()
     });
 
-    // Those that were declared destroyed were not, and are a majority of the voters that they know of. They cannot come back with their
-    // old state, whatever they agree on.
+    // The nodes that were declared lost return, and are a majority of the old voters. What they agree on must not reach
+    // the new epoch.
     for index in lost {
         world.host(index).boot().unwrap();
         world.host(index).start_agent().unwrap();
@@ -173,12 +173,12 @@ fn the_newest_log_wins_wherever_the_order_is_given_and_what_nobody_confirmed_is_
     world.bed.partition(&[&[name(stale)], &[name(leader), name(lost[0]), name(lost[1])]]).unwrap();
     world.apply(leader, &config_map("late"));
 
-    // Nobody hears of the last write who could confirm it, and the leader has it in its log all the same.
+    // The last write reaches no other voter, but is in the leader's log.
     world.bed.partition(&[&[name(stale)], &[name(leader)], &[name(lost[0]), name(lost[1])]]).unwrap();
     let maps = "/api/v1/namespaces/default/configmaps";
     assert!(world.api(leader).post(maps, &config_map("tail")).is_err());
 
-    for index in lost.iter() {
+    for index in &lost {
         world.host(*index).kill(Kind::Silent).unwrap();
     }
 
@@ -221,28 +221,28 @@ fn stores_on_disks_of_their_own_are_recovered_and_the_machines_can_be_reset() {
     let lost: Vec<usize> = (0..4).filter(|index| votes(index) && *index != survivor).collect();
     world.apply(survivor, &config_map("before"));
 
-    // What only the lost have is lost with them.
+    // A write that only the lost nodes have would be lost with them.
     let map = "/api/v1/namespaces/default/configmaps/before?resourceVersion=0";
     world.until("the survivors have it", || {
         [survivor, other].iter().all(|index| world.api(*index).get(map).is_ok())
     });
 
-    for index in lost.iter() {
+    for index in &lost {
         world.host(*index).kill(Kind::Silent).unwrap();
     }
 
     disk::fill(&world, other);
     let mut words = vec!["skein", "cluster", "recover", "--yes"];
-    for index in lost.iter() {
+    for index in &lost {
         words.extend(["--lost", world.host(*index).name()]);
     }
 
     world.until("it is recovered", || world.host(survivor).run(words.iter().copied()).unwrap().success());
-    world.until("the other says why it stays behind", || {
+    world.until("the other survivor logs why it cannot follow", || {
         let text = disk::log(&world, other);
         text.contains("cannot join the new cluster epoch yet") && text.contains("free up space there")
     });
-    assert_eq!(world.status(other).unwrap()["epoch"], 0, "and runs on");
+    assert_eq!(world.status(other).unwrap()["epoch"], 0, "it keeps running in the old epoch");
 
     disk::free(&world, other);
     world.until("a new epoch with a leader on both survivors", || {
@@ -272,8 +272,8 @@ fn backups_are_made_as_scheduled_and_the_oldest_go() {
     world.run(0, &["skein", "init"]);
 
     let directory = world.host(0).data_path().join("backups");
-    // Their names begin with the second in which they were made.
-    let made = || {
+    // Their names begin with their creation time in seconds.
+    let snapshots = || {
         let entries = std::fs::read_dir(&directory).into_iter().flatten().flatten();
         let names = entries.map(|entry| entry.file_name().into_string().unwrap());
         let mut names: Vec<String> = names.filter(|name| name.ends_with(NAME)).collect();
@@ -281,7 +281,7 @@ fn backups_are_made_as_scheduled_and_the_oldest_go() {
         names
     };
 
-    world.until("the first one", || made().len() == 1);
+    world.until("the first one", || snapshots().len() == 1);
     assert!(world.run(0, &["skein", "cluster", "backups", "--every", "6h", "--keep", "2"]).contains("6"));
 
     let schedule = world.run(0, &["skein", "snapshot", "schedule"]);
@@ -290,21 +290,23 @@ fn backups_are_made_as_scheduled_and_the_oldest_go() {
         "both spellings share one schedule: {schedule}"
     );
 
-    let older = |by: u64| {
-        let last = made().pop().unwrap();
+    let backdate = |hours: u64| {
+        let last = snapshots().pop().unwrap();
         let (time, rest) = last.split_once('.').unwrap();
-        let earlier = format!("{}.{rest}", time.parse::<u64>().unwrap() - by * 3_600);
+        let earlier = format!("{}.{rest}", time.parse::<u64>().unwrap() - hours * 3_600);
         std::fs::rename(directory.join(&last), directory.join(&earlier)).unwrap();
         earlier
     };
 
     // As if seven hours had gone by, twice.
-    let first = older(14);
-    world.until("a second one, which is due", || made().len() == 2);
+    let first = backdate(14);
+    world.until("a second one, which is due", || snapshots().len() == 2);
 
-    let second = older(7);
-    world.until("a third one, and the oldest is gone", || made().len() == 2 && !made().contains(&first));
-    assert!(made().contains(&second));
+    let second = backdate(7);
+    world.until("a third one, and the oldest is gone", || {
+        snapshots().len() == 2 && !snapshots().contains(&first)
+    });
+    assert!(snapshots().contains(&second));
 
     world.run(0, &["skein", "cluster", "backup", "/srv/by-hand"]);
     world.run(0, &["mkdir", "-p", "/srv/out/directory"]);
@@ -312,9 +314,9 @@ fn backups_are_made_as_scheduled_and_the_oldest_go() {
     assert!(error.contains("cannot write /srv/out/directory"), "{error}");
     assert_eq!(world.run(0, &["ls", "/srv/out"]).trim(), "directory", "no partial file remains");
 
-    let newest = std::fs::read(directory.join(made().pop().unwrap())).unwrap();
+    let newest = std::fs::read(directory.join(snapshots().pop().unwrap())).unwrap();
     let (rescued, _) = raft_store::rescue::Rescued::from_backup(&newest).unwrap();
-    assert!(!rescued.view().is_empty(), "what is kept is a whole backup");
+    assert!(!rescued.view().is_empty(), "the snapshot is complete");
 }
 
 #[test]
@@ -356,11 +358,11 @@ fn a_backup_made_while_the_cluster_runs_becomes_a_cluster_elsewhere() {
 
     let old = world.status(0).unwrap();
     let new = world.status(1).unwrap();
-    assert_ne!(old["cluster"], new["cluster"], "another cluster, which never takes the old one for its own");
+    assert_ne!(old["cluster"], new["cluster"], "the restored cluster has a new ID");
     assert_eq!(new["members"].as_array().unwrap().len(), 1);
     assert_eq!(world.get(1, "configmap", "kept")["data"]["k"], "kept");
 
-    // The image's blobs are no part of a state.
+    // A snapshot contains no image blobs.
     std::fs::copy(world.host(0).srv_path().join("small.tar"), world.host(1).srv_path().join("small.tar"))
         .unwrap();
     world.run(1, &["skein", "image", "load", "/srv/small.tar"]);
@@ -376,7 +378,7 @@ fn while_one_survivor_begins_no_other_can_be_told_to() {
     let text = world.run(0, &["skein", "token", "create", "--no-voter"]);
     let join = text.lines().find(|line| line.trim().starts_with("skein join")).unwrap();
     for index in 1..3 {
-        drop(world.run(index, &join.split_whitespace().collect::<Vec<_>>()));
+        world.run(index, &join.split_whitespace().collect::<Vec<_>>());
     }
 
     let knows_all = |index: usize| {
@@ -385,7 +387,7 @@ fn while_one_survivor_begins_no_other_can_be_told_to() {
     world.until("all know each other", || (1..3).all(knows_all));
     world.host(0).kill(Kind::Silent).unwrap();
 
-    // Which of two that never voted begins is told by nothing but their names.
+    // Between two observers, the name decides which one starts the epoch.
     let recover = ["skein", "cluster", "recover", "--lost", "host1", "--yes"];
     world.until("both survivors are shown", || {
         let shown = world.host(2).run(recover[..5].iter().copied()).unwrap();
@@ -397,7 +399,7 @@ fn while_one_survivor_begins_no_other_can_be_told_to() {
     let refused = world.fails(2, &recover);
     assert!(refused.contains("host2 was asked to start") && refused.contains("--lost host2"), "{refused}");
 
-    // Also a restart forgets nothing.
+    // The request survives a restart.
     world.host(2).stop_agent(Signal::SIGKILL).unwrap();
     world.host(2).start_agent().unwrap();
     world.until("it answers", || world.status(2).is_some());

@@ -5,18 +5,15 @@ use serde_json::json;
 
 use crate::images::image_with;
 use crate::registry_client::Client;
+use crate::services::sh;
 use crate::world::{World, pod};
 
 const REGISTRY: &str = "registry.skein:5000";
 
-fn sh(world: &World, host: usize, line: &str) -> String {
-    world.run(host, &["sh", "-c", line])
-}
-
-/// A command fails, and says these words.
+/// Runs a command that must fail with this text.
 fn fails(world: &World, host: usize, line: &str, words: &str) {
-    let said = world.fails(host, &["sh", "-c", line]);
-    assert!(said.contains(words), "{words}: {said}");
+    let output = world.fails(host, &["sh", "-c", line]);
+    assert!(output.contains(words), "{words}: {output}");
 }
 
 fn prints(world: &World, name: &str, image: &str, text: &str) {
@@ -47,12 +44,12 @@ fn a_pod_takes_its_own_platform_of_an_image(world: &World, push: &str) {
         (descriptor, layer)
     };
 
-    let own = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-    // The largest blob says who keeps the second copy: with this one's the index brings nothing to a third machine.
+    let native = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    // The largest blob decides which node holds the second copy, so the index brings nothing to the third node.
     let (other, layer) = platform("s390x", &"far ".repeat(100_000));
-    let (own, _) = platform(own, "near\n");
+    let (native, _) = platform(native, "near\n");
     let kind = "application/vnd.oci.image.index.v1+json";
-    let index = json!({"schemaVersion": 2, "mediaType": kind, "manifests": [other, own]}).to_string();
+    let index = json!({"schemaVersion": 2, "mediaType": kind, "manifests": [other, native]}).to_string();
     let headers = format!("content-type: {kind}\r\n");
     assert_eq!(client.ask("PUT", "/v2/jane/platforms/manifests/1", &headers, index.as_bytes()).status, 201);
 
@@ -67,7 +64,7 @@ fn a_pod_takes_its_own_platform_of_an_image(world: &World, push: &str) {
     world.apply(0, &pod);
     world.until("the pod has run", || world.phase(0, "of-platforms") == "Succeeded");
     assert_eq!(world.run(0, &["skein", "logs", "of-platforms"]), "near\n");
-    assert!(!has_other(&third), "it has no use for the other platform's");
+    assert!(!has_other(&third), "the other platform's layer is not fetched");
 
     world.run(0, &["skein", "delete", "pod", "of-platforms"]);
 }
@@ -78,7 +75,7 @@ pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
     }
 
     for host in 0..3 {
-        drop(sh(world, host, "skein registry trust"));
+        sh(world, host, "skein registry trust");
     }
 
     let archive = image_with("www/pushed", b"pushed\n", "pushed:1");
@@ -97,21 +94,21 @@ pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
     let digest = sh(world, 2, &format!("{inspect} jane:secret"));
     fails(world, 2, &format!("{inspect} eve:secret"), "eve may not read jane/app");
 
-    // She lets others in herself, from any machine.
+    // The owner can share a repository, from any node.
     let share = "curl -sf --cacert /etc/docker/certs.d/registry.skein:5000/ca.crt -X PUT https://registry.skein:5000/skein/v1/repositories/jane/app";
     world.fails(2, &["sh", "-c", &format!("{share} -u eve:secret -d '{{\"readers\": [\"eve\"]}}'")]);
     sh(world, 2, &format!("{share} -u jane:secret -d '{{\"readers\": [\"eve\"]}}'"));
     assert_eq!(sh(world, 2, &format!("{inspect} eve:secret")), digest);
 
-    let stranger = inspect.replace("--creds", "--no-creds");
-    fails(world, 2, &stranger, "unauthorized");
+    let anonymous = inspect.replace("--creds", "--no-creds");
+    fails(world, 2, &anonymous, "unauthorized");
     sh(world, 0, "skein repository share jane/app --public");
-    assert_eq!(sh(world, 2, &stranger), digest);
+    assert_eq!(sh(world, 2, &anonymous), digest);
 
     fails(world, 0, "skein repository share jane/app:1 --private", "use jane/app");
     assert!(sh(world, 0, "skein repository ls").contains("\njane/app "));
 
-    // Another person of the same name is another person.
+    // A new user of the same name does not inherit the access.
     sh(world, 0, "skein repository share jane/app --private; skein user rm eve");
     sh(world, 0, "echo secret | skein user add eve --password-stdin");
     fails(world, 2, &format!("{inspect} eve:secret"), "eve may not read jane/app");
@@ -121,7 +118,7 @@ pub fn what_is_pushed_to_one_machine_is_pulled_from_the_others(world: &World) {
     world.until("a pod reaches the registry", || world.phase(0, "of-pods") == "Succeeded");
     world.run(0, &["skein", "delete", "pod", "of-pods"]);
 
-    // Storage without a kernel's help: the hosts share this machine's.
+    // The vfs driver needs nothing from the kernel, which all hosts share.
     let podman = "podman --storage-driver vfs --root /srv/podman --runroot /srv/podman-run";
     sh(world, 2, &format!("{podman} login {REGISTRY} -u jane -p secret"));
     sh(world, 2, &format!("{podman} pull {app} && {podman} tag {app} {REGISTRY}/jane/podman:1"));

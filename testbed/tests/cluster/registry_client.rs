@@ -37,7 +37,7 @@ impl Answer {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// The specification's word for what is wrong.
+    /// The error code of the distribution specification.
     pub fn code(&self) -> String {
         self.json()["errors"][0]["code"].as_str().unwrap_or("").into()
     }
@@ -70,7 +70,7 @@ impl<'a> Client<'a> {
         Ok(StreamOwned::new(connection, socket))
     }
 
-    /// Sends a request's head, and that so many bytes follow.
+    /// Sends the head of a request whose body has `length` bytes.
     pub fn begin(
         &self,
         method: &str,
@@ -114,14 +114,14 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Reads an answer; one without a body says only how long it would be.
+/// Reads a response. One to HEAD has a length, but no body.
 fn answer(stream: impl Read, is_head: bool) -> std::io::Result<Answer> {
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
     reader.read_line(&mut line)?;
 
     let status = line.split_whitespace().nth(1).and_then(|code| code.parse().ok());
-    let status = status.ok_or_else(|| std::io::Error::other(format!("no answer: {line:?}")))?;
+    let status = status.ok_or_else(|| std::io::Error::other(format!("no response: {line:?}")))?;
     let mut answer = Answer { status, headers: Vec::new(), body: Vec::new() };
     loop {
         line.clear();

@@ -20,25 +20,25 @@ fn unpack(program: &str, args: &[&str], file: &Path) -> Vec<u8> {
     output.stdout
 }
 
-/// Whether all that was there still is; a later build may add fields.
-pub fn holds(found: &Value, wanted: &Value) -> bool {
-    match wanted {
+/// Whether `found` has everything in `expected`. A later build may add fields.
+pub fn holds(found: &Value, expected: &Value) -> bool {
+    match expected {
         Value::Object(fields) => fields.iter().all(|(name, value)| holds(&found[name], value)),
         Value::Array(items) => {
             let found = found.as_array().map(Vec::as_slice).unwrap_or_default();
             found.len() == items.len() && items.iter().zip(found).all(|(item, found)| holds(found, item))
         }
-        wanted => found == wanted,
+        expected => found == expected,
     }
 }
 
-/// Every object that the release showed, as it was.
+/// Compares every object with what the release returned for it.
 fn shows_all(world: &World, release: &str) {
     let text = std::fs::read(files(release).join("objects.json")).unwrap();
-    let wanted: Vec<Value> = serde_json::from_slice(&text).unwrap();
-    assert!(wanted.len() > 10);
+    let expected: Vec<Value> = serde_json::from_slice(&text).unwrap();
+    assert!(expected.len() > 10);
 
-    for object in wanted {
+    for object in expected {
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or("default").to_owned();
         let kind = object["kind"].as_str().unwrap().to_lowercase();
         let words = ["skein", "get", &kind, &text("name"), "-n", &text("namespace"), "-o", "json"];
@@ -52,8 +52,8 @@ fn open_stores(release: &str) -> World {
     let world = World::untouched(3, &format!("released-{release}"));
     for host in world.bed.hosts() {
         let inside = format!("{}/data", host.name());
-        let place = host.data_path();
-        let args = ["--strip-components=2", "-C", place.to_str().unwrap(), "-x", &inside, "-Jf"];
+        let directory = host.data_path();
+        let args = ["--strip-components=2", "-C", directory.to_str().unwrap(), "-x", &inside, "-Jf"];
         unpack("tar", &args, &files(release).join("stores.tar.xz"));
         host.start_agent().unwrap();
     }
@@ -65,7 +65,7 @@ fn open_stores(release: &str) -> World {
     shows_all(&world, release);
 
     let newest = raft_store::Supported::OURS.newest.0;
-    world.until("the cluster is raised", || {
+    world.until("the cluster version is raised", || {
         world.status(0).is_some_and(|status| status["version"]["cluster"] == newest)
     });
 

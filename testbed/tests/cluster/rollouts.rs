@@ -7,10 +7,10 @@ use crate::world::{World, app};
 pub fn a_deployment_goes_back_waits_and_starts_anew(world: &World) {
     let rollout = |verb: &str| world.run(0, &["skein", "rollout", verb, "deployment/back"]);
     let version = |text: &str| {
-        let mut made = app("back", 1);
-        made["spec"]["template"]["metadata"]["annotations"] = json!({"version": text});
-        made["metadata"]["annotations"] = json!({"kubernetes.io/change-cause": text});
-        world.apply(0, &made);
+        let mut deployment = app("back", 1);
+        deployment["spec"]["template"]["metadata"]["annotations"] = json!({"version": text});
+        deployment["metadata"]["annotations"] = json!({"kubernetes.io/change-cause": text});
+        world.apply(0, &deployment);
         rollout("status")
     };
 

@@ -65,7 +65,7 @@ impl Runs<'_> {
 fn a_scenario_kills_the_leader_is_judged_by_its_budget_and_leaves_nothing_behind() {
     let world = World::of(3, "scenario-drills");
     // The command runs on the node that is the leader at the time, or on another.
-    let on = |is_leader: bool| {
+    let runs_on = |is_leader: bool| {
         let leader = world.status(0).unwrap()["leader"].as_str().unwrap().to_owned();
         let node = (0..3).find(|index| (world.host(*index).name() == leader) == is_leader).unwrap();
         (Runs { world: &world, node }, leader)
@@ -88,7 +88,7 @@ fn a_scenario_kills_the_leader_is_judged_by_its_budget_and_leaves_nothing_behind
     let example = include_str!("../../../examples/drills/kill-leader.yaml");
     let yes = format!("{RUN} --yes");
 
-    let (runs, _) = on(true);
+    let (runs, _) = runs_on(true);
     assert!(runs.expect(2, &yes, example).contains("skein chaos enable"));
 
     world.run(0, &["skein", "chaos", "enable"]);
@@ -101,7 +101,7 @@ fn a_scenario_kills_the_leader_is_judged_by_its_budget_and_leaves_nothing_behind
     assert_eq!(runs.state(), before);
 
     // As from a laptop. One application is the run's own, and the other already runs.
-    let holds = "manifests: [web.yaml, old.yaml]
+    let within_budget = "manifests: [web.yaml, old.yaml]
 probes:
   - {http: 'http://any-node:30089/', expect: hello from web}
   - {name: shop, http: 'http://shop:8080/', expect: hello, every: 1s, timeout: 5s}
@@ -114,15 +114,15 @@ timeline:
 duration: 10s
 budget: 60s";
 
-    let (runs, leader) = on(false);
-    runs.expect(0, &format!("{yes} --kubeconfig /srv/kubeconfig"), holds);
+    let (runs, leader) = runs_on(false);
+    runs.expect(0, &format!("{yes} --kubeconfig /srv/kubeconfig"), within_budget);
     assert_eq!(runs.events("fault"), [format!("kill {leader}")]);
     assert!(runs.events("leader").len() >= 2 && runs.report()["passed"] == true);
     assert_eq!(runs.state(), before);
 
     // On the target itself. The drill outlasts the timeline, so its end cannot hide the outage.
-    let (runs, leader) = on(true);
-    let exceeds = format!(
+    let (runs, leader) = runs_on(true);
+    let over_budget = format!(
         "manifests: [web.yaml]
 probes:
   - {{name: api, tcp: '{leader}:6443', budget: 2s}}
@@ -131,7 +131,7 @@ timeline: [{{at: 1s, do: kill leader}}]
 duration: 2s"
     );
 
-    assert!(runs.expect(1, &yes, &exceeds).contains("which may be a target"));
+    assert!(runs.expect(1, &yes, &over_budget).contains("which may be a target"));
     assert_eq!(runs.failed_checks(), ["budget:api"]);
     assert_eq!(runs.state(), before);
 

@@ -4,6 +4,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 
+use crate::cases::{cases, run_in_order};
 use crate::world::{World, app, pod};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -12,13 +13,19 @@ const SLOT: &str = "example.com/slot";
 #[test]
 fn important_pods_displace_others_when_a_node_of_a_full_cluster_dies() {
     let world = &World::of(3, "scheduling");
-    let doomed =
-        world.bed.hosts().iter().position(|host| world.status(0).unwrap()["leader"] == host.name()).unwrap();
-    let host = (doomed + 1) % 3;
-    extended_resources_survive_an_agent_restart(world, host);
-    readiness_gates_hold_back_endpoints_and_rollouts(world, host);
-    only_permitted_users_name_a_system_class(world, host);
+    let leader = world.leader(0).unwrap();
+    let host = (leader + 1) % 3;
 
+    run_in_order(cases![
+        extended_resources_survive_an_agent_restart(world, host),
+        readiness_gates_hold_back_endpoints_and_rollouts(world, host),
+        only_permitted_users_name_a_system_class(world, host),
+        high_priority_pods_preempt_after_node_loss(world, host, leader),
+        critical_pods_stop_last(world, host),
+    ]);
+}
+
+fn high_priority_pods_preempt_after_node_loss(world: &World, host: usize, doomed: usize) {
     let class = json!({"metadata": {"name": "high"}, "value": 1000});
     world.api(host).post("/apis/scheduling.k8s.io/v1/priorityclasses", &class).unwrap();
 
@@ -46,7 +53,6 @@ fn important_pods_displace_others_when_a_node_of_a_full_cluster_dies() {
     let events =
         || world.get_list(host, "events").iter().filter(|event| event["reason"] == "Preempted").count();
     world.until("the victim has an event", || events() == 1);
-    critical_pods_stop_last(world, host);
 }
 
 fn extended_resources_survive_an_agent_restart(world: &World, host: usize) {

@@ -11,21 +11,21 @@ fn secret(name: &str, text: &str) -> Value {
 
 pub fn a_pod_reads_secrets_as_variables_and_as_files_that_follow_their_changes(world: &World) {
     let line = "echo $PASSWORD $ALL_user; stat -f -c %T /files; sleep 999";
-    let mut reads = pod("reads-secrets", line, "Always");
-    reads["spec"]["volumes"] =
+    let mut reader = pod("reads-secrets", line, "Always");
+    reader["spec"]["volumes"] =
         json!([{"name": "files", "secret": {"secretName": "login", "defaultMode": 256}}]);
 
-    let container = &mut reads["spec"]["containers"][0];
+    let container = &mut reader["spec"]["containers"][0];
     container["env"] =
         json!([{"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "login", "key": "password"}}}]);
     container["envFrom"] = json!([{"prefix": "ALL_", "secretRef": {"name": "login"}}]);
     container["volumeMounts"] = json!([{"name": "files", "mountPath": "/files"}]);
-    world.apply(0, &reads);
+    world.apply(0, &reader);
 
-    let waits =
+    let waiting =
         || world.get(0, "pod", "reads-secrets")["status"]["containerStatuses"][0]["state"]["waiting"].clone();
-    world.until("it says what it waits for", || waits()["message"] == "secret \"login\" not found");
-    assert_eq!(waits()["reason"], "CreateContainerConfigError");
+    world.until("it says what it waits for", || waiting()["message"] == "secret \"login\" not found");
+    assert_eq!(waiting()["reason"], "CreateContainerConfigError");
 
     world.apply(1, &secret("login", "hunter2"));
     world.until("it runs", || world.phase(0, "reads-secrets") == "Running");
@@ -40,31 +40,32 @@ pub fn a_pod_reads_secrets_as_variables_and_as_files_that_follow_their_changes(w
 }
 
 pub fn kubectl_makes_every_type_of_secret_and_none_that_lacks_its_keys(world: &World) {
-    let made = |words: &[&str]| {
-        let (code, said) = kubectl(world, words, "");
-        assert_eq!(code, 0, "{words:?}: {said}");
-        said
+    let run = |words: &[&str]| {
+        let (code, output) = kubectl(world, words, "");
+        assert_eq!(code, 0, "{words:?}: {output}");
+        output
     };
 
-    made(&["create", "secret", "generic", "plain", "--from-literal=a=1", "--from-literal=b=2"]);
+    run(&["create", "secret", "generic", "plain", "--from-literal=a=1", "--from-literal=b=2"]);
     let login = ["--docker-server=registry.example", "--docker-username=me", "--docker-password=hunter2"];
-    made(&[&["create", "secret", "docker-registry", "pull"][..], &login].concat());
-    let described = made(&["describe", "secret", "plain"]);
+    run(&[&["create", "secret", "docker-registry", "pull"][..], &login].concat());
+    let described = run(&["describe", "secret", "plain"]);
     assert!(described.contains("a:  1 bytes") && described.contains("Opaque"), "{described}");
 
     let listed =
-        made(&["get", "secrets", "--field-selector=type=kubernetes.io/dockerconfigjson", "--no-headers"]);
+        run(&["get", "secrets", "--field-selector=type=kubernetes.io/dockerconfigjson", "--no-headers"]);
     assert!(listed.starts_with("pull") && listed.lines().count() == 1, "{listed}");
-    assert!(made(&["get", "secret", "plain", "-o", "jsonpath={.data.b}"]).contains("Mg=="));
+    assert!(run(&["get", "secret", "plain", "-o", "jsonpath={.data.b}"]).contains("Mg=="));
 
-    made(&["patch", "secret", "plain", "-p", "{\"stringData\":{\"b\":\"3\"}}"]);
+    run(&["patch", "secret", "plain", "-p", "{\"stringData\":{\"b\":\"3\"}}"]);
     assert!(
-        made(&["get", "secret", "plain", "-o", "jsonpath={.data}"])
+        run(&["get", "secret", "plain", "-o", "jsonpath={.data}"])
             .contains("{\"a\":\"MQ==\",\"b\":\"Mw==\"}")
     );
 
-    let (code, said) = kubectl(world, &["create", "secret", "generic", "t", "--type=kubernetes.io/tls"], "");
-    assert!(code == 1 && said.contains("data[tls.crt]: Required value"), "{said}");
+    let (code, output) =
+        kubectl(world, &["create", "secret", "generic", "t", "--type=kubernetes.io/tls"], "");
+    assert!(code == 1 && output.contains("data[tls.crt]: Required value"), "{output}");
 
-    made(&["delete", "secret", "plain", "pull"]);
+    run(&["delete", "secret", "plain", "pull"]);
 }

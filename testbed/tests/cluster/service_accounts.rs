@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use testbed::Kind;
 
 use crate::api::kubectl;
-use crate::disk::{MAPS, leader};
+use crate::disk::MAPS;
 use crate::world::{World, app, pod};
 
 const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -251,15 +251,16 @@ pub fn a_token_secret_is_filled_for_permitted_users_and_ends_with_its_account(wo
 #[test]
 fn tokens_outlast_the_leader_the_agent_a_reboot_and_the_quorum() {
     const OBSERVER: usize = 3;
+
     let world = World::bare(4, "tokens");
     world.run(0, &["skein", "init"]);
     for index in 1..3 {
         world.join(0, index);
     }
+
     world.run(OBSERVER, &["sh", "-c", join_as_observer(&world).trim()]);
-    world.until("three nodes vote", || {
-        world.status(0).is_some_and(|status| status["voters"].as_array().is_some_and(|all| all.len() == 3))
-    });
+    world.wait_for_voters(3);
+
     world.load_image(OBSERVER);
     world.write_kubeconfig();
     run(&world, "create rolebinding v --clusterrole=view --serviceaccount=default:default", &Value::Null);
@@ -274,20 +275,22 @@ fn tokens_outlast_the_leader_the_agent_a_reboot_and_the_quorum() {
     recorder["spec"]["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     recorder["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
     world.apply(0, &recorder);
+
     let observer = world.host(OBSERVER);
     let token_of_start = |number: usize| {
         let starts = || std::fs::read_to_string(observer.srv_path().join("starts")).unwrap_or_default();
         world.until("the container has started", || starts().matches('\n').count() > number);
         starts().lines().nth(number).unwrap().to_string()
     };
+
     let first = token_of_start(0);
 
-    let old_leader = leader(&world, 0).unwrap();
+    let old_leader = world.leader(0).unwrap();
     let [watched, other] = [1, 2].map(|step| (old_leader + step) % 3);
     let watch = ["curl", "-skN", "-H", &bearer(&first), &url(&world, watched, &format!("{MAPS}?watch=1"))];
     let watch = world.host(watched).spawn(watch).unwrap();
     world.until("the watch has begun", || watch.stdout().contains("kube-root-ca.crt"));
-    let began = testbed::clock::now();
+    let started = testbed::clock::now();
 
     world.host(old_leader).kill(Kind::Silent).unwrap();
     let survivors = [watched, other, OBSERVER];
@@ -319,7 +322,7 @@ fn tokens_outlast_the_leader_the_agent_a_reboot_and_the_quorum() {
     let after_reboot = token_of_start(2);
 
     // A connection without a certificate ends after 30 seconds, unless it has authenticated.
-    world.until("the watch is old enough", || testbed::clock::now() - began > Duration::from_secs(32));
+    world.until("the watch is old enough", || testbed::clock::now() - started > Duration::from_secs(32));
     world.api(other).post(MAPS, &json!({"metadata": {"name": "still-watched"}})).unwrap();
     world.until("the watch shows the change", || watch.stdout().contains("still-watched"));
 

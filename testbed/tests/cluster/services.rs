@@ -8,7 +8,7 @@ use testbed::bed::OUTSIDE;
 
 use crate::world::{World, pod};
 
-/// A web server that says its own name and its client's address.
+/// A web server that responds with its host name and its client's address.
 pub const TELL: &str = r#"cd /tmp; busybox mkdir cgi-bin; f=cgi-bin/index.cgi
 printf '#!/bin/sh\necho; echo `hostname` $REMOTE_ADDR' > $f; busybox chmod +x $f; exec httpd -f -p 0.0.0.0:8080"#;
 const ADDRESS: &str = "10.77.0.200";
@@ -17,6 +17,7 @@ pub fn sh(world: &World, host: usize, line: &str) -> String {
     world.run(host, &["sh", "-c", line])
 }
 
+/// A pod that runs [`TELL`] on a node.
 pub fn telling(name: &str, app: &str, node: &str) -> Value {
     let mut pod = pod(name, TELL, "Always");
     pod["metadata"]["labels"] = json!({"app": app});
@@ -24,15 +25,15 @@ pub fn telling(name: &str, app: &str, node: &str) -> Value {
     pod
 }
 
-/// Applies a service with port 80, by default for the application of its name; its address.
-pub fn service(world: &World, name: &str, more: Value) -> String {
+/// Applies a Service with port 80, which by default selects the application of its name. Returns its ClusterIP.
+pub fn service(world: &World, name: &str, overrides: Value) -> String {
     let mut spec = json!({"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]});
-    spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+    spec.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
     world.apply(0, &json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}));
     world.get(0, "service", name)["spec"]["clusterIP"].as_str().unwrap_or("").into()
 }
 
-/// Who answers twenty connections of a host.
+/// The pods that respond to twenty connections from a host.
 fn answering(world: &World, host: usize, to: &str) -> Vec<String> {
     let all = sh(world, host, &format!("curl -s -m 2 --fail-early '{to}/?[1-20]' || echo nobody"));
     let names: BTreeSet<&str> = all.lines().filter_map(|line| line.split(' ').next()).collect();
@@ -55,18 +56,22 @@ pub fn clients_keep_their_endpoints_or_stay_on_their_machine(world: &World) {
         json!({"type": "NodePort", "internalTrafficPolicy": "Local", "externalTrafficPolicy": "Local"}),
     );
     let port = world.get(0, "service", "led")["spec"]["ports"][0]["nodePort"].clone();
-    for (host, own) in ["led-1", "led-2", "nobody"].into_iter().enumerate() {
-        world.until("its own answers", || answering(world, host, &vip) == [own]);
-        assert_eq!(answering(world, host, &format!("127.0.0.1:{port}")), [own]);
+    for (host, local_pod) in ["led-1", "led-2", "nobody"].into_iter().enumerate() {
+        world.until("the node's local pod responds", || answering(world, host, &vip) == [local_pod]);
+        assert_eq!(answering(world, host, &format!("127.0.0.1:{port}")), [local_pod]);
         let seen = from_outside(world, &format!("{}:{port}", world.host(host).address()));
-        assert_eq!(seen, (host < 2).then(|| format!("{own} {OUTSIDE}")), "the client's address is kept");
+        assert_eq!(
+            seen,
+            (host < 2).then(|| format!("{local_pod} {OUTSIDE}")),
+            "the client's address is kept"
+        );
     }
 
     service(world, "led", json!({"sessionAffinity": "ClientIP"}));
     world.until("somebody answers", || !answering(world, 2, &vip).contains(&"nobody".into()));
-    let [kept] = &answering(world, 2, &vip)[..] else { panic!("several answer") };
-    sh(world, 0, &format!("skein delete pod {kept}"));
-    let other = if kept == "led-1" { "led-2" } else { "led-1" };
+    let [chosen] = &answering(world, 2, &vip)[..] else { panic!("several answer") };
+    sh(world, 0, &format!("skein delete pod {chosen}"));
+    let other = if chosen == "led-1" { "led-2" } else { "led-1" };
     world.until("the other takes over", || answering(world, 2, &vip) == [other]);
     sh(world, 0, &format!("skein delete service/led pod/{other}"));
 }
@@ -84,11 +89,14 @@ pub fn pods_that_are_not_ready_have_names_where_their_service_says_so(world: &Wo
     service(world, "unready", json!({"clusterIP": "None"}));
     world.until("it has none", || dig().contains("NXDOMAIN"));
 
-    let said = world.fails(
+    let output = world.fails(
         0,
         &["skein", "patch", "service/unready", "-p", r#"{"spec": {"externalIPs": ["192.0.2.1"]}}"#],
     );
-    assert!(said.contains("spec.externalIPs: Forbidden") && said.contains("address-pool add"), "{said}");
+    assert!(
+        output.contains("spec.externalIPs: Forbidden") && output.contains("address-pool add"),
+        "{output}"
+    );
 
     sh(world, 0, "skein delete service/unready pod/unready");
 }
@@ -117,7 +125,7 @@ fn holders(world: &World) -> Vec<usize> {
 
 fn the_holder(world: &World) -> usize {
     let mut found = Vec::new();
-    world.until("one machine has it, and it answers", || {
+    world.until("one node has the address, and it responds", || {
         found = holders(world);
         found.len() == 1 && from_outside(world, &format!("{ADDRESS}:80")).is_some()
     });
@@ -128,9 +136,9 @@ fn the_holder(world: &World) -> usize {
 fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() {
     let world = &World::of(3, "balancer");
     let names = ["host1", "host2", "host3"];
-    let at = &format!("{ADDRESS}:80");
+    let address = &format!("{ADDRESS}:80");
 
-    for name in names.iter() {
+    for name in names {
         world.apply(0, &telling(name, "web", name));
     }
 
@@ -154,25 +162,25 @@ fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() 
     );
 
     let first = the_holder(world);
-    assert_eq!(from_outside(world, at), Some(format!("{} {OUTSIDE}", names[first])));
+    assert_eq!(from_outside(world, address), Some(format!("{} {OUTSIDE}", names[first])));
     assert!(
         world.bed.outside().run(["curl", "-skm2", &format!("https://{ADDRESS}:6443")]).unwrap().ok().is_err()
     );
     assert!(world.fails(0, &["skein", "address-pool", "rm", ADDRESS]).contains("in use by service web"));
 
-    let answers = while_asking(world, at, || {
+    let responses = while_asking(world, address, || {
         world.host(first).stop_agent(Signal::SIGKILL).unwrap();
         world.host(first).start_agent().unwrap();
         world.until("it is back", || world.host(first).run(["skein", "net", "check"]).unwrap().success());
     });
-    assert_eq!(answers, [Some(format!("{} {OUTSIDE}", names[first]))], "an agent's restart is not noticed");
+    assert_eq!(responses, [Some(format!("{} {OUTSIDE}", names[first]))], "an agent's restart is not noticed");
 
     let others: Vec<&str> =
         names.into_iter().filter(|name| *name != names[first]).chain(["outside"]).collect();
     world.bed.partition(&[&[names[first]], &others]).unwrap();
-    world.until("another one answers", || from_outside(world, at).is_some());
+    world.until("another one answers", || from_outside(world, address).is_some());
 
-    let answers = while_asking(world, at, || {
+    let responses = while_asking(world, address, || {
         world.bed.heal().unwrap();
         world.until("it is back", || {
             sh(world, first, "skein node ls").matches("alive").count() == 3 && holders(world).len() == 1
@@ -180,30 +188,30 @@ fn a_load_balancer_s_address_is_on_one_machine_and_leaves_one_that_is_cut_off() 
     });
 
     let second = the_holder(world);
-    assert!(second != first && answers == [Some(format!("{} {OUTSIDE}", names[second]))], "{answers:?}");
+    assert!(second != first && responses == [Some(format!("{} {OUTSIDE}", names[second]))], "{responses:?}");
 
     sh(world, second, &format!("skein delete pod {}", names[second]));
     world.until("it follows its endpoints", || the_holder(world) != second);
 
-    for (range, welcome) in [("192.0.2.0/24", false), ("10.77.0.96/28", true)] {
+    for (range, is_allowed) in [("192.0.2.0/24", false), ("10.77.0.96/28", true)] {
         service(world, "web", json!({"type": "LoadBalancer", "loadBalancerSourceRanges": [range]}));
-        world.until("the ranges count", || from_outside(world, at).is_some() == welcome);
+        world.until("the ranges apply", || from_outside(world, address).is_some() == is_allowed);
     }
 
     sh(world, 0, "skein delete service web");
     world.until("nobody has it", || holders(world).is_empty());
 }
 
-/// The answers that a client gets meanwhile, without repetitions.
-fn while_asking(world: &World, at: &str, act: impl FnOnce() + Send) -> Vec<Option<String>> {
-    let mut answers = vec![from_outside(world, at)];
+/// The distinct consecutive responses that a client gets while `act` runs.
+fn while_asking(world: &World, address: &str, act: impl FnOnce() + Send) -> Vec<Option<String>> {
+    let mut responses = vec![from_outside(world, address)];
     testbed::clock::threads(|scope| {
         let acting = scope.spawn(act);
         while !acting.is_finished() {
-            answers.push(from_outside(world, at));
+            responses.push(from_outside(world, address));
         }
     });
 
-    answers.dedup();
-    answers
+    responses.dedup();
+    responses
 }

@@ -135,9 +135,9 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         store_stream::every_agent_serves_the_store_stream_for_stream_keys_only,
     ];
 
-    let wanted = std::env::var(CASE).unwrap_or_default();
-    let cases: Vec<_> = cases.into_iter().filter(|(name, _)| name.contains(&wanted)).collect();
-    assert!(!cases.is_empty(), "no case has {wanted:?} in its name");
+    let expected = std::env::var(CASE).unwrap_or_default();
+    let cases: Vec<_> = cases.into_iter().filter(|(name, _)| name.contains(&expected)).collect();
+    assert!(!cases.is_empty(), "no case has {expected:?} in its name");
 
     let world = &World::of(3, "shared");
     world.write_kubeconfig();
@@ -150,14 +150,14 @@ fn cases_that_share_a_cluster_pass_beside_each_other() {
         for _ in 0..AT_ONCE {
             scope.spawn(|| {
                 while let Some((name, case)) = next() {
-                    let began = testbed::clock::now();
+                    let started = testbed::clock::now();
                     // A thread of its own: its name stands before the message of a panic.
                     let thread = Builder::new().name(name.into()).spawn_scoped(scope, move || case(world));
                     if thread.unwrap().join().is_err() {
                         failed.lock().push(name);
                     }
 
-                    eprintln!("{name}: {:.1} s", began.elapsed().as_secs_f64());
+                    eprintln!("{name}: {:.1} s", started.elapsed().as_secs_f64());
                 }
             });
         }

@@ -4,7 +4,6 @@ use std::fs;
 
 use testbed::Kind;
 
-use crate::disk::leader;
 use crate::fencing::{beating, first_beat_elsewhere, last_beat};
 use crate::world::World;
 
@@ -27,10 +26,10 @@ fn delay_syncs(world: &World, index: usize, milliseconds: u64) {
     fs::write(world.host(index).srv_path().join("sync-ms"), milliseconds.to_string()).unwrap();
 }
 
-fn until_leader(world: &World, asked: usize, former: Option<usize>) -> usize {
+fn until_leader(world: &World, seen_by: usize, former: Option<usize>) -> usize {
     let mut found = None;
     world.until("there is a new leader", || {
-        found = leader(world, asked);
+        found = world.leader(seen_by);
         found.is_some() && found != former
     });
     found.unwrap()

@@ -123,10 +123,11 @@ fn a_stack_starts_in_order_changes_only_what_differs_and_survives_a_node() {
     let mut wrong = project.clone();
     wrong["services"]["web"]["ports"][0]["published"] = json!("6443");
     refused(world, &wrong, "cannot publish port 6443 on all nodes");
-    wrong = project.clone();
 
+    wrong = project.clone();
     wrong["services"]["setup"]["command"] = json!(["sh", "-c", "exit 1"]);
     refused(world, &wrong, "service setup did not complete: it failed");
+
     wrong = project.clone();
     wrong["services"]["client"]["command"] = json!(["sh", "-c", "sleep 1; exit 7"]);
     write(world, &wrong);

@@ -33,11 +33,13 @@ fn operations_on_a_stalled_volume_fail_with_the_reason_and_block_no_thread_of_th
     let mut grouped = pod_with_claim(world, "grouped", "disk");
     grouped["spec"]["securityContext"]["fsGroup"] = json!(2000);
     world.apply(0, &grouped);
+
     let mut nested = pod("nested", "sleep 9999", "Always");
     nested["spec"]["volumes"] = json!([{"name": "v", "hostPath": {"path": "/srv/disk"}}]);
     nested["spec"]["containers"][0]["volumeMounts"] =
         json!([{"name": "v", "mountPath": "/v", "subPath": "skein-volumes/part"}]);
     world.apply(0, &nested);
+
     sh(world, 0, "skein delete pod deleted && skein delete pvc deleted");
 
     // Only helpers wait for it.

@@ -23,8 +23,8 @@ pub fn set(kind: &str, name: &str, extra: &Value) -> Value {
 }
 
 fn says(world: &World, words: &[&str], expected: &str) {
-    let (code, said) = kubectl(world, words, "");
-    assert!(code == 0 && said.contains(expected), "{words:?}: {said}");
+    let (code, output) = kubectl(world, words, "");
+    assert!(code == 0 && output.contains(expected), "{words:?}: {output}");
 }
 
 pub fn pods_of_a_stateful_set_resolve_each_other_and_survive_a_bad_update(world: &World) {
@@ -50,21 +50,21 @@ pub fn pods_of_a_stateful_set_resolve_each_other_and_survive_a_bad_update(world:
 
     let complete = "partitioned roll out complete: 2 new pods";
     says(world, &["rollout", "status", "sts/ring", "--timeout=60s"], complete);
-    let ask = ["skein", "exec", "ring-0", "--", "wget", "-q", "-O", "-", "http://ring-1.ring:8080"];
-    assert_eq!(world.run(1, &ask), "ring-1\n");
+    let fetch = ["skein", "exec", "ring-0", "--", "wget", "-q", "-O", "-", "http://ring-1.ring:8080"];
+    assert_eq!(world.run(1, &fetch), "ring-1\n");
 
     let volume = world.get(0, "pvc", "data-ring-1")["spec"]["volumeName"].clone();
     says(world, &["set", "image", "sts/ring", "c=missing:1"], "image updated");
     world.until("the last one cannot start", || {
         let pod = world.get(0, "pod", "ring-1");
-        let waits = pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();
-        pod["spec"]["containers"][0]["image"] == "missing:1" && waits.is_string()
+        let reason = pod["status"]["containerStatuses"][0]["state"]["waiting"]["reason"].clone();
+        pod["spec"]["containers"][0]["image"] == "missing:1" && reason.is_string()
     });
 
     assert_eq!(world.get(0, "pod", "ring-0")["spec"]["containers"][0]["image"], "small:1");
     says(world, &["rollout", "undo", "sts/ring"], "rolled back");
     says(world, &["rollout", "status", "sts/ring", "--timeout=60s"], complete);
-    assert_eq!(world.run(1, &ask), "ring-1\n");
+    assert_eq!(world.run(1, &fetch), "ring-1\n");
     assert_eq!(world.get(0, "pvc", "data-ring-1")["spec"]["volumeName"], volume);
 
     says(world, &["rollout", "history", "sts/ring"], "\n2         <none>\n3         <none>\n");
@@ -90,8 +90,8 @@ pub fn a_daemon_set_runs_and_is_updated_on_every_node(world: &World) {
 
     let version = || {
         let pods = world.get_list(0, "pods");
-        let own = pods.into_iter().filter(|pod| pod["metadata"]["labels"]["app"] == "each");
-        own.map(|pod| pod["spec"]["containers"][0]["env"][0]["value"].clone()).collect::<Vec<_>>()
+        let daemons = pods.into_iter().filter(|pod| pod["metadata"]["labels"]["app"] == "each");
+        daemons.map(|pod| pod["spec"]["containers"][0]["env"][0]["value"].clone()).collect::<Vec<_>>()
     };
 
     says(world, &["set", "env", "ds/each", "VERSION=2"], "env updated");

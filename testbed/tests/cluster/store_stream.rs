@@ -11,7 +11,6 @@ use testbed::bench::store::stream::Client;
 use testbed::bench::store::{Access, ours};
 use testbed::clock;
 
-use crate::disk;
 use crate::world::World;
 
 fn put(key: &str, value: &str) -> Transaction {
@@ -65,13 +64,13 @@ pub fn every_agent_serves_the_store_stream_for_stream_keys_only(world: &World) {
             assert!(matches!(answer, Answer::Refused(_)), "{answer:?}");
         }
 
-        let stranger = Access {
+        let anonymous = Access {
             tls: Arc::new(ours::without_certificate(&access.tls)),
             server_name: access.server_name,
             port: access.port,
         };
 
-        let answer = match Client::connect(&stranger, address(0)).await {
+        let answer = match Client::connect(&anonymous, address(0)).await {
             Ok(client) => client.ask(get("stream/0", Read::Local)).await,
             Err(error) => Err(error),
         };
@@ -97,31 +96,31 @@ fn a_stream_waits_for_a_future_revision_with_a_timeout() {
             Answer::Done { revision } => revision,
             answer => panic!("{answer:?}"),
         };
-        let wanted = Revision(now.0 + AHEAD);
-        let mut waits = std::pin::pin!(far.ask(get("stream/last", Read::AtLeast(wanted))));
+        let expected = Revision(now.0 + AHEAD);
+        let mut pending = std::pin::pin!(far.ask(get("stream/last", Read::AtLeast(expected))));
 
         // A later request is answered while this one is pending.
         let seen = tokio::select! {
             biased;
-            answer = &mut waits => panic!("it did not wait: {answer:?}"),
+            answer = &mut pending => panic!("it did not wait: {answer:?}"),
             answer = far.ask(get("stream/first", Read::Local)) => answer.unwrap(),
         };
-        assert!(matches!(seen, Answer::Entry { revision, .. } if revision < wanted), "{seen:?}");
+        assert!(matches!(seen, Answer::Entry { revision, .. } if revision < expected), "{seen:?}");
 
         for n in 0..AHEAD {
             near.put(b"stream/last", n.to_string().as_bytes()).await.unwrap();
         }
 
-        match waits.await.unwrap() {
-            Answer::Entry { revision, entry: Some(_) } => assert!(revision >= wanted, "{revision:?}"),
+        match pending.await.unwrap() {
+            Answer::Entry { revision, entry: Some(_) } => assert!(revision >= expected, "{revision:?}"),
             answer => panic!("{answer:?}"),
         }
 
-        let began = clock::now();
-        let answer = far.ask(get("stream/last", Read::AtLeast(Revision(wanted.0 + 1_000_000)))).await;
+        let started = clock::now();
+        let answer = far.ask(get("stream/last", Read::AtLeast(Revision(expected.0 + 1_000_000)))).await;
         assert!(matches!(answer, Ok(Answer::NoLeader(_))), "{answer:?}");
 
-        let waited = began.elapsed();
+        let waited = started.elapsed();
         assert!((2_500..8_000).contains(&waited.as_millis()), "it gave up after {waited:?}");
     };
 
@@ -135,7 +134,7 @@ fn a_leader_without_followers_returns_errors_and_recovers() {
     let access = ours::access(&world.api(0)).unwrap();
     let mut leader = None;
     world.until("somebody leads", || {
-        leader = disk::leader(&world, 0);
+        leader = world.leader(0);
         leader.is_some()
     });
 
@@ -157,7 +156,8 @@ fn a_leader_without_followers_returns_errors_and_recovers() {
             match client.ask(get("stream/before", Read::Linearizable)).await.unwrap() {
                 Answer::NoLeader(_) => {}
                 answer => {
-                    break assert!(matches!(answer, Answer::Entry { entry: Some(_), .. }), "{answer:?}");
+                    assert!(matches!(answer, Answer::Entry { entry: Some(_), .. }), "{answer:?}");
+                    break;
                 }
             }
         }

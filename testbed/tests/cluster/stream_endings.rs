@@ -77,8 +77,7 @@ impl<'a> Container<'a> {
 
 /// What `sha256sum` prints for this input.
 fn checksum(bytes: &[u8]) -> String {
-    let hex: String = digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{hex}  -\n")
+    format!("{}  -\n", hex::encode(digest(&SHA256, bytes)))
 }
 
 /// A script that waits for the file `go-NAME`, and then writes more than a pipe holds.

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use testbed::Kind;
 
+use crate::cases::{cases, run_in_order};
 use crate::images::image_with;
 use crate::world::{World, app, pod};
 
@@ -104,14 +105,20 @@ fn a_namespace_admin_stays_within_the_namespace_also_after_the_leader_dies() {
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/ann/rolebindings";
     world.api(ann.host).post(bindings, &binding("admin")).unwrap();
     world.until("the role is complete", || ann.send("GET", PODS, &json!({})).starts_with("HTTP/1.1 200"));
-    pod_security_applies_to_new_pods_only(ann);
 
-    other_networks_need_a_grant(ann);
-    private_images_need_access(ann);
-    images_pulled_by_others_need_credentials(ann);
-    ingresses_stay_within_the_namespace(ann);
-    a_change_of_classes_gives_away_no_host(ann);
+    run_in_order(cases![
+        pod_security_applies_to_new_pods_only(ann),
+        other_networks_need_a_grant(ann),
+        private_images_need_access(ann),
+        images_pulled_by_others_need_credentials(ann),
+        ingresses_stay_within_the_namespace(ann),
+        a_change_of_classes_gives_away_no_host(ann),
+        restrictions_hold_after_failover(ann),
+    ]);
+}
 
+fn restrictions_hold_after_failover(ann: Ann<'_>) {
+    let world = ann.world;
     let leader = world.status(ann.host).unwrap()["leader"].clone();
     world.bed.hosts().iter().find(|host| leader == host.name()).unwrap().kill(Kind::Silent).unwrap();
     world.until("another node leads", || {
@@ -316,7 +323,7 @@ fn images_pulled_by_others_need_credentials(ann: Ann<'_>) {
         "mkdir -p /etc/skein/certs.d/corp.test && printf '{hosts}' > /etc/skein/certs.d/corp.test/hosts.toml"
     );
     for host in 0..3 {
-        drop(world.run(host, &["sh", "-c", &line]));
+        world.run(host, &["sh", "-c", &line]);
     }
 
     add_pull_secret(ann, "default", "corp", "corp.test", "secret");

@@ -12,6 +12,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::Kind;
 
+use crate::cases::{Stage, cases, run_stages};
 use crate::ingress::{curl, ingress};
 use crate::services::{service, sh};
 use crate::world::World;
@@ -27,25 +28,22 @@ touch /v/$0.up; until test -e /v/$0.exit; do sleep 0.2; done; busybox rm -f /v/$
 #[test]
 fn probes_hooks_and_endpoints_behave_as_in_kubernetes() {
     let world = &World::of(3, "termination");
-    let cases: [fn(&World); 9] = [
-        a_hung_container_becomes_unready_and_delays_no_other,
-        a_post_start_hook_delays_only_readiness_and_later_containers,
-        a_start_on_a_stalled_volume_delays_no_probe_or_stop,
-        a_container_that_cannot_start_delays_no_other,
-        hooks_run_at_once_and_sidecars_stop_last,
-        a_terminating_pod_serves_until_another_is_ready,
-        a_sidecars_ports_are_published,
-        probes_follow_redirects,
-        pods_that_cannot_run_fail_with_the_kubelets_reasons,
+
+    let concurrent = cases![
+        a_hung_container_becomes_unready_and_delays_no_other(world),
+        a_post_start_hook_delays_only_readiness_and_later_containers(world),
+        a_start_on_a_stalled_volume_delays_no_probe_or_stop(world),
+        a_container_that_cannot_start_delays_no_other(world),
+        hooks_run_at_once_and_sidecars_stop_last(world),
+        a_terminating_pod_serves_until_another_is_ready(world),
+        a_sidecars_ports_are_published(world),
+        probes_follow_redirects(world),
+        pods_that_cannot_run_fail_with_the_kubelets_reasons(world),
     ];
 
-    testbed::clock::threads(|scope| {
-        for case in cases {
-            scope.spawn(move || case(world));
-        }
-    });
+    let last = cases![a_terminating_peer_keeps_its_name_until_its_node_dies(world)];
 
-    a_terminating_peer_keeps_its_name_until_its_node_dies(world);
+    run_stages([Stage::concurrent(concurrent), Stage::in_order(last)]);
 }
 
 fn a_hung_container_becomes_unready_and_delays_no_other(world: &World) {
@@ -358,7 +356,7 @@ impl<'a> TestPod<'a> {
             .as_array()
             .into_iter()
             .flatten()
-            .any(|one| one["type"] == "Ready" && one["status"] == "True")
+            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
     }
 
     fn until(&self, pointer: &str, expected: impl Into<Value>) {

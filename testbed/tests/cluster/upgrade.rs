@@ -11,7 +11,6 @@ mod release;
 #[path = "upgrade/stateful.rs"]
 mod stateful;
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
@@ -19,8 +18,8 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use testbed::bed::cgroups;
+use testbed::images;
 use testbed::wire::Bind;
-use testbed::{Bed, BedConfig, images};
 
 use crate::leaks::traces;
 use crate::released::holds;
@@ -34,24 +33,21 @@ const INSTALLED: &str = "/srv/bin/skein";
 const OLD: &str = "/usr/local/bin/skein-released";
 const NEW: &str = "/usr/local/bin/skein";
 const HOSTS: usize = 3;
-/// Between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A cluster whose machines have the release installed.
+/// A cluster whose nodes have the release installed.
 fn released(release: Release) -> World {
     let commit = release.commit;
     let source = images::cache().join("released").join(commit).join("skein");
     assert!(source.exists(), "there is no binary of the release: run scripts/released.sh {commit}");
 
-    let directory =
-        PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("upgrade-{}", std::process::id()));
-    let mut config = BedConfig::new("upgrade", HOSTS, directory);
+    let mut config = World::config(HOSTS, "upgrade");
     config.binds.push(Bind { source, target: OLD.into(), writable: false });
 
-    // Commands too are those of the installed binary.
+    // Commands also use the installed binary.
     config.env.push(("PATH".into(), "/srv/bin:/usr/sbin:/usr/bin:/sbin:/bin".into()));
 
-    let world = World { bed: Bed::create(config).unwrap() };
+    let world = World::with_config(config);
     for index in 0..HOSTS {
         install(&world, index, OLD);
         start(&world, index);
@@ -67,7 +63,7 @@ fn released(release: Release) -> World {
     world
 }
 
-/// As `scripts/install.sh` does: beside the old file, then over it.
+/// Like `scripts/install.sh`, writes beside the old file and then renames.
 fn install(world: &World, index: usize, binary: &str) {
     let line = format!("install -D -m 0755 {binary} {INSTALLED}.new && mv {INSTALLED}.new {INSTALLED}");
     world.run(index, &["sh", "-c", &line]);
@@ -79,7 +75,7 @@ pub fn start(world: &World, index: usize) {
     host.start_program_as_agent(words.map(String::from).to_vec(), true).unwrap();
 }
 
-/// An agent that is `slow` stays away for longer than a death takes.
+/// With `slow`, the agent stays down for longer than it takes to declare a node dead.
 fn upgrade(world: &World, index: usize, slow: bool) {
     install(world, index, NEW);
     world.host(index).stop_agent(Signal::SIGTERM).unwrap();
@@ -123,17 +119,17 @@ fn until_vouched_for(world: &World, index: usize) {
                 .as_array()
                 .into_iter()
                 .flatten()
-                .any(|one| one["reason"] == "AgentAway")
+                .any(|condition| condition["reason"] == "AgentAway")
         });
     }
 
     let line = format!("not dead node={}", world.host(index).name());
-    let told = || -> usize {
+    let vouch_count = || -> usize {
         let logs = world.bed.hosts().iter().map(|host| world.bed.logs(host.name()).unwrap());
         logs.map(|log| log.matches(&line).count()).sum()
     };
-    let before = told();
-    world.until("a voter vouches for the machine", || told() > before);
+    let before = vouch_count();
+    world.until("a voter vouches for the machine", || vouch_count() > before);
 }
 
 fn is_whole(status: &Value) -> bool {
@@ -150,27 +146,22 @@ pub fn builds(world: &World, through: usize) -> Vec<String> {
     table.lines().skip(1).map(|row| row.split_whitespace().skip(5).collect::<Vec<_>>().join(" ")).collect()
 }
 
-fn leader(world: &World) -> usize {
-    let status = world.status(0).unwrap();
-    (0..HOSTS).find(|index| status["leader"] == world.host(*index).name()).unwrap()
-}
-
-/// Whether the service answers at a machine's node port.
+/// Whether the Service responds on a node's NodePort.
 fn serves(world: &World, index: usize) -> bool {
     let port = format!("{}:30080", world.host(index).address());
     world.http(&port).is_some_and(|text| text.ends_with("hello\n"))
 }
 
-/// Asks every machine's node port in turn until the other end of `stop` is gone. How many were answered, and who did not when.
+/// Requests each node's NodePort in turn until the sender of `stop` is dropped. Returns the successes' count and the failures.
 fn ask(world: &World, stop: &Receiver<()>) -> (usize, Vec<String>) {
     let mut answered = 0;
     let mut failed = Vec::new();
-    let began = testbed::clock::now();
+    let started = testbed::clock::now();
     for index in (0..HOSTS).cycle() {
         if serves(world, index) {
             answered += 1;
         } else {
-            failed.push(format!("{} after {:.1?}", world.host(index).name(), began.elapsed()));
+            failed.push(format!("{} after {:.1?}", world.host(index).name(), started.elapsed()));
         }
 
         if stop.recv_timeout(PAUSE) != Err(RecvTimeoutError::Timeout) {
@@ -188,7 +179,7 @@ fn pod_on(world: &World, index: usize, line: &str) -> Value {
     pod
 }
 
-/// A pod that asks the service from inside, and ends by itself when it is told to.
+/// A pod that keeps requesting the Service, and exits cleanly on SIGTERM.
 fn client(world: &World, index: usize, service: &str) -> Value {
     let line = format!(
         "trap 'echo told to end >/srv/end; exit 0' TERM
@@ -197,21 +188,20 @@ fn client(world: &World, index: usize, service: &str) -> Value {
     let mut client = pod_on(world, index, &line);
     let spec = &mut client["spec"];
     spec["terminationGracePeriodSeconds"] = json!(60);
-
     spec["volumes"] = json!([{"name": "srv", "hostPath": {"path": "/srv"}}]);
     spec["containers"][0]["volumeMounts"] = json!([{"name": "srv", "mountPath": "/srv"}]);
 
     client
 }
 
-/// What a machine's client has said, as another machine shows it.
+/// The log of a node's client pod, read through node `through`.
 fn said(world: &World, through: usize, index: usize) -> Vec<String> {
     let name = format!("on-{}", world.host(index).name());
     let log = world.host(through).run(["skein", "logs", &name]).unwrap().stdout;
     log.lines().map(String::from).collect()
 }
 
-/// Six pods behind a service, and on each machine one that asks it.
+/// Six pods behind a Service, and a client pod on each node.
 fn start_pods(world: &World) {
     world.apply(0, &app("web", 6));
     world.apply(0, &json!({
@@ -231,20 +221,20 @@ fn start_pods(world: &World) {
     }
 }
 
-/// Everything that somebody asked for, as everybody sees it, without what changes by itself.
+/// The objects that users created, without the fields that change by themselves.
 fn objects(world: &World, through: usize) -> Vec<Value> {
     let paths = ["api/v1/namespaces", "api/v1/nodes", "api/v1/pods", "api/v1/services", "api/v1/configmaps"]
         .into_iter()
         .chain(["apis/apps/v1/deployments", "apis/apps/v1/replicasets", "apis/skein.dev/v1/images"]);
     let list =
         |path| world.api(through).get(&format!("/{path}")).unwrap()["items"].as_array().unwrap().clone();
-    let kept = |object: Value| {
+    let stable_fields = |object: Value| {
         let metadata = ["namespace", "name", "uid"].map(|field| object["metadata"][field].clone());
         json!({"metadata": metadata, "spec": object["spec"], "data": object["data"]})
     };
-    let asked_for = |object: &Value| object["metadata"]["name"] != "kube-root-ca.crt";
+    let is_user_object = |object: &Value| object["metadata"]["name"] != "kube-root-ca.crt";
 
-    paths.flat_map(list).filter(asked_for).map(kept).collect()
+    paths.flat_map(list).filter(is_user_object).map(stable_fields).collect()
 }
 
 /// The pids of each node's containers, as the node sees them: the processes that are the first in a nested pid namespace.
@@ -255,20 +245,20 @@ fn pids(world: &World) -> Vec<String> {
     pids
 }
 
-/// What of each running pod an upgrade must not touch, and when its first process started, which only its kernel knows.
+/// What an upgrade must not change about each running pod, including the start time of its first process.
 fn pods(world: &World, through: usize) -> Vec<Value> {
     let list = world.api(through).get("/api/v1/namespaces/default/pods").unwrap();
-    let kept = |pod: &Value| {
+    let stable_fields = |pod: &Value| {
         let name = pod["metadata"]["name"].as_str().unwrap();
         let mut process = String::new();
 
-        // A connection to the agent of before may break first.
+        // A connection to the previous agent may fail first.
         world.until("exec reaches the pod", || {
-            let asked =
+            let output =
                 world.host(through).run(["skein", "exec", name, "--", "cat", "/proc/1/stat"]).unwrap();
-            let answered = asked.success();
-            process = asked.stdout;
-            answered
+            let succeeded = output.success();
+            process = output.stdout;
+            succeeded
         });
 
         let container = &pod["status"]["containerStatuses"][0];
@@ -284,11 +274,11 @@ fn pods(world: &World, through: usize) -> Vec<Value> {
         .unwrap()
         .iter()
         .filter(|pod| pod["status"]["phase"] == "Running")
-        .map(kept)
+        .map(stable_fields)
         .collect()
 }
 
-/// Everybody takes writes, and everybody shows them.
+/// Writes through every node, and reads each write through every node.
 fn write_through_all(world: &World, round: usize) {
     for through in 0..HOSTS {
         let name = format!("round{round}-{}", world.host(through).name());
@@ -303,7 +293,7 @@ fn write_through_all(world: &World, round: usize) {
     }
 }
 
-/// Upgrades all machines, the leader first, and looks at everything after each.
+/// Upgrades all nodes, the leader first, and checks the workloads after each.
 fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
     let pids_before = pids(world);
     let version = |index: usize| world.status(index).map(|status| status["version"]["cluster"].clone());
@@ -311,10 +301,10 @@ fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
     let newest = Some(json!(raft_store::Supported::OURS.newest.0));
     assert_ne!(old, newest, "there is something to raise");
 
-    let first = leader(world);
+    let first = world.leader(0).unwrap();
     for (round, index) in (first..first + HOSTS).map(|index| index % HOSTS).enumerate() {
         assert_eq!(version(0), old, "not raised before the last one");
-        let said_before: Vec<usize> = (0..HOSTS).map(|client| said(world, index, client).len()).collect();
+        let log_lengths: Vec<usize> = (0..HOSTS).map(|client| said(world, index, client).len()).collect();
 
         // Until one voter is upgraded, the first release takes a slow restart for a death.
         upgrade(world, index, round > 0 || release != FIRST);
@@ -331,8 +321,8 @@ fn upgrade_all(world: &World, release: Release, pods_before: &[Value]) {
 
         for through in 0..HOSTS {
             assert_eq!(pods(world, through), pods_before, "round {round}, by {}", world.host(through).name());
-            for (client, before) in said_before.iter().enumerate() {
-                world.until("its client goes on", || said(world, through, client).len() > *before);
+            for (client, before) in log_lengths.iter().enumerate() {
+                world.until("its client continues", || said(world, through, client).len() > *before);
             }
         }
     }
@@ -398,24 +388,24 @@ fn keeps_workloads(release: Release, upgrade: impl FnOnce(&World, &[Value])) {
     assert_eq!(pods_before.len(), 6 + HOSTS + stateful_pods, "{pods_before:?}");
 
     let (answered, failed) = testbed::clock::threads(|scope| {
-        let (going, stop) = channel::<()>();
+        let (running, stop) = channel::<()>();
         let world = &world;
         let requests = scope.spawn(move || ask(world, &stop));
         upgrade(world, &pods_before);
         until_version_is_raised(world);
-        drop(going);
+        drop(running);
 
         requests.join().unwrap()
     });
 
     assert_eq!((pods(&world, 0), pids(&world)), (pods_before.clone(), pids_before));
 
-    // Traffic is the kernel's: an agent that is away holds up none of it.
+    // The kernel forwards the traffic, so a stopped agent delays none of it.
     assert!(answered > 0 && failed.is_empty(), "{answered} answered, but not {failed:#?}");
 
     for index in 0..HOSTS {
-        let said = said(&world, 0, index);
-        assert!(said.iter().all(|line| line == "answered"), "{said:?}");
+        let log = said(&world, 0, index);
+        assert!(log.iter().all(|line| line == "answered"), "{log:?}");
     }
 
     // An upgrade neither opens nor closes a port on a further address. Before 0.2.0, only the primary one answered.
@@ -564,13 +554,13 @@ fn upgrades_one_node_and_rolls_back(release: Release) {
     start_pods(&world);
 
     let before = pods(&world, 0);
-    let index = (leader(&world) + 1) % HOSTS;
+    let index = (world.leader(0).unwrap() + 1) % HOSTS;
     let _stand_in =
         (release == FIRST).then(|| world.host(index).spawn([NEW, "agent", "--stand-in"]).unwrap());
     upgrade(&world, index, true);
     write_through_all(&world, 0);
-    install(&world, index, OLD);
 
+    install(&world, index, OLD);
     world.host(index).stop_agent(Signal::SIGKILL).unwrap();
     until_vouched_for(&world, index);
     start(&world, index);

@@ -55,23 +55,24 @@ fn a_valid_binary_is_installed_on_every_node_and_an_invalid_one_on_none() {
 
     // The ELF header's machine type: RISC-V.
     sh(world, 0, r"cd /srv; { head -c 18 good; printf '\363'; tail -c +20 good; } > foreign");
-    let said = upgrade("/srv/foreign");
-    assert!(said.contains("nothing was upgraded: host1 needs a binary for a"), "{said}");
+    let output = upgrade("/srv/foreign");
+    assert!(output.contains("nothing was upgraded: host1 needs a binary for a"), "{output}");
     assert!(upgrade("/srv/good /srv/bin/skein").contains("several files are for"));
 
-    let said = upgrade("/srv/bad --timeout 2");
+    let output = upgrade("/srv/bad --timeout 2");
     assert!(
-        said.contains("rolled back to the old binary\nStopped after 0 of 2") && said.ends_with("code 1\n"),
-        "{said}"
+        output.contains("rolled back to the old binary\nStopped after 0 of 2")
+            && output.ends_with("code 1\n"),
+        "{output}"
     );
 
-    world.until("both are well", || sh(world, 0, "skein node ls").matches("alive").count() == 2);
-    let said = upgrade("/srv/good");
+    world.until("both nodes are alive", || sh(world, 0, "skein node ls").matches("alive").count() == 2);
+    let output = upgrade("/srv/good");
     assert!(
-        said.ends_with(
+        output.ends_with(
             "host2: upgraded\nNode 2 of 2, host1…\nhost1: upgraded\nAll 2 nodes run the new binary.\ncode 0\n"
         ),
-        "{said}"
+        "{output}"
     );
 
     for host in [0, 1] {
@@ -110,10 +111,10 @@ fn only_the_node_that_is_being_upgraded_survives_a_partition_of_several_seconds(
         world.until("all nodes are alive", || states() == ["alive"; 3]);
     };
     let fails_over_quickly = |index: usize| {
-        let began = testbed::clock::now();
+        let started = testbed::clock::now();
         isolate(index);
         world.until("the node is dead", || states()[index] == "dead");
-        assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+        assert!(started.elapsed() < Duration::from_secs(20), "{:?}", started.elapsed());
         heal();
     };
 

@@ -12,6 +12,7 @@ use testbed::bench::store::stream::Client;
 use testbed::bench::store::{Access, ours};
 use testbed::host::{Command, Process};
 
+use crate::cases::{cases, run_in_order};
 use crate::world::{World, app};
 
 const NODES: usize = 3;
@@ -158,13 +159,15 @@ fn a_user_works_from_a_laptop_through_node_failures_until_revoked() {
     ann.fails("skein get pods", "skein auth can-i --list");
     root(world, 0, "skein create rolebinding ann -n shop --clusterrole admin --user ann");
 
-    a_namespace_admin_uses_the_everyday_commands(&ann);
-    other_commands_and_clusters_fail_with_the_remedy(&ann);
-    a_registry_administrator_has_no_api_rights_and_leaves_no_credential_behind(world);
-    issuing_needs_the_right_to_impersonate(&ann);
-    revocation_and_expiry_end_open_streams(world);
-    the_cli_fails_over(&ann);
-    a_restored_cluster_has_the_users_but_no_credentials(world);
+    run_in_order(cases![
+        a_namespace_admin_uses_the_everyday_commands(&ann),
+        other_commands_and_clusters_fail_with_the_remedy(&ann),
+        a_registry_administrator_has_no_api_rights_and_leaves_no_credential_behind(world),
+        issuing_needs_the_right_to_impersonate(&ann),
+        revocation_and_expiry_end_open_streams(world),
+        the_cli_fails_over(&ann),
+        a_restored_cluster_has_the_users_but_no_credentials(world),
+    ]);
 }
 
 fn a_namespace_admin_uses_the_everyday_commands(ann: &Account<'_>) {
@@ -327,7 +330,7 @@ fn revocation_and_expiry_end_open_streams(world: &World) {
     }
 
     world.until("the store stream is closed", || runtime.block_on(store.put(b"stream/a", b"")).is_err());
-    for node in nodes.iter() {
+    for node in &nodes {
         node.fails("skein get pods", REJECTED);
     }
 

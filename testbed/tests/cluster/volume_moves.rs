@@ -220,9 +220,9 @@ fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
     xattr::set(db.directory().join("d/file"), "user.note", b"\0kept").unwrap();
 
     let before = db.shell(LISTING);
-    let refused = |words: &[&str], wanted: &str| {
-        let said = world.fails(WITNESS, &[&["skein"], words].concat());
-        assert!(said.contains(wanted), "{said}");
+    let refused = |words: &[&str], expected: &str| {
+        let output = world.fails(WITNESS, &[&["skein"], words].concat());
+        assert!(output.contains(expected), "{output}");
     };
     refused(&["volume", "move", "none", to], "no such volume");
     refused(&["volume", "move", "data-db-0", "host3"], "pod db-0 does not fit there");
@@ -251,8 +251,8 @@ fn a_volume_moves_with_all_its_metadata_and_a_drain_moves_it_back() {
     refused(&["node", "drain", from, "--move-volumes"], "--reschedule applies only to a failed node");
     db.skein(&["rm", "-f", "other"]);
 
-    let said = db.skein(&["volume", "move", "data-db-0", to]);
-    assert!(said.contains(&format!("Volumes data-db-0, wal-db-0 are now on {to}")), "{said}");
+    let output = db.skein(&["volume", "move", "data-db-0", to]);
+    assert!(output.contains(&format!("Volumes data-db-0, wal-db-0 are now on {to}")), "{output}");
     assert_eq!(db.check("moved"), 1 - source);
     assert_eq!(db.shell(LISTING), before);
     assert_eq!(xattr::get(db.directory().join("hard"), "user.note").unwrap().unwrap(), b"\0kept");
@@ -333,10 +333,10 @@ fn a_partition_a_cancellation_and_a_full_disk_leave_the_volume_on_its_node() {
     let reason = db.until_ended(&path)["reason"].to_string();
     assert!(reason.contains("not enough disk space") || reason.contains("No space left"), "{reason}");
     assert_eq!(db.check("full during the copy"), source);
-    let said = world.fails(WITNESS, &["skein", "volume", "move", "data-db-0", to]);
+    let output = world.fails(WITNESS, &["skein", "volume", "move", "data-db-0", to]);
     assert!(
-        said.contains("not enough disk space") && said.contains(&format!("unchanged on {from}")),
-        "{said}"
+        output.contains("not enough disk space") && output.contains(&format!("unchanged on {from}")),
+        "{output}"
     );
     assert_eq!(db.check("too small from the start"), source);
 }

@@ -23,17 +23,18 @@ fn using(claim: &str, name: &str, line: &str) -> Value {
     pod
 }
 
-fn says(world: &World, name: &str, wanted: &str) {
-    world
-        .until("it has told", || world.host(0).run(["skein", "logs", name]).unwrap().stdout.contains(wanted));
+fn says(world: &World, name: &str, expected: &str) {
+    world.until("the pod has logged the text", || {
+        world.host(0).run(["skein", "logs", name]).unwrap().stdout.contains(expected)
+    });
 }
 
-/// Where the claim's data lies, as this machine sees the host's disk.
+/// The claim's directory, as a path on the test machine.
 fn directory(world: &World, claim: &str) -> PathBuf {
     let name = world.get(0, "pvc", claim)["spec"]["volumeName"].as_str().unwrap().to_string();
     let volume = world.get(0, "pv", &name);
-    let node = &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0]["matchExpressions"][0]["values"]
-        [0];
+    let term = &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0];
+    let node = &term["matchExpressions"][0]["values"][0];
     let host = world.bed.hosts().iter().find(|host| host.name() == node.as_str().unwrap()).unwrap();
     let path = volume["spec"]["local"]["path"].as_str().unwrap();
 
@@ -48,17 +49,17 @@ pub fn data_outlives_its_pod_and_goes_with_its_claim(world: &World) {
     world.apply(0, &claim("notes"));
     assert!(kubectl(&["get", "pvc", "notes"]).contains("Pending"));
 
-    let mut writes =
+    let mut writer =
         using("notes", "writes", "mkdir /data/sub; echo kept > /data/sub/file; echo done; sleep 999");
-    writes["spec"]["securityContext"] = json!({"runAsUser": 1000, "fsGroup": 2000});
-    world.apply(0, &writes);
+    writer["spec"]["securityContext"] = json!({"runAsUser": 1000, "fsGroup": 2000});
+    world.apply(0, &writer);
     says(world, "writes", "done");
     let directory = directory(world, "notes");
     assert_eq!(std::fs::metadata(directory.join("sub/file")).unwrap().gid(), 2000);
 
     let listed = kubectl(&["get", "pvc,pv,sc"]);
-    for wanted in ["local-path (default)", "default/notes", "WaitForFirstConsumer", "64Mi", "RWO"] {
-        assert!(listed.contains(wanted), "{wanted}: {listed}");
+    for expected in ["local-path (default)", "default/notes", "WaitForFirstConsumer", "64Mi", "RWO"] {
+        assert!(listed.contains(expected), "{expected}: {listed}");
     }
 
     let described = kubectl(&["describe", "pvc", "notes"]);
@@ -69,10 +70,10 @@ pub fn data_outlives_its_pod_and_goes_with_its_claim(world: &World) {
 
     kubectl(&["delete", "pod", "writes"]);
 
-    let mut reads = using("notes", "reads", "cat /data/file; touch /data/new || echo refused; sleep 999");
-    reads["spec"]["volumes"][0]["persistentVolumeClaim"]["readOnly"] = json!(true);
-    reads["spec"]["containers"][0]["volumeMounts"][0]["subPath"] = json!("sub");
-    world.apply(0, &reads);
+    let mut reader = using("notes", "reads", "cat /data/file; touch /data/new || echo refused; sleep 999");
+    reader["spec"]["volumes"][0]["persistentVolumeClaim"]["readOnly"] = json!(true);
+    reader["spec"]["containers"][0]["volumeMounts"][0]["subPath"] = json!("sub");
+    world.apply(0, &reader);
     says(world, "reads", "kept\n");
     says(world, "reads", "refused");
     kubectl(&["delete", "pvc", "notes", "--wait=false"]);
@@ -94,9 +95,9 @@ fn a_pod_waits_for_the_dead_machine_that_has_its_data_and_finds_it_there() {
 
     for (data, user) in [("data", "writes"), ("unwanted", "also")] {
         world.apply(0, &claim(data));
-        let mut writes = using(data, user, "echo kept > /data/file; sync; echo done; sleep 999");
-        writes["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": name});
-        world.apply(0, &writes);
+        let mut writer = using(data, user, "echo kept > /data/file; sync; echo done; sleep 999");
+        writer["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": name});
+        world.apply(0, &writer);
         says(&world, user, "done");
     }
 
@@ -111,15 +112,15 @@ fn a_pod_waits_for_the_dead_machine_that_has_its_data_and_finds_it_there() {
     world.run(0, &["skein", "delete", "pvc", "unwanted"]);
     world.apply(0, &using("data", "reads", "cat /data/file; sleep 999"));
 
-    let wanted =
+    let expected =
         format!("The data of persistentvolumeclaim \"data\" is on node {name}, which is unreachable");
     world.until("the pod says what it waits for", || {
         world.get(0, "pod", "reads")["status"]["conditions"][0]["message"]
             .as_str()
-            .is_some_and(|text| text.contains(&wanted))
+            .is_some_and(|text| text.contains(&expected))
     });
 
-    assert!(world.run(0, &["skein", "events"]).contains(&wanted));
+    assert!(world.run(0, &["skein", "events"]).contains(&expected));
     assert!(unwanted.exists());
 
     world.host(victim).boot().unwrap();

@@ -16,15 +16,8 @@ fn voters(world: &World, index: usize) -> Vec<String> {
     voters.iter().filter_map(Value::as_str).map(String::from).collect()
 }
 
-fn state_of(world: &World, index: usize, name: &str) -> String {
-    let status = world.status(index).unwrap_or_default();
-    let members = status["members"].as_array().cloned().unwrap_or_default();
-    let found = members.into_iter().find(|member| member["name"] == name).unwrap_or_default();
-    found["state"].as_str().unwrap_or("").into()
-}
-
-/// The longest that a leader's death may keep anybody from the API: its silence is noticed, another one is elected, all hear of it.
-/// (Seen: 0.7 to 1.2 s with seven agents and builds on two cores. A request that met nobody takes three seconds and is asked again.)
+/// The longest API outage that a leader's death may cause. It is usually about a second, but a request that reaches no
+/// leader takes three seconds to fail.
 const WITHOUT: Duration = Duration::from_secs(4);
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -33,27 +26,33 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 fn write(world: &World, index: usize, name: &str) {
     let document = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
     world.until("a write succeeds", || {
-        let answer = world.api(index).post(MAPS, &document);
-        answer.is_ok() || answer.is_err_and(|error| error.to_string().contains("already exists"))
+        let response = world.api(index).post(MAPS, &document);
+        response.is_ok() || response.is_err_and(|error| error.to_string().contains("already exists"))
     });
 }
 
-/// Everybody reads the newest state and writes, all the while, each by a machine of its own for as long as that lives.
+/// A reader and a writer on every node, which run until that node is killed.
 struct Load<'a> {
     world: &'a World,
-    /// Of each machine, whether its clients end.
+    /// For each node, whether its clients must stop.
     over: Vec<AtomicBool>,
-    /// Since when each client waits, by its machine and whether it writes.
+    /// The start of each pending request, by node and by whether the client writes.
     asking: Mutex<BTreeMap<(usize, bool), Instant>>,
-    /// When an answer came, after how long.
+    /// The time and the latency of each response.
     answers: Mutex<Vec<(Instant, Duration)>>,
     written: Mutex<Vec<String>>,
 }
 
 impl Load<'_> {
     fn of(world: &World) -> Load<'_> {
-        let over = world.bed.hosts().iter().map(|_| AtomicBool::new(false)).collect();
-        Load { world, over, asking: Mutex::default(), answers: Mutex::default(), written: Mutex::default() }
+        let stopped = world.bed.hosts().iter().map(|_| AtomicBool::new(false)).collect();
+        Load {
+            world,
+            over: stopped,
+            asking: Mutex::default(),
+            answers: Mutex::default(),
+            written: Mutex::default(),
+        }
     }
 
     fn end(&self, index: usize) {
@@ -61,19 +60,19 @@ impl Load<'_> {
     }
 
     fn has_ended(&self, index: usize) -> bool {
-        self.asking.lock().keys().all(|(of, _)| *of != index)
+        self.asking.lock().keys().all(|(node, _)| *node != index)
     }
 
-    /// Asks until it is answered, again and again.
-    fn ask(&self, index: usize, writes: bool, mut ask: impl FnMut() -> bool) {
+    /// Sends requests until the node's clients are stopped. A request's latency includes its retries.
+    fn ask(&self, index: usize, writes: bool, mut request: impl FnMut() -> bool) {
         let client = (index, writes);
-        let mut began = testbed::clock::now();
+        let mut started = testbed::clock::now();
         while !self.over[index].load(Ordering::SeqCst) {
-            self.asking.lock().insert(client, began);
-            if ask() {
+            self.asking.lock().insert(client, started);
+            if request() {
                 self.asking.lock().remove(&client);
-                self.answers.lock().push((testbed::clock::now(), began.elapsed()));
-                began = testbed::clock::now();
+                self.answers.lock().push((testbed::clock::now(), started.elapsed()));
+                started = testbed::clock::now();
             }
 
             std::thread::sleep(Duration::from_millis(50));
@@ -91,29 +90,29 @@ impl Load<'_> {
         self.ask(index, true, || {
             let name = format!("by-{index}-{number}");
             let document = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
-            let answer = self.world.api(index).post(MAPS, &document);
-            let is_there =
-                answer.is_ok() || answer.is_err_and(|error| error.to_string().contains("already exists"));
+            let response = self.world.api(index).post(MAPS, &document);
+            let exists =
+                response.is_ok() || response.is_err_and(|error| error.to_string().contains("already exists"));
 
-            if is_there {
+            if exists {
                 self.written.lock().push(name);
                 number += 1;
             }
 
-            is_there
+            exists
         });
     }
 
-    /// The longest that anybody waited for an answer that came since, or waits.
+    /// The highest latency of the requests that completed after `since` or are still pending.
     fn longest_since(&self, since: Instant) -> Duration {
-        let asking = self.asking.lock().values().map(Instant::elapsed).max();
-        let answers = self.answers.lock();
-        let answered = answers.iter().filter(|(at, _)| *at > since).map(|(_, took)| *took).max();
-        answered.max(asking).unwrap_or_default()
+        let pending = self.asking.lock().values().map(Instant::elapsed).max();
+        let responses = self.answers.lock();
+        let completed = responses.iter().filter(|(at, _)| *at > since).map(|(_, took)| *took).max();
+        completed.max(pending).unwrap_or_default()
     }
 }
 
-/// Ends the load also where the test fails, whose threads would never end.
+/// Stops the clients even if the test fails, because their threads would never end.
 struct End<'a, 'b>(&'a Load<'b>);
 
 impl Drop for End<'_, '_> {
@@ -124,7 +123,6 @@ impl Drop for End<'_, '_> {
     }
 }
 
-/// Between two deaths.
 const APART: Duration = Duration::from_secs(10);
 
 #[test]
@@ -133,53 +131,50 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
     assert_eq!(voters(&world, 0).len(), 5);
 
     let load = Load::of(&world);
-    let mut left: Vec<usize> = (0..7).collect();
+    let mut survivors: Vec<usize> = (0..7).collect();
     testbed::clock::threads(|scope| {
         let end = End(&load);
         let load = &load;
 
-        for index in left.iter().copied() {
-            drop(scope.spawn(move || load.read(index)));
-        }
-
-        for index in left.iter().copied() {
-            drop(scope.spawn(move || load.write(index)));
+        for index in survivors.iter().copied() {
+            scope.spawn(move || load.read(index));
+            scope.spawn(move || load.write(index));
         }
 
         let mut elections = 0;
-        // The leader dies each time, the hardest case; nobody waits until the voters are whole again.
+        // The hardest case: the leader dies each time, and the test does not wait for a replacement voter.
         let mut since = testbed::clock::now();
-        while left.len() > 2 {
-            let status = |of: usize| world.status(of).unwrap_or_default();
-            let term = |of: usize| {
-                let seen = std::cell::Cell::new(0);
+        while survivors.len() > 2 {
+            let status = |index: usize| world.status(index).unwrap_or_default();
+            let term = |index: usize| {
+                let mut term = 0;
                 world.until("a status", || {
-                    seen.set(status(of)["term"].as_u64().unwrap_or(0));
-                    seen.get() > 0
+                    term = status(index)["term"].as_u64().unwrap_or(0);
+                    term > 0
                 });
-                seen.get()
+                term
             };
 
-            let leads = || {
-                let leader = status(left[0])["leader"].clone();
-                left.iter().copied().find(|index| leader == world.host(*index).name())
+            let live_leader = || {
+                let leader = status(survivors[0])["leader"].clone();
+                survivors.iter().copied().find(|index| leader == world.host(*index).name())
             };
-            let found = std::cell::Cell::new(None);
-            world.until("somebody leads", || {
-                found.set(leads());
-                found.get().is_some()
+            let mut found = None;
+            world.until("there is a leader", || {
+                found = live_leader();
+                found.is_some()
             });
 
-            let Some(victim) = found.get() else { unreachable!("somebody leads") };
-            let before = term(left[0]);
-            left.retain(|index| *index != victim);
+            let victim = found.unwrap();
+            let before = term(survivors[0]);
+            survivors.retain(|index| *index != victim);
             load.end(victim);
             world.until("its clients have ended", || load.has_ended(victim));
             world.host(victim).kill(Kind::Silent).unwrap();
 
             let killed = testbed::clock::now();
             world.until("another one leads", || {
-                let leader = status(left[0])["leader"].clone();
+                let leader = status(survivors[0])["leader"].clone();
                 leader.is_string() && leader != world.host(victim).name()
             });
             std::thread::sleep(APART.saturating_sub(killed.elapsed()));
@@ -187,11 +182,11 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
             let took = load.longest_since(since);
             since = testbed::clock::now();
 
-            let terms = term(left[0]) - before;
-            eprintln!("{} machines left: longest without an answer {took:?}, {terms} terms", left.len());
+            let terms = term(survivors[0]) - before;
+            eprintln!("{} machines left: longest without an answer {took:?}, {terms} terms", survivors.len());
             assert!(took < WITHOUT, "too long without the API");
 
-            // One election, which a split vote may repeat, and a handover to who stays a voter.
+            // One election, which a split vote may repeat, and a transfer to a node that remains a voter.
             assert!(terms <= 3, "{terms} elections for one death");
 
             elections += terms;
@@ -204,21 +199,21 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
     });
 
     let written = load.written.into_inner();
-    assert_eq!(left.len(), 2);
+    assert_eq!(survivors.len(), 2);
 
-    let text = world.run(left[0], &["skein", "cluster", "status"]);
+    let text = world.run(survivors[0], &["skein", "cluster", "status"]);
     assert!(text.contains("2 of 3 voters are reachable: one more failure stops writes"), "{text}");
 
-    // The last but one: no majority, and the one that is left says why and what to do.
-    world.host(left[1]).kill(Kind::Silent).unwrap();
+    // Without a majority, the last node explains the failure and names the remedy.
+    world.host(survivors[1]).kill(Kind::Silent).unwrap();
     world.until("the last one says what to do", || {
-        let text = world.host(left[0]).run(["skein", "cluster", "status"]).unwrap();
+        let text = world.host(survivors[0]).run(["skein", "cluster", "status"]).unwrap();
         text.stdout.contains("1 of 3 voters are reachable, which is not a quorum")
             && text.stdout.contains("skein cluster recover")
     });
 
     let late = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "late"}});
-    let apply = world.host(left[0]).command(["skein", "apply", "-f", "-"]).stdin(late.to_string());
+    let apply = world.host(survivors[0]).command(["skein", "apply", "-f", "-"]).stdin(late.to_string());
     let refused = apply.run().unwrap();
     assert!(!refused.success(), "{}", refused.stdout);
     assert!(
@@ -228,10 +223,10 @@ fn seven_machines_die_ten_seconds_apart_down_to_two_and_the_api_is_gone_for_one_
     );
 
     assert!(refused.stderr.contains("see 'skein cluster status'"), "{}", refused.stderr);
-    let late = world.api(left[0]).get(&format!("{MAPS}/late?resourceVersion=0"));
+    let late = world.api(survivors[0]).get(&format!("{MAPS}/late?resourceVersion=0"));
     assert!(late.is_err_and(|error| error.to_string().contains("404")), "nothing was written");
 
-    let list = world.api(left[0]).get(&format!("{MAPS}?resourceVersion=0")).unwrap();
+    let list = world.api(survivors[0]).get(&format!("{MAPS}?resourceVersion=0")).unwrap();
     let items = list["items"].as_array().unwrap();
     let names: BTreeSet<&str> = items.iter().filter_map(|item| item["metadata"]["name"].as_str()).collect();
     assert!(written.len() > 100, "{} were written", written.len());
@@ -275,13 +270,13 @@ fn a_reboot_within_three_machines_changes_nothing() {
     let victim = world.follower();
     let name = world.host(victim).name().to_string();
     world.host(victim).kill(Kind::Silent).unwrap();
-    world.until("it is dead", || state_of(&world, 0, &name) == "dead");
+    world.until("it is dead", || world.member_state(0, &name) == "dead");
     write(&world, 0, "meanwhile");
     assert_eq!(voters(&world, 0), before);
 
     world.host(victim).boot().unwrap();
     world.host(victim).start_agent().unwrap();
-    world.until("it is back", || state_of(&world, 0, &name) == "alive");
+    world.until("it is back", || world.member_state(0, &name) == "alive");
     world.until("it has what was written meanwhile", || {
         world.api(victim).get("/api/v1/namespaces/default/configmaps/meanwhile?resourceVersion=0").is_ok()
     });
@@ -301,7 +296,7 @@ fn voters_move_to_the_zones_that_nodes_are_labelled_with() {
         world.api(0).merge(&format!("/api/v1/nodes/{name}"), &patch).unwrap();
     };
 
-    // Two voters in one zone, and nobody in that of the spare.
+    // Two voters share a zone, and the spare's zone has none.
     for (name, zone) in [(&leader, "a"), (others[0], "a"), (others[1], "b"), (&spare, "c")] {
         label(name, zone);
     }

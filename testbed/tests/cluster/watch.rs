@@ -12,13 +12,13 @@ use testbed::http::{Api, Events};
 use crate::world::World;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Watchers, each opened after the others have fallen behind.
+/// The number of watchers. Each starts after the earlier ones have fallen behind.
 const WATCHERS: u64 = 6;
-/// Changes that a watcher sees before the next one comes: more than sockets and buffers hold.
+/// Changes between two watchers, which are more than sockets and buffers hold.
 const CHANGES: u64 = 700;
 /// Transactions of other keys between two watchers; with 500 keys of 1 KB each they take up two thirds of the history.
 const FILLERS: u64 = 40;
-/// Resident memory, in KB, that all of them together may cost.
+/// The resident memory that all watchers together may add.
 const COST: u64 = 96 << 10;
 
 fn resident(world: &World) -> u64 {
@@ -32,7 +32,7 @@ fn revision(object: &Value) -> u64 {
     object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
 }
 
-/// Changes the map, by the number that it holds; 1 KB each. Answers the revisions.
+/// Writes each number of a range to the ConfigMap, with 1 KB of padding. Returns the revisions.
 fn change(api: &Api, from: u64, to: u64) -> Vec<u64> {
     let change = |n: u64| {
         let data = json!({"n": n.to_string(), "pad": "x".repeat(1_000)});
@@ -41,7 +41,7 @@ fn change(api: &Api, from: u64, to: u64) -> Vec<u64> {
     (from..to).map(change).collect()
 }
 
-/// Writes over and over the same keys, which the watchers do not look at.
+/// Overwrites keys that the watchers do not watch.
 fn fill_history(world: &World) {
     let access = ours::access(&world.api(0)).unwrap();
     let address = SocketAddr::new(world.host(0).address().into(), access.port);
@@ -61,14 +61,14 @@ fn fill_history(world: &World) {
     world.bed.outside().within(|| runtime().block_on(steps)).unwrap();
 }
 
-/// Reads a watch to the last change or to its end: the number it ends at, and how.
+/// Reads a watch up to change `last`, or to its end. Returns the next change's number and the closing events.
 fn read(events: Events, first: u64, last: u64) -> (u64, Vec<Value>) {
     let mut expected = first;
     let mut end = Vec::new();
     for event in events {
         match event["type"].as_str() {
             Some("MODIFIED") => {}
-            // There is one each minute besides: the last counts.
+            // Bookmarks also arrive every minute, so only the last one counts.
             Some("BOOKMARK") => {
                 end = vec![event];
                 continue;
@@ -82,7 +82,7 @@ fn read(events: Events, first: u64, last: u64) -> (u64, Vec<Value>) {
         assert!(end.iter().all(|event| event["type"] == "BOOKMARK"), "a change after {end:?}");
         end.clear();
         let number: u64 = event["object"]["data"]["n"].as_str().unwrap().parse().unwrap();
-        assert_eq!(number, expected, "no change is left out, none comes twice");
+        assert_eq!(number, expected, "no change is skipped or repeated");
 
         expected += 1;
         if number == last {
@@ -108,7 +108,7 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
     let before = resident(&world);
     let mut watchers = Vec::new();
 
-    // Of each change, by its number.
+    // The revision of each change, by its number.
     let mut revisions = vec![0];
     for turn in 0..WATCHERS {
         if turn > 0 {
@@ -129,12 +129,12 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
     assert!(after < before + COST, "{before} KB before, {after} KB after");
 
     let last = WATCHERS * CHANGES;
-    let mut whole = 0;
+    let mut complete = 0;
     let mut cut = 0;
     for (first, events) in watchers {
         let (next, end) = read(events, first, last);
         if next > last {
-            whole += 1;
+            complete += 1;
             continue;
         }
 
@@ -151,25 +151,28 @@ fn clients_that_do_not_read_cost_no_memory_and_get_every_change_or_are_told_that
 
         let seen = revision(bookmark);
         assert!(error["message"].as_str().unwrap().contains(&seen.to_string()), "{error}");
-        assert!(next > first, "it got what had been made for it");
+        assert!(next > first, "it received the changes that were buffered for it");
 
         let missing = revisions[next as usize];
         assert!(
             seen < missing,
-            "the bookmark at {seen} says that change {next} was told, of revision {missing}"
+            "the bookmark at {seen} says that change {next} was delivered, of revision {missing}"
         );
-        assert!(seen >= revisions[next as usize - 1], "it does not fall behind what was told");
+        assert!(
+            seen >= revisions[next as usize - 1],
+            "the bookmark is not older than the last delivered change"
+        );
     }
 
-    eprintln!("{whole} watchers saw all, {cut} were cut at a bookmark");
-    assert!(whole >= 1 && cut >= 1, "{whole} whole, {cut} cut");
+    eprintln!("{complete} watchers saw all, {cut} were cut at a bookmark");
+    assert!(complete >= 1 && cut >= 1, "{complete} whole, {cut} cut");
 }
 
 pub fn a_watch_begins_with_what_there_is_page_by_page_and_no_change_is_lost_between(world: &World) {
     let api = world.api(0);
     let maps = world.own_maps("watched");
 
-    // With the one that every namespace has.
+    // Including kube-root-ca.crt.
     let count = 151;
     for n in 0..count - 1 {
         let body =
@@ -182,7 +185,7 @@ pub fn a_watch_begins_with_what_there_is_page_by_page_and_no_change_is_lost_betw
     );
     let events = api.watch(&path).unwrap();
 
-    // While the first pages wait to be read: a map of the last page changes, one goes, one comes.
+    // While the first pages are unread, one ConfigMap of the last page is changed, one is deleted and one is created.
     api.merge(&format!("{maps}/m149"), &json!({"data": {"n": "1"}})).unwrap();
     api.delete(&format!("{maps}/m148")).unwrap();
     api.post(&maps, &json!({"metadata": {"name": "new"}})).unwrap();
@@ -196,8 +199,8 @@ pub fn a_watch_begins_with_what_there_is_page_by_page_and_no_change_is_lost_betw
         .collect();
 
     let initial: Vec<&str> = seen[..count].iter().map(|(_, name)| name.as_str()).collect();
-    let own = (0..count - 1).map(|n| format!("m{n:03}"));
-    assert_eq!(initial, std::iter::once("kube-root-ca.crt".into()).chain(own).collect::<Vec<String>>());
+    let created = (0..count - 1).map(|n| format!("m{n:03}"));
+    assert_eq!(initial, std::iter::once("kube-root-ca.crt".into()).chain(created).collect::<Vec<String>>());
     assert_eq!(seen[count].0, "BOOKMARK");
 
     let rest: Vec<(&str, &str)> =

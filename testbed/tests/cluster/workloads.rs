@@ -9,11 +9,11 @@ use crate::stateful_and_daemon_sets::set;
 use crate::world::{World, app, pod};
 
 pub fn each_pod_of_an_indexed_job_finds_its_index(world: &World) {
-    let say = json!(["sh", "-c", "echo index=$JOB_COMPLETION_INDEX on $(hostname)"]);
+    let command = json!(["sh", "-c", "echo index=$JOB_COMPLETION_INDEX on $(hostname)"]);
     world.apply(0, &json!({
         "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "indexed"},
         "spec": {"completions": 3, "completionMode": "Indexed", "template": {"spec": {
-            "restartPolicy": "Never", "containers": [{"name": "c", "image": "small:1", "command": say}]}}},
+            "restartPolicy": "Never", "containers": [{"name": "c", "image": "small:1", "command": command}]}}},
     }));
 
     let job = || world.get(0, "job", "indexed");
@@ -22,12 +22,12 @@ pub fn each_pod_of_an_indexed_job_finds_its_index(world: &World) {
 
     let pods = world.get_list(0, "pods");
     for index in 0..3 {
-        let begins = format!("indexed-{index}-");
+        let prefix = format!("indexed-{index}-");
         let names = pods.iter().filter_map(|pod| pod["metadata"]["name"].as_str());
-        let own: Vec<&str> = names.filter(|name| name.starts_with(&begins)).collect();
-        assert_eq!(own.len(), 1, "one pod for index {index}");
+        let matching: Vec<&str> = names.filter(|name| name.starts_with(&prefix)).collect();
+        assert_eq!(matching.len(), 1, "one pod for index {index}");
 
-        let text = world.run(1, &["skein", "logs", own[0]]);
+        let text = world.run(1, &["skein", "logs", matching[0]]);
         assert_eq!(text, format!("index={index} on indexed-{index}\n"));
     }
 
@@ -45,12 +45,12 @@ pub fn a_cron_job_runs_every_minute_and_when_somebody_asks(world: &World) {
 
     let jobs = || {
         let jobs = world.get_list(0, "jobs").into_iter();
-        let ours = jobs.filter(|job| job["metadata"]["ownerReferences"][0]["name"] == "tick");
-        ours.filter_map(|job| job["metadata"]["name"].as_str().map(String::from)).collect::<Vec<_>>()
+        let owned = jobs.filter(|job| job["metadata"]["ownerReferences"][0]["name"] == "tick");
+        owned.filter_map(|job| job["metadata"]["name"].as_str().map(String::from)).collect::<Vec<_>>()
     };
 
-    let minute = Duration::from_secs(90);
-    testbed::clock::poll(minute, Duration::from_millis(200), || (jobs().len() == 2).then_some(()))
+    let timeout = Duration::from_secs(90);
+    testbed::clock::poll(timeout, Duration::from_millis(200), || (jobs().len() == 2).then_some(()))
         .expect("a job when a minute begins");
 
     let status = || world.get(0, "cronjob", "tick")["status"].clone();
@@ -75,9 +75,9 @@ pub fn a_cron_job_runs_every_minute_and_when_somebody_asks(world: &World) {
 pub fn of_two_evictions_at_once_a_budget_lets_one_through(world: &World) {
     let names = ["pair-a", "pair-b"];
     for name in names {
-        let mut one = pod(name, "sleep 1000", "Always");
-        one["metadata"]["labels"] = json!({"app": "pair"});
-        world.apply(0, &one);
+        let mut member = pod(name, "sleep 1000", "Always");
+        member["metadata"]["labels"] = json!({"app": "pair"});
+        world.apply(0, &member);
     }
 
     let budget = ["create", "poddisruptionbudget", "pair", "--selector=app=pair", "--min-available=1"];
@@ -91,11 +91,11 @@ pub fn of_two_evictions_at_once_a_budget_lets_one_through(world: &World) {
         let path = format!("/api/v1/namespaces/default/pods/{}/eviction", names[index]);
         world.api(index).post(&path, &json!({}))
     };
-    let answers = testbed::clock::threads(|scope| {
+    let responses = testbed::clock::threads(|scope| {
         [0, 1].map(|index| scope.spawn(move || evict(index))).map(|thread| thread.join().unwrap())
     });
     let refused: Vec<String> =
-        answers.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
+        responses.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
     assert!(refused.len() == 1 && refused[0].starts_with("429"), "{refused:?}");
 
     let (code, text) = kubectl(world, &["delete", "pods", "-l", "app=pair", "--now"], "");
@@ -118,27 +118,27 @@ pub fn pods_that_want_to_be_apart_have_hosts_of_their_own(world: &World) {
     assert_eq!(hosts, ["host1", "host2", "host3"]);
 
     let pods = world.get_list(0, "pods");
-    let waits =
+    let is_pending =
         |pod: &&Value| pod["metadata"]["labels"]["app"] == "apart" && pod["spec"]["nodeName"].is_null();
-    let waiting = pods.iter().find(waits).unwrap()["status"]["conditions"].to_string();
+    let waiting = pods.iter().find(is_pending).unwrap()["status"]["conditions"].to_string();
     assert!(waiting.contains("3 node(s) didn't match pod anti-affinity rules"), "{waiting}");
 
     world.run(0, &["skein", "delete", "deployment/apart"]);
 }
 
 pub fn pods_reach_the_clusters_api_by_its_name(world: &World) {
-    let ask = "until echo | nc -w 5 kubernetes.default $KUBERNETES_SERVICE_PORT; do sleep 1; done; echo at $KUBERNETES_SERVICE_HOST";
-    world.apply(0, &pod("asks", ask, "Never"));
+    let script = "until echo | nc -w 5 kubernetes.default $KUBERNETES_SERVICE_PORT; do sleep 1; done; echo at $KUBERNETES_SERVICE_HOST";
+    world.apply(0, &pod("asks", script, "Never"));
     world.until("it was reached", || world.phase(0, "asks") == "Succeeded");
-    let said = world.run(0, &["skein", "logs", "asks"]);
-    assert!(said.ends_with("at 10.43.0.1\n"), "{said}");
+    let output = world.run(0, &["skein", "logs", "asks"]);
+    assert!(output.ends_with("at 10.43.0.1\n"), "{output}");
 
     let uid = || world.get(0, "service", "kubernetes")["metadata"]["uid"].clone();
     let first = uid();
     world.run(0, &["skein", "delete", "service", "kubernetes"]);
 
     let service = "/api/v1/namespaces/default/services/kubernetes";
-    world.until("it is there again", || {
+    world.until("the Service is recreated", || {
         world.api(0).get(service).is_ok_and(|found| found["metadata"]["uid"] != first)
     });
     world.until("its certificate fits its address", || {
@@ -160,9 +160,9 @@ pub fn a_service_without_selector_leads_where_somebody_says(world: &World) {
 
     let address = world.get(0, "service", "said")["spec"]["clusterIP"].as_str().unwrap().to_owned();
     let url = format!("https://{address}/livez");
-    let ask = |index: usize| world.host(index).run(["curl", "-sk", "-m", "2", &url]).unwrap().stdout;
+    let fetch = |index: usize| world.host(index).run(["curl", "-sk", "-m", "2", &url]).unwrap().stdout;
     for index in 0..3 {
-        world.until("it leads there", || ask(index) == "ok");
+        world.until("the Service reaches the endpoint", || fetch(index) == "ok");
     }
 
     let (_, text) = kubectl(world, &["get", "endpoints", "said", "kubernetes"], "");
@@ -202,7 +202,7 @@ pub fn what_is_applied_again_unchanged_is_not_written(world: &World) {
     world.run(0, &["skein", "delete", "deployment/lazy", "service/names"]);
 }
 
-/// For a cluster of one's own: whatever runs there is made elsewhere, or is gone.
+/// Evicts the node's pods, so it cannot run on the shared cluster.
 pub fn kubectl_empties_a_machine(world: &World, name: &str) {
     world.write_kubeconfig();
     world.apply(0, &app("moved", 4));
@@ -218,7 +218,7 @@ pub fn kubectl_empties_a_machine(world: &World, name: &str) {
         moved == 4 && world.phase(0, "alone") == "Running" && daemons().iter().any(|host| host == name)
     });
     let evict = |options: Value| {
-        // As libraries send it: what the path says is left out.
+        // Like client libraries, omits what the path already says.
         let body = json!({"metadata": {"name": "alone"}, "deleteOptions": options});
         world.api(0).post("/api/v1/namespaces/default/pods/alone/eviction", &body)
     };
@@ -228,29 +228,30 @@ pub fn kubectl_empties_a_machine(world: &World, name: &str) {
     assert!(error.starts_with("409"), "{error}");
     assert!(world.get(0, "pod", "alone")["metadata"]["deletionTimestamp"].is_null());
 
-    // One of the four may be missing at a time: kubectl waits, and goes on.
+    // The budget allows one disruption at a time, so kubectl has to retry.
     let budget = json!({"minAvailable": 3, "selector": {"matchLabels": {"app": "moved"}}});
     world.apply(0, &json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "moved"}, "spec": budget}));
 
     let allowed = || world.get(0, "poddisruptionbudget", "moved")["status"]["disruptionsAllowed"].clone();
-    world.until("one may go", || allowed() == 1);
+    world.until("one disruption is allowed", || allowed() == 1);
 
     let words = ["drain", name, "--ignore-daemonsets", "--delete-emptydir-data", "--grace-period=1"];
-    let (code, said) = kubectl(world, &words, "");
-    assert!(code == 1 && said.contains("use --force to override"), "{said}");
+    let (code, output) = kubectl(world, &words, "");
+    assert!(code == 1 && output.contains("use --force to override"), "{output}");
 
-    let (code, said) = kubectl(world, &[&words[..], &["--force"]].concat(), "");
-    assert!(code == 0 && said.contains("pod/alone evicted") && said.contains("drained"), "{said}");
+    let (code, output) = kubectl(world, &[&words[..], &["--force"]].concat(), "");
+    assert!(code == 0 && output.contains("pod/alone evicted") && output.contains("drained"), "{output}");
 
-    let there = |pod: &Value| pod["spec"]["nodeName"] == name && pod["metadata"]["labels"]["app"] != "stays";
-    assert!(!world.get_list(0, "pods").iter().any(there), "{said}");
-    assert!(daemons().iter().any(|host| host == name), "{said}");
+    let is_on_node =
+        |pod: &Value| pod["spec"]["nodeName"] == name && pod["metadata"]["labels"]["app"] != "stays";
+    assert!(!world.get_list(0, "pods").iter().any(is_on_node), "{output}");
+    assert!(daemons().iter().any(|host| host == name), "{output}");
 
     world.until("others run instead", || world.running(0, "moved").len() == 4);
-    assert!(!world.get_list(0, "pods").iter().any(there), "nothing new is placed there");
+    assert!(!world.get_list(0, "pods").iter().any(is_on_node), "nothing new is placed there");
 
-    let (code, said) = kubectl(world, &["uncordon", name], "");
-    assert!(code == 0 && world.get(0, "node", name)["spec"]["unschedulable"].is_null(), "{said}");
+    let (code, output) = kubectl(world, &["uncordon", name], "");
+    assert!(code == 0 && world.get(0, "node", name)["spec"]["unschedulable"].is_null(), "{output}");
 
     world.run(0, &["skein", "delete", "deployment/moved", "daemonset/stays", "poddisruptionbudget/moved"]);
 }

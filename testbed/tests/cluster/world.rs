@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use testbed::http::Api;
 use testbed::{Bed, BedConfig, Host};
 
-/// Longest wait for anything.
+/// The timeout of [`World::until`].
 const LIMIT: Duration = Duration::from_secs(60);
 
 pub struct World {
@@ -16,14 +16,23 @@ pub struct World {
 }
 
 impl World {
-    /// Hosts on which nothing of ours runs.
+    /// Booted hosts on which no agent runs.
     pub fn untouched(hosts: usize, name: &str) -> World {
-        let directory =
-            PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
-        World { bed: Bed::create(BedConfig::new(name, hosts, directory)).unwrap() }
+        World::with_config(World::config(hosts, name))
     }
 
-    /// Hosts with agents that were told nothing.
+    /// The default settings, for a test that changes some of them.
+    pub fn config(hosts: usize, name: &str) -> BedConfig {
+        let directory =
+            PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
+        BedConfig::new(name, hosts, directory)
+    }
+
+    pub fn with_config(config: BedConfig) -> World {
+        World { bed: Bed::create(config).unwrap() }
+    }
+
+    /// Hosts whose agents belong to no cluster yet.
     pub fn bare(hosts: usize, name: &str) -> World {
         let world = World::untouched(hosts, name);
         for host in world.bed.hosts() {
@@ -45,11 +54,21 @@ impl World {
         });
     }
 
-    /// Lets a host join the cluster of another.
-    pub fn join(&self, to: usize, index: usize) {
-        let words = self.join_words(to);
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        self.run(index, &words);
+    /// Starts a host's agent through a subcommand of `testbed` that simulates a fault. It is not restarted when it exits.
+    pub fn start_agent_under(&self, index: usize, subcommand: &[&str]) {
+        let host = self.host(index);
+        let parent = host.cgroup_parent();
+        let agent = ["--", "skein", "agent", "--cgroup-parent", &parent];
+
+        let argv = [&["/usr/local/bin/testbed"], subcommand, &agent].concat();
+        host.start_program_as_agent(argv.into_iter().map(String::from).collect(), false).unwrap();
+    }
+
+    /// Joins host `index` to the cluster of host `member`.
+    pub fn join(&self, member: usize, index: usize) {
+        let command = self.join_words(member);
+        let args: Vec<&str> = command.iter().map(String::as_str).collect();
+        self.run(index, &args);
     }
 
     /// A cluster, with the small image loaded.
@@ -59,29 +78,31 @@ impl World {
         world
     }
 
-    /// Makes agents that were told nothing one cluster, with the small image loaded.
+    /// Forms one cluster of all unjoined agents, and loads the small image.
     pub fn unite(&self) {
         let hosts = self.bed.hosts().len();
         self.run(0, &testbed::cluster::init_command());
-
         for index in 1..hosts {
             self.join(0, index);
         }
 
-        let voters = raft_store::autopilot::wanted_voters(hosts, None);
-        self.until("the voters vote", || {
-            self.status(0).is_some_and(|status| status["voters"].as_array().map_or(0, Vec::len) == voters)
-        });
+        self.wait_for_voters(raft_store::autopilot::wanted_voters(hosts, None));
 
         for index in 0..hosts {
-            let wanted = json!(hosts);
             self.until("every host knows all members", || {
                 self.status(index)
-                    .is_some_and(|status| json!(status["members"].as_array().map_or(0, Vec::len)) == wanted)
+                    .is_some_and(|status| status["members"].as_array().map_or(0, Vec::len) == hosts)
             });
         }
 
         self.load_image(0);
+    }
+
+    /// Waits until the first host reports exactly this many voters.
+    pub fn wait_for_voters(&self, count: usize) {
+        self.until(&format!("there are {count} voters"), || {
+            self.status(0).is_some_and(|status| status["voters"].as_array().map_or(0, Vec::len) == count)
+        });
     }
 
     pub fn host(&self, index: usize) -> &Host {
@@ -93,17 +114,17 @@ impl World {
     }
 
     /// Standard output of a command that must succeed.
-    pub fn run(&self, index: usize, words: &[&str]) -> String {
-        match self.host(index).run(words.iter().copied()).unwrap().ok() {
+    pub fn run(&self, index: usize, args: &[&str]) -> String {
+        match self.host(index).run(args.iter().copied()).unwrap().ok() {
             Ok(text) => text,
             Err(error) => panic!("{error}\n{}", self.log(index)),
         }
     }
 
-    /// What a command says that must fail.
-    pub fn fails(&self, index: usize, words: &[&str]) -> String {
-        let output = self.host(index).run(words.iter().copied()).unwrap();
-        assert!(!output.success(), "{words:?} succeeded: {}", output.stdout);
+    /// Both outputs of a command that must fail.
+    pub fn fails(&self, index: usize, args: &[&str]) -> String {
+        let output = self.host(index).run(args.iter().copied()).unwrap();
+        assert!(!output.success(), "{args:?} succeeded: {}", output.stdout);
         format!("{}{}", output.stdout, output.stderr)
     }
 
@@ -114,8 +135,9 @@ impl World {
         lines[lines.len().saturating_sub(30)..].join("\n")
     }
 
-    pub fn until(&self, what: &str, mut test: impl FnMut() -> bool) {
-        let found = testbed::clock::poll(LIMIT, Duration::from_millis(30), || test().then_some(()));
+    /// Polls a condition. On a timeout, the test fails with the end of every agent's log.
+    pub fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
+        let found = testbed::clock::poll(LIMIT, Duration::from_millis(30), || condition().then_some(()));
         if found.is_none() {
             let logs: Vec<String> = (0..self.bed.hosts().len())
                 .map(|index| format!("--- {}\n{}", self.host(index).name(), self.log(index)))
@@ -131,26 +153,29 @@ impl World {
         line.split_whitespace().map(String::from).collect()
     }
 
+    /// The cluster's status as a host reports it, if its agent responds.
     pub fn status(&self, index: usize) -> Option<Value> {
         self.api(index).get("/skein/v1/cluster").ok()
     }
 
-    /// Makes a namespace, which has nothing in it; the path of its config maps.
+    /// Creates a namespace, and returns the API path of its ConfigMaps.
     pub fn own_maps(&self, namespace: &str) -> String {
         self.api(0).post("/api/v1/namespaces", &json!({"metadata": {"name": namespace}})).unwrap();
         let maps = format!("/api/v1/namespaces/{namespace}/configmaps");
-        self.until("it has what every namespace has", || {
+        self.until("the namespace has its root CA", || {
             self.api(0).get(&format!("{maps}/kube-root-ca.crt")).is_ok()
         });
+
         maps
     }
 
-    /// An administrator's, for kubectl on the first host.
+    /// Writes an administrator's kubeconfig to `/srv/kubeconfig` on the first host.
     pub fn write_kubeconfig(&self) {
         let kubeconfig = self.run(0, &["skein", "kubeconfig"]);
         std::fs::write(self.host(0).srv_path().join("kubeconfig"), kubeconfig).unwrap();
     }
 
+    /// Loads `small:1` through a host, unless that host has done so before.
     pub fn load_image(&self, index: usize) {
         let path = self.host(index).srv_path().join("small.tar");
         if !path.exists() {
@@ -163,6 +188,7 @@ impl World {
         self.host(index).command(["skein", "apply", "-f", "-"]).stdin(document.to_string()).ok().unwrap();
     }
 
+    /// The object, or `Null` if it cannot be read.
     pub fn get(&self, index: usize, kind: &str, name: &str) -> Value {
         let text = self.host(index).run(["skein", "get", kind, name, "-o", "json"]).unwrap().stdout;
         serde_json::from_str(&text).unwrap_or(Value::Null)
@@ -186,10 +212,10 @@ impl World {
 
     /// Nodes of the application's running pods.
     pub fn running(&self, index: usize, app: &str) -> Vec<String> {
-        let up = |pod: &Value| {
+        let is_running = |pod: &Value| {
             pod["status"]["phase"] == "Running" && pod["metadata"]["deletionTimestamp"].is_null()
         };
-        let pods = self.of_app(index, app).into_iter().filter(up);
+        let pods = self.of_app(index, app).into_iter().filter(is_running);
         pods.map(|pod| pod["spec"]["nodeName"].as_str().unwrap_or("").into()).collect()
     }
 
@@ -201,7 +227,20 @@ impl World {
             .collect()
     }
 
-    /// A host that does not lead and is not the first.
+    /// The index of the leader, according to host `seen_by`.
+    pub fn leader(&self, seen_by: usize) -> Option<usize> {
+        let status = self.status(seen_by)?;
+        self.bed.hosts().iter().position(|host| status["leader"] == host.name())
+    }
+
+    /// A member's state according to host `seen_by`, such as `alive`. Empty if that host does not report one.
+    pub fn member_state(&self, seen_by: usize, name: &str) -> String {
+        let status = self.status(seen_by).unwrap_or_default();
+        let member = status["members"].as_array().into_iter().flatten().find(|member| member["name"] == name);
+        member.and_then(|member| member["state"].as_str()).unwrap_or("").into()
+    }
+
+    /// A host that is neither the leader nor the first.
     pub fn follower(&self) -> usize {
         let leader = self.status(0).unwrap()["leader"].clone();
         (1..self.bed.hosts().len()).find(|index| leader != self.host(*index).name()).unwrap()
@@ -235,7 +274,7 @@ pub fn pod(name: &str, line: &str, policy: &str) -> Value {
     })
 }
 
-/// A deployment of small web servers that say "hello".
+/// A Deployment of small web servers that respond with "hello".
 pub fn app(name: &str, replicas: u32) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},

@@ -5,6 +5,7 @@ use std::fs;
 use scenario::fault::OFFSET_LINK;
 use serde_json::{Value, json};
 
+use crate::cases::{cases, run_in_order};
 use crate::world::{World, app, pod};
 
 /// A little over 400 days, so that the message does not depend on rounding.
@@ -30,11 +31,6 @@ fn set_clock(world: &World, index: usize, offset_s: i64) {
 fn readiness(world: &World, index: usize, query: &str) -> String {
     let url = format!("https://127.0.0.1:6443/readyz{query}");
     world.host(index).run(["curl", "-sk", "-m", "8", "-w", " %{http_code}", &url]).unwrap().stdout
-}
-
-fn leader(world: &World) -> Option<usize> {
-    let status = world.status(0)?;
-    world.bed.hosts().iter().position(|host| status["leader"] == host.name())
 }
 
 fn save_kubeconfig(world: &World, index: usize, name: &str) {
@@ -65,7 +61,7 @@ fn is_current(time: &Value) -> bool {
 #[test]
 fn a_leader_whose_clock_jumps_ahead_expires_nothing_and_steps_down() {
     let world = with_adjustable_clocks(3, "clock-jump");
-    let wrong = leader(&world).unwrap();
+    let wrong = world.leader(0).unwrap();
     let name = world.host(wrong).name();
 
     let mut limited = pod("limited", "sleep 1000", "Never");
@@ -87,7 +83,7 @@ fn a_leader_whose_clock_jumps_ahead_expires_nothing_and_steps_down() {
     world.apply(wrong, &pod("created", "sleep 1000", "Never"));
     save_kubeconfig(&world, wrong, "meanwhile");
 
-    world.until("another voter leads", || leader(&world).is_some_and(|leader| leader != wrong));
+    world.until("another voter leads", || world.leader(0).is_some_and(|leader| leader != wrong));
     let refusal = readiness(&world, wrong, "");
     assert!(refusal.contains("400d ahead of the voters' median") && refusal.ends_with("503"), "{refusal}");
     assert_eq!(readiness(&world, (wrong + 1) % 3, ""), "ok 200");
@@ -109,11 +105,10 @@ fn a_leader_whose_clock_jumps_ahead_expires_nothing_and_steps_down() {
 
 #[test]
 fn a_cluster_recovers_from_clocks_that_no_other_voter_contradicts() {
-    let world = with_adjustable_clocks(2, "clock-recovery");
-    save_kubeconfig(&world, 0, "before");
+    let world = &with_adjustable_clocks(2, "clock-recovery");
+    save_kubeconfig(world, 0, "before");
 
-    recovers_from_a_voter_in_1970(&world);
-    recovers_from_all_clocks_being_ahead(&world);
+    run_in_order(cases![recovers_from_a_voter_in_1970(world), recovers_from_all_clocks_being_ahead(world)]);
 }
 
 fn recovers_from_a_voter_in_1970(world: &World) {

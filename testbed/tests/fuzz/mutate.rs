@@ -3,7 +3,7 @@
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-/// Numbers at which decoders go wrong.
+/// Boundary values.
 const EDGES: &[u64] = &[
     0,
     1,
@@ -30,39 +30,39 @@ const EDGES: &[u64] = &[
     u64::MAX,
 ];
 
-/// One change.
+/// Applies one random mutation.
 pub fn changed(bytes: &[u8], other: &[u8], rng: &mut SmallRng) -> Vec<u8> {
     let mut new = bytes.to_vec();
     if new.is_empty() {
         return other.to_vec();
     }
 
-    let at = rng.random_range(0..new.len());
+    let offset = rng.random_range(0..new.len());
     match rng.random_range(0..12) {
-        0..2 => new[at] ^= 1 << rng.random_range(0..8),
-        2 => new[at] = rng.random(),
-        3 => new[at] = new[at].wrapping_add(rng.random_range(0..3u8).wrapping_sub(1)),
-        4 => new.truncate(at),
+        0..2 => new[offset] ^= 1 << rng.random_range(0..8),
+        2 => new[offset] = rng.random(),
+        3 => new[offset] = new[offset].wrapping_add(rng.random_range(0..3u8).wrapping_sub(1)),
+        4 => new.truncate(offset),
         5 => {
-            new.drain(at..(at + rng.random_range(1..=16)).min(bytes.len()));
+            new.drain(offset..(offset + rng.random_range(1..=16)).min(bytes.len()));
         }
         6 => {
-            let piece = new[at..(at + rng.random_range(1..=64)).min(bytes.len())].to_vec();
+            let piece = new[offset..(offset + rng.random_range(1..=64)).min(bytes.len())].to_vec();
             let to = rng.random_range(0..=new.len());
             new.splice(to..to, piece);
         }
         7 if !other.is_empty() => {
             let from = rng.random_range(0..other.len());
             let piece = other[from..(from + rng.random_range(1..=256)).min(other.len())].to_vec();
-            let end = (at + rng.random_range(0..=piece.len())).min(new.len());
-            new.splice(at..end, piece);
+            let end = (offset + rng.random_range(0..=piece.len())).min(new.len());
+            new.splice(offset..end, piece);
         }
-        8 => fixed(&mut new, at, rng),
-        9 => varint(&mut new, at, rng),
-        10 => decimal(&mut new, at, rng),
+        8 => fixed(&mut new, offset, rng),
+        9 => varint(&mut new, offset, rng),
+        10 => decimal(&mut new, offset, rng),
         _ => {
             let from = rng.random_range(0..=other.len());
-            new.truncate(at);
+            new.truncate(offset);
             new.extend_from_slice(&other[from..]);
         }
     }
@@ -78,18 +78,18 @@ fn edge(rng: &mut SmallRng, length: usize) -> u64 {
     }
 }
 
-/// A number of fixed width, either end first.
-fn fixed(bytes: &mut [u8], at: usize, rng: &mut SmallRng) {
+/// Writes an integer of fixed width, in either byte order.
+fn fixed(bytes: &mut [u8], offset: usize, rng: &mut SmallRng) {
     let number = edge(rng, bytes.len());
     let width = [2, 4, 8][rng.random_range(0..3)];
     let raw =
         if rng.random_bool(0.7) { number.to_le_bytes() } else { (number << (64 - 8 * width)).to_be_bytes() };
-    let end = (at + width as usize).min(bytes.len());
-    bytes[at..end].copy_from_slice(&raw[..end - at]);
+    let end = (offset + width as usize).min(bytes.len());
+    bytes[offset..end].copy_from_slice(&raw[..end - offset]);
 }
 
-/// A number as bincode writes it, or protobuf.
-fn varint(bytes: &mut Vec<u8>, at: usize, rng: &mut SmallRng) {
+/// Writes a bincode or protobuf varint.
+fn varint(bytes: &mut Vec<u8>, offset: usize, rng: &mut SmallRng) {
     let mut number = edge(rng, bytes.len());
     let mut raw = Vec::new();
     if rng.random_bool(0.5) {
@@ -107,18 +107,20 @@ fn varint(bytes: &mut Vec<u8>, at: usize, rng: &mut SmallRng) {
         raw.push(number as u8);
     }
 
-    bytes.splice(at..=at, raw);
+    bytes.splice(offset..=offset, raw);
 }
 
-/// A number in a text document, or a bracket of it.
-fn decimal(bytes: &mut Vec<u8>, at: usize, rng: &mut SmallRng) {
+/// Writes a decimal number or a JSON token.
+fn decimal(bytes: &mut Vec<u8>, offset: usize, rng: &mut SmallRng) {
     let text = match rng.random_range(0..4) {
         0 => ["null", "[", "]", "{", "}", "\"", "-", "1e999", "\\u0000", "[[[[[[[["][rng.random_range(0..10)]
             .to_string(),
         _ => edge(rng, bytes.len()).to_string(),
     };
 
-    let end =
-        bytes[at..].iter().position(|byte| !byte.is_ascii_digit()).map_or(bytes.len(), |length| at + length);
-    bytes.splice(at..end, text.into_bytes());
+    let end = bytes[offset..]
+        .iter()
+        .position(|byte| !byte.is_ascii_digit())
+        .map_or(bytes.len(), |length| offset + length);
+    bytes.splice(offset..end, text.into_bytes());
 }

@@ -13,32 +13,32 @@ struct Counting;
 #[global_allocator]
 static COUNTING: Counting = Counting;
 
-/// What this thread holds now; the most begins there.
+/// Resets this thread's peak to its current usage, and returns that.
 pub fn mark() -> usize {
-    let held = HELD.with(Cell::get);
-    MOST.with(|most| most.set(held));
-    held
+    let current = HELD.with(Cell::get);
+    MOST.with(|peak| peak.set(current));
+    current
 }
 
-/// The most that this thread has held since, beyond what it held then.
+/// How far this thread's peak has risen above `mark`.
 pub fn most_since(mark: usize) -> usize {
     MOST.with(Cell::get).saturating_sub(mark)
 }
 
 fn grew(bytes: usize) {
-    // A thread that ends allocates without its cells: that is not counted.
-    let _ = HELD.try_with(|held| {
-        held.set(held.get().wrapping_add(bytes));
-        let _ = MOST.try_with(|most| most.set(most.get().max(held.get())));
+    // Allocations during a thread's destruction are not counted, because its cells are gone.
+    let _ = HELD.try_with(|current| {
+        current.set(current.get().wrapping_add(bytes));
+        let _ = MOST.try_with(|peak| peak.set(peak.get().max(current.get())));
     });
 }
 
 fn shrank(bytes: usize) {
-    let _ = HELD.try_with(|held| held.set(held.get().saturating_sub(bytes)));
+    let _ = HELD.try_with(|current| current.set(current.get().saturating_sub(bytes)));
 }
 
 // SAFETY: every call goes to `System` with the same arguments, so its promises are ours; counting allocates nothing.
-#[allow(unsafe_code, reason = "an allocator is made of it")]
+#[allow(unsafe_code, reason = "`GlobalAlloc` is an unsafe trait")]
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         grew(layout.size());

@@ -29,23 +29,23 @@ pub fn config(directory: &Path, hosts: usize) -> BedConfig {
     config
 }
 
-pub fn bed(_name: &str, hosts: usize) -> TestBed {
+pub fn bed(hosts: usize) -> TestBed {
     let directory = scratch();
     TestBed { bed: Bed::create(config(directory.path(), hosts)).unwrap(), _directory: directory }
 }
 
 #[track_caller]
-pub fn eventually(mut look: impl FnMut() -> bool) {
+pub fn eventually(mut condition: impl FnMut() -> bool) {
     let found =
-        testbed::clock::poll(Duration::from_secs(5), Duration::from_millis(10), || look().then_some(()));
+        testbed::clock::poll(Duration::from_secs(5), Duration::from_millis(10), || condition().then_some(()));
     assert!(found.is_some(), "did not happen within 5 s");
 }
 
-/// The machine's pids of everything in a host.
+/// The PIDs, on the test machine, of all processes in a host.
 pub fn pids_inside(host: &Host) -> Vec<i32> {
     let namespace = |pid: i32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let own = namespace(host.init_pid().unwrap());
+    let hosts_namespace = namespace(host.init_pid().unwrap());
     let pids =
         std::fs::read_dir("/proc").unwrap().flatten().filter_map(|e| e.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| namespace(*pid) == own).collect()
+    pids.filter(|pid| namespace(*pid) == hosts_namespace).collect()
 }

@@ -14,9 +14,9 @@ fn register(world: &World, group: &str, version: &str, service: &str, mut spec: 
     spec["group"] = json!(group);
     spec["version"] = json!(version);
     spec["groupPriorityMinimum"] = json!(100);
-
     spec["versionPriority"] = json!(100);
     spec["service"] = json!({"namespace": "default", "name": service});
+
     world
         .api(0)
         .post(SERVICES, &json!({"metadata": {"name": format!("{version}.{group}")}, "spec": spec}))

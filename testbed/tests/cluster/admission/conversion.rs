@@ -10,9 +10,9 @@ use crate::world::World;
 
 /// The webhook's response.
 pub fn convert(request: &Value) -> Value {
-    let wanted = &request["desiredAPIVersion"];
-    let (from, to) = if wanted == "pools.test/v2" { ("size", "replicas") } else { ("replicas", "size") };
-    let convert = |object: &Value| json!({"apiVersion": wanted, "kind": "Pool", "metadata": object["metadata"], "spec": {to: object["spec"][from]}, "status": object["status"]});
+    let expected = &request["desiredAPIVersion"];
+    let (from, to) = if expected == "pools.test/v2" { ("size", "replicas") } else { ("replicas", "size") };
+    let convert = |object: &Value| json!({"apiVersion": expected, "kind": "Pool", "metadata": object["metadata"], "spec": {to: object["spec"][from]}, "status": object["status"]});
     let converted: Vec<Value> = request["objects"].as_array().unwrap().iter().map(convert).collect();
     json!({"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": converted})
 }

@@ -27,7 +27,6 @@ fn pods(world: &World, host: usize, path: &str) -> Vec<Value> {
     list["items"].as_array().cloned().unwrap_or_default()
 }
 
-#[allow(clippy::disallowed_methods, reason = "the clients are joined at once")]
 pub fn are_exact_under_concurrent_writes(world: &World) {
     let path = &limit(world, 0, "race", json!({"requests.cpu": "250m", "count/secrets": "7"}));
     let mut gated = pod("", "true", "Never");
@@ -48,18 +47,25 @@ pub fn are_exact_under_concurrent_writes(world: &World) {
 
             for (resource, body) in [("pods", &gated), ("secrets", &secret)] {
                 let result = api.post(&format!("{path}/{resource}"), body);
-                result.is_err().then(|| assert_fails(result, "exceeded quota: q"));
+                if result.is_err() {
+                    assert_fails(result, "exceeded quota: q");
+                }
             }
         }
     };
 
-    std::thread::scope(|scope| (0..12).for_each(|index| drop(scope.spawn(move || client(index)))));
+    testbed::clock::threads(|scope| {
+        for index in 0..12 {
+            scope.spawn(move || client(index));
+        }
+    });
+
     let used = || world.api(1).get(&format!("{path}/resourcequotas/q")).unwrap()["status"]["used"].take();
     world.until("the quota is used up", || used() == json!({"requests.cpu": "250m", "count/secrets": "7"}));
     let secrets = world.api(2).get(&format!("{path}/secrets")).unwrap()["items"].take();
     assert_eq!((pods(world, 2, path).len(), secrets.as_array().unwrap().len()), (25, 7));
 
-    // Room that a deletion frees can be used at once, on any node.
+    // Quota that a deletion frees can be used at once, on any node.
     world
         .api(0)
         .delete(&format!("{path}/secrets/{}", secrets[0]["metadata"]["name"].as_str().unwrap()))

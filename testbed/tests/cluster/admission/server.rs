@@ -48,12 +48,8 @@ impl Server {
 
         let published = world.api(0).get(AUTHENTICATION).unwrap();
         let mut roots = RootCertStore::empty();
-        roots
-            .add(
-                pki::certificate_der(published["data"]["requestheader-client-ca-file"].as_str().unwrap())
-                    .unwrap(),
-            )
-            .unwrap();
+        let client_ca = published["data"]["requestheader-client-ca-file"].as_str().unwrap();
+        roots.add(pki::certificate_der(client_ca).unwrap()).unwrap();
 
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())

@@ -72,16 +72,9 @@ fn postgres_serves_its_rows_from_a_pushed_image_after_all_nodes_were_destroyed()
         |secret: &str| format!("printf 'AWS_ACCESS_KEY_ID=key\\nAWS_SECRET_ACCESS_KEY={secret}\\n' >/srv/s3");
 
     let configure = format!("skein backup configure {REPOSITORY} --every off");
-    println!(
-        "{}",
-        expect(
-            &world,
-            0,
-            &format!("echo p >/srv/password; {}; {configure}", keys("wrong")),
-            1,
-            "restic on host1"
-        )
-    );
+    let wrong_keys = format!("echo p >/srv/password; {}; {configure}", keys("wrong"));
+    let refusal = expect(&world, 0, &wrong_keys, 1, "restic on host1");
+    println!("{refusal}");
 
     sh(&world, 0, &format!("{}; {configure}", keys("secret")));
 

@@ -20,7 +20,7 @@ fn cluster(name: &str, programs: &[&str]) -> World {
     world
 }
 
-/// The exit code and both outputs of a script on the first node.
+/// Whether a script succeeds on the first node, and both of its outputs.
 fn attempt(world: &World, script: &str) -> (bool, String) {
     let command = world.host(0).command(["bash", "-c", &format!("{SET_UP}\n{script}")]);
     let output = command.limit(Duration::from_secs(180)).run().unwrap();
@@ -53,10 +53,12 @@ fn dockers_cli_runs_its_everyday_commands() {
     let world = &cluster("docker-cli", &[]);
     let mut failures = Vec::new();
     for line in include_str!("docker_cli.txt").lines().filter(|line| !line.is_empty()) {
-        let (script, wanted) = line.rsplit_once(" => ").unwrap();
+        let (script, expected) = line.rsplit_once(" => ").unwrap();
         let (_, text) = attempt(world, script);
         let plain = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        failures.extend((!plain.contains(wanted)).then(|| format!("{line}\n{text}")));
+        if !plain.contains(expected) {
+            failures.push(format!("{line}\n{text}"));
+        }
     }
 
     assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -95,11 +97,17 @@ fn dockers_cli_logs_in_pushes_and_pulls() {
     let _local = world.host(0).spawn(["docker-registry", "serve", "/srv/shop/registry.yml"]).unwrap();
     world.until("the local registry answers", || attempt(world, "curl -sf 127.0.0.1:5004/v2/").0);
 
-    let folder = "/etc/skein/certs.d/localhost:5004";
-    let own = "localhost:5004/team/own:1";
-    run(world, &format!(r#"mkdir {folder}; echo 'server = "http://localhost:5004"' > {folder}/hosts.toml"#));
-    run(world, &format!("docker tag small:1 {own}; docker push {own}; docker rmi {own}"));
-    let text = run(world, &format!("docker pull {own}; docker run --rm {own} echo ran"));
+    let directory = "/etc/skein/certs.d/localhost:5004";
+    let local_image = "localhost:5004/team/own:1";
+    run(
+        world,
+        &format!(r#"mkdir {directory}; echo 'server = "http://localhost:5004"' > {directory}/hosts.toml"#),
+    );
+    run(
+        world,
+        &format!("docker tag small:1 {local_image}; docker push {local_image}; docker rmi {local_image}"),
+    );
+    let text = run(world, &format!("docker pull {local_image}; docker run --rm {local_image} echo ran"));
     assert!(text.ends_with("ran\n"), "{text}");
 }
 
@@ -142,8 +150,9 @@ fn compose_runs_a_project_through_a_change_and_a_reboot() {
     world.until("its port answers", || curl(world, &["10.77.0.11:8080"]) == "built\n");
     run(world, "skein compose down -v --rmi local");
 
-    let left = run(world, "skein get pods,pvc,networks -o name; docker images --format '{{.Repository}}'");
-    assert!(!left.contains("shop"), "{left}");
+    let remaining =
+        run(world, "skein get pods,pvc,networks -o name; docker images --format '{{.Repository}}'");
+    assert!(!remaining.contains("shop"), "{remaining}");
 }
 
 #[test]

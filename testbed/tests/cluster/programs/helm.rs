@@ -23,10 +23,9 @@ fn command(arguments: &str) -> String {
 #[test]
 fn helm_installs_upgrades_rolls_back_and_uninstalls_through_a_leader_failure() {
     let world = World::of(3, "helm");
-    let leader = world.status(0).unwrap()["leader"].clone();
-    let leader = (0..3).find(|index| leader == world.host(*index).name()).unwrap();
-
+    let leader = world.leader(0).unwrap();
     let other = world.follower();
+
     for index in [leader, other] {
         install_helm(&world, index);
     }

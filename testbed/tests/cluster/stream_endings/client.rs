@@ -88,7 +88,7 @@ impl Client {
             return Client { exec_id, ..client };
         }
 
-        let script: String = script.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        let script = percent_encoding::utf8_percent_encode(script, percent_encoding::NON_ALPHANUMERIC);
         let query = format!("stdin=true&stdout=true&tty={tty}&command=sh&command=-c&command={script}");
         let path = match route.0 {
             Protocol::Skein => format!("/skein/v1/exec/default/{pod}?{query}"),
